@@ -114,7 +114,7 @@ class Peer:
         self._takers = takers(self)
         self.raft.when_members_change(self.agenda.call)
         self.agenda.put(
-            (self.proctor, self.attempts, self.submitter, self.outbox, self.answering, self.gap),
+            (self.proctor, self.attempts, self.submitter, self.outbox, self.answering, self.gap, self.renewals),
             (self.island, self.reconciling, self.transfers, self.saving, beats, self.membership, self.upgrading),
         )
         return recovery

@@ -221,8 +221,4 @@ def tell_a_loss_twice(patch: Patching) -> None:
 
 def wait_for_the_most_patient(patch: Patching) -> None:
     """Life signs that share an operation are all answered when the last of their deadlines has passed."""
-
-    def last_deadline(asked: dict[str, list[renewals.Waiting]]) -> float:
-        return max(each.until for waiting in asked.values() for each in waiting)
-
-    patch.setattr(renewals, "first_deadline", last_deadline)
+    patch.setattr(renewals.Renewals, "wake_at", lambda _self: float("inf"))

@@ -1,11 +1,12 @@
 """Life signs of many programs share operations, and each is answered in its own time."""
 
+from quorate.consensus.agenda import Agenda
 from quorate.consensus.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.levels import NEWEST
 from quorate.consensus.points import UNWATCHED
 from quorate.consensus.ports import PeerId
 from quorate.consensus.proposer import Proposer, Reply
-from quorate.consensus.renewals import MAX_TOGETHER, SOON_S, Renewals
+from quorate.consensus.renewals import MAX_TOGETHER, Renewals
 
 STEP_S = 0.05
 TIMEOUT_S = 5.0
@@ -16,13 +17,11 @@ class Alone:
 
     def __init__(self) -> None:
         self.at = 0.0
+        self.agenda = Agenda()
         self.proposer = Proposer(PeerId("a"), 1, 100, lambda: NEWEST)
         self.renewals = Renewals(self, UNWATCHED.reach)
         self.told: dict[str, tuple[float, Outcome]] = {}
         self.operations = 0
-
-    def now(self) -> float:
-        return self.at
 
     def refuses_writes(self, _reply: Reply) -> bool:
         return False
@@ -38,6 +37,7 @@ class Alone:
         until = self.at + seconds
         while self.at < until:
             self.at += STEP_S
+            self.renewals.step(self.at)
             self.proposer.expire(self.at)
 
     def hear(self, *gone: str) -> None:
@@ -47,7 +47,7 @@ class Alone:
             self.proposer.applied(number, Done(list(gone)), 7)
 
 
-def test_each_is_refused_by_its_own_deadline_however_long_others_can_wait() -> None:
+def test_each_is_answered_by_its_own_deadline_however_long_others_can_wait() -> None:
     """Without a majority whoever came while another was under way used to wait for the most patient of the next."""
     peer = Alone()
     came: dict[str, float] = {}
@@ -60,8 +60,8 @@ def test_each_is_refused_by_its_own_deadline_however_long_others_can_wait() -> N
     for number in range(40):
         at, outcome = peer.told[f"s{number}"]
         timeout_s = 1.0 if number % 7 == 3 else 60.0 if number % 7 == 5 else TIMEOUT_S
-        assert isinstance(outcome, Refused)
-        assert came[f"s{number}"] + timeout_s - SOON_S - STEP_S <= at <= came[f"s{number}"] + timeout_s + 2 * STEP_S
+        assert not isinstance(outcome, Done)
+        assert came[f"s{number}"] + timeout_s <= at <= came[f"s{number}"] + timeout_s + 2 * STEP_S
 
 
 def test_a_thousand_that_come_while_one_is_under_way_share_the_next() -> None:
@@ -88,16 +88,14 @@ def test_without_a_majority_they_do_not_cost_one_operation_each() -> None:
     assert peer.proposer._next - operations <= 3
 
 
-def test_what_may_have_reached_the_log_is_not_told_as_surely_not_done() -> None:
-    """The first operation left for a leader, the next one did not."""
+def test_refused_is_only_what_can_never_reach_the_log() -> None:
     peer = Alone()
-    peer.renew("hasty", 1.0)
-    peer.renew("patient", 5.0)
-    peer.run(1.1)
-    assert isinstance(peer.told["hasty"][1], Refused)
-    peer.renew("hastier", 1.0)
-    peer.run(0.1)
-    for pending in list(peer.proposer.pending.values()):
-        peer.proposer.sent(pending, peer.at)
-    peer.run(5.0)
-    assert isinstance(peer.told["patient"][1], Unknown)
+    for session, timeout_s in {"first": 1.0, "never sent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
+        peer.renew(session, timeout_s)
+    peer.run(3.0)
+    (going_on,) = peer.proposer.pending.values()
+    assert b"hasty" in going_on.data
+    assert b"never sent" not in going_on.data
+    peer.hear()
+    told = {session: type(outcome) for session, (_, outcome) in peer.told.items()}
+    assert told == {"first": Refused, "never sent": Refused, "hasty": Unknown, "patient": Done}

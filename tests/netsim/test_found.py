@@ -318,3 +318,20 @@ def test_programs_beside_a_cut_off_peer_are_each_answered_in_their_own_time() ->
         world.run(3.0)
     assert len(late) == 12
     assert max(late.values()) < 0.1
+
+
+def test_hasty_programs_cost_patient_ones_no_renewal_where_disks_are_slow() -> None:
+    """What they shared was given up at the first of their deadlines, each time just before it was committed."""
+    world = cluster(seed=23)
+    peer = running(world, others(world, leader_id(world))[0])
+    for machine in world.machines.values():
+        machine.disk.flush_s = (0.3, 0.3)
+    answered_at: list[int] = []
+    for number in range(25):
+        peer.renewals.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
+        peer.renewals.renew(f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index))
+        world.touch(peer.id)
+        world.run(0.2)
+    world.run(3.0)
+    assert len(answered_at) == 25
+    assert all(answered_at), "each by an entry of the log"
