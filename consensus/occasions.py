@@ -67,8 +67,6 @@ class Occasions:
 
     def step(self, now: float) -> None:
         self._now = now
-        if not self._peer.machine.recurring.records:
-            return
         if now >= self._revive_at and self._peer.raft.leading:
             self._revive_at = now + REVIVE_S
             self._revive(now)
@@ -93,8 +91,6 @@ class Occasions:
 
     def wake_at(self) -> float:
         """When the next occasion comes. What is proposed already steps us when it is answered."""
-        if not self._peer.machine.recurring.records:
-            return float("inf")
         due_ms = self._peer.machine.recurring.next_ms()
         if not self._peer.raft.leading:
             return float("inf")

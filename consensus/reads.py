@@ -106,6 +106,8 @@ class Reads:
         for _, sharing in self._confirmed:
             if sharing.deadline <= now:
                 self._answer(sharing.take_late(now), None)
+        if self._confirmed:  # while the replica stands still nothing else takes away those for which nobody waits
+            self._confirmed = deque(each for each in self._confirmed if each[1].reads)
 
     def _answer(self, replies: list[ReadReply], index: int | None) -> None:
         self.open -= len(replies)

@@ -46,13 +46,13 @@ class Ascending(Generic[T]):
             self._move_back()
 
     def remove(self, value: T) -> None:
-        """One that is there."""
+        """ValueError if it is not there."""
         head = self.head
         if self._behind is not None and value > head[-1]:
             self._behind.remove(value)
             self._behind = self._behind or None
             return
-        del head[bisect_left(head, value)]
+        del head[head.index(value, bisect_left(head, value))]
         if not head and self._behind is not None:
             self._close_up(self._behind)
 

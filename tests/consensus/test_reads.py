@@ -102,3 +102,13 @@ def test_while_nobody_leads_nothing_is_asked_and_nobody_is_woken_to_ask() -> Non
     leader.questions[0](7)
     reads.step(1.1, 7)
     assert got == [7]
+
+
+def test_nothing_is_kept_of_reads_that_a_stalled_replica_could_not_answer() -> None:
+    reads = Reads(lambda reply: reply(5), 10)
+    got: list[int | None] = []
+    for second in range(100):
+        reads.add(second + 0.5, got.append)
+        reads.step(second, 0)
+    assert got == [None] * 99
+    assert len(reads._confirmed) == 1

@@ -69,3 +69,11 @@ def test_very_many_come_and_go_in_their_order() -> None:
         values.remove(value)
         values.add(200_000 + value)
     assert (len(values), values[0], values[-1]) == (200_000, 20_000, 219_999)
+
+
+def test_to_remove_what_is_not_there_takes_no_other_away() -> None:
+    values = AscendingSet[int]()
+    values.update([1, 3])
+    with pytest.raises(ValueError, match="not in list"):
+        values.remove(2)
+    assert list(values) == [1, 3]
