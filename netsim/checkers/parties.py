@@ -24,7 +24,18 @@ class Write(NamedTuple):
 class Wish:
     """To hold something, once or several times one after the other. `share` of `limit`, as `Acquire` has them."""
 
-    __slots__ = ("is_believed", "is_over", "kind", "limit", "names", "namespace", "priority", "session", "share")
+    __slots__ = (
+        "fences",
+        "is_believed",
+        "is_over",
+        "kind",
+        "limit",
+        "names",
+        "namespace",
+        "priority",
+        "session",
+        "share",
+    )
 
     def __init__(
         self,
@@ -44,6 +55,8 @@ class Wish:
         self.priority = priority
         self.session = session
         self.is_over = False
+        self.fences: list[int] = []
+        """Of the last grant that the program has heard of."""
         self.is_believed: Callable[[], bool] = _no
         """Whether the program believes, at this moment of true time, that it holds all of it."""
 

@@ -115,6 +115,7 @@ class Holding:
 
     def _use(self, request: int, fences: list[int]) -> None:
         self._held_until = self._not_held_at + trusted_s(self._turn_s) if self._turn_s else math.inf
+        self._wish.fences = fences
         self._record.given.append((self._wish, fences))
         self._host.tell(f"is given {self._wish} (fence {', '.join(map(str, fences))})")
         self._work(request, fences, WRITES)

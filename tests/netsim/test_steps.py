@@ -15,6 +15,8 @@ from quorate.netsim.directed.tap import Tap
 from quorate.netsim.patch import Patching
 from quorate.netsim.play import play
 from quorate.netsim.profiles import PROFILES
+from quorate.netsim.reading import read
+from quorate.netsim.soak import FOLDER
 from quorate.netsim.swarm import draw
 
 
@@ -92,6 +94,15 @@ def test_whoever_is_not_asked_in_a_step_had_nothing_to_do(profile: str, monkeypa
     before = played(profile)
     ask_everybody(monkeypatch)
     assert played(profile) == before
+
+
+@pytest.mark.parametrize("name", ["history_fetched_from_another", "frozen_worker_returns", "work_on_an_island"])
+def test_nor_had_he_where_a_peer_was_away_for_long(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What a few seconds do not bring: a snapshot installed, a gap in history, a session lost, work without the log."""
+    scenario = read(FOLDER / f"{name}.yaml")
+    before = play(scenario).report.digest
+    ask_everybody(monkeypatch)
+    assert play(scenario).report.digest == before
 
 
 GIFTS: dict[str, Callable[[Peer], None]] = {

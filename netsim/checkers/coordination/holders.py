@@ -35,14 +35,14 @@ class OneTrustingHolder:
     def step(self, machine: Machine) -> None:  # noqa: ARG002 - the story is of all
         grants = [(at, event) for at, _, event in self._story.new if _is_grant(event)]
         for n, (at, grant) in enumerate(grants, 1):
-            self._judge(at, grant, {later.life for _, later in grants[n:]})
+            self._judge(at, grant, {(later.life, later.fence) for _, later in grants[n:]})
         for at, _, event in self._story.new:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
                 trusted = self._parties.sessions.get(event.session)
                 if trusted is not None and trusted():
                     raise Violation(self.name, f"entry {at} ended session {event.session} while it was trusted")
 
-    def _judge(self, at: int, event: PlaceEvent, granted_since: set[str]) -> None:
+    def _judge(self, at: int, event: PlaceEvent, granted_since: set[tuple[str, int]]) -> None:
         wishes = self._parties.wishes
         mine = wishes.get(event.life)
         if mine is None:
@@ -53,7 +53,7 @@ class OneTrustingHolder:
             if wish is not mine
             and wish.kind == mine.kind
             and event.name in wish.names
-            and wish.session not in granted_since
+            and granted_since.isdisjoint((wish.session, fence) for fence in wish.fences)
             and wish.is_believed()
         ]
         if sum(wish.weight for wish in others) + mine.weight > mine.limit:

@@ -17,11 +17,12 @@ def grant(session: str, fence: int) -> PlaceEvent:
 
 
 def look(*granted: str) -> None:
-    """At a step that told of these grants; by then the program s2 believes that it has the token."""
+    """At a step that told of these grants; by then the program s2 believes in the first of its own."""
     story, parties = Story(Progress()), Parties()
     for session in ("s1", "s2"):
         wish = Wish("ring", "default", ("round",), 0, 1, 0, session)
         wish.is_believed = lambda session=session: session == "s2"  # type: ignore[misc]  # mypy: default of a lambda
+        wish.fences = [granted.index(session) + 1]
         parties.wish(wish)
     story.new = [Stamped(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
     OneTrustingHolder(story, parties).step(World(1).machines["a"])
@@ -35,3 +36,8 @@ def test_whoever_was_given_it_by_a_later_entry_of_the_same_step_may_believe_so()
 def test_whoever_was_given_it_before_must_not() -> None:
     with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
         look("s2", "s1")
+
+
+def test_a_later_grant_does_not_excuse_who_still_trusts_an_earlier_one() -> None:
+    with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
+        look("s2", "s1", "s2")
