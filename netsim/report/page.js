@@ -279,6 +279,7 @@
   explain("task succeeded", "attempt that succeeded");
   explain("task failed", "attempt that did not");
   explain("asked", "request of a client");
+  explain("asked refused", "request that was refused");
   explain("asked unknown", "request without a clear answer");
   const symbols = document.createElement("li");
   symbols.textContent = "▲ start  ✖ kill  ⚡ power loss  ∅ new disk  ◆ snapshot  ◈ snapshot installed";
