@@ -59,6 +59,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     turn_s: tuple[float, float] = (0.0, 0.004)
     conditions: Conditions = Conditions()
     """What does not vary."""
+    crosses: tuple[int, int] | None = None
+    """Each seed crosses so many of the other profiles (`crossing.py`)."""
 
 
 PROFILES = {
@@ -361,6 +363,7 @@ PROFILES = {
             pace_s=(0.2, 1.0),
             snapshot_entries=(30, 400),
         ),
+        Profile(name="crossed", faults={}, crosses=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
     )
 }
 """By name. `anything` draws from all kinds and leaves open how many peers there are."""

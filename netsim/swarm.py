@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.levels import NEWEST
 from quorate.netsim.clock import SeededEntropy
+from quorate.netsim.crossing import crossed, parents
 from quorate.netsim.drawn import controls, wanting
 from quorate.netsim.faults.rules import KINDS
 from quorate.netsim.flow import draw_flow
@@ -96,6 +97,8 @@ SMALL: dict[str, Small] = {
 def draw(seed: int, profile: Profile) -> Scenario:
     """One scenario within the bounds of a profile."""
     dice = SeededEntropy(f"{seed} swarm {profile.name}")
+    if profile.crosses is not None:
+        profile = crossed(profile, parents(dice, _whole(dice, profile.crosses)))
     peers = _whole(dice, profile.peers)
     conditions = replace(
         profile.conditions,

@@ -1,0 +1,25 @@
+"""Features meet in crossed profiles that no other profile brings together."""
+
+from quorate.netsim.crossing import crossed
+from quorate.netsim.drawn import DRAWN
+from quorate.netsim.faults.rules import KINDS
+from quorate.netsim.profiles import PROFILES
+from quorate.netsim.swarm import draw
+
+CROSSED = PROFILES["crossed"]
+
+
+def test_every_kind_of_work_meets_every_kind_of_fault() -> None:
+    met: set[tuple[str, str]] = set()
+    for seed in range(1_500):
+        scenario = draw(seed, CROSSED)
+        assert scenario.load is not None
+        met.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
+    assert not {(work, kind) for work in DRAWN for kind in KINDS} - met
+
+
+def test_a_cross_has_what_each_parent_needs_and_the_first_decides() -> None:
+    cross = crossed(CROSSED, [PROFILES[name] for name in ("narrow", "members", "overload")])
+    assert (cross.peers, cross.conditions.spares) == (PROFILES["members"].peers, 2)
+    assert cross.conditions.pending_ops == PROFILES["narrow"].conditions.pending_ops
+    assert {"member", "overload"} <= set(cross.always)
