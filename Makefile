@@ -39,7 +39,7 @@ up: venv ## the three peers of cluster.example.yaml, here
 	@$(BIN)/quorate up cluster.example.yaml
 
 soak: venv ## new seeds for SOAK_S seconds (600), crash states, then every test with fresh random examples for as long
-	@$(BIN)/quorate netsim soak --seconds $(SOAK_S)
+	@$(BIN)/quorate netsim soak --seconds $(SOAK_S) --table docs/soak.json
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \
 	while [ "$$(date +%s)" -lt "$$end" ]; do $(TESTS) -x -q --hypothesis-profile=soak || exit 1; done
 

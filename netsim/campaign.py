@@ -8,7 +8,7 @@ Laws:
 import signal
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from itertools import islice
 from multiprocessing import get_context
@@ -166,14 +166,9 @@ def empty() -> Tally:
     return Tally(faults=dict.fromkeys(sorted(KINDS), 0), points=dict.fromkeys(sorted(ALL_POINTS), 0))
 
 
-def interleaved(profiles: Iterable[str], first: dict[str, int], seeds: int | None) -> Iterator[Job]:
-    """One seed of each profile in turn, `seeds` of each (None: without end), from its own first seed on."""
-    names = list(profiles)
-    done = 0
-    while seeds is None or done < seeds:
-        for name in names:
-            yield Job(name, first.get(name, 0) + done)
-        done += 1
+def interleaved(profiles: Sequence[str], seeds: range) -> Iterator[Job]:
+    """One seed of each profile in turn."""
+    return (Job(name, seed) for seed in seeds for name in profiles)
 
 
 def known_profiles() -> list[str]:

@@ -1,4 +1,4 @@
-"""Seeds without end: every profile goes on where it stopped, and what was seen adds up.
+"""Seeds by the thousand: every profile goes on where it stopped, and what was seen adds up.
 
 Laws:
 - Before drawn seeds come the scenario files, each under a new seed: they are the way to what drawn runs hardly reach.
@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.netsim import reading
-from quorate.netsim.campaign import Job, Tally, Verdict, empty, interleaved, known_profiles, run
+from quorate.netsim.campaign import Job, Row, Tally, Verdict, empty, known_profiles, run
 
 TABLE = Path(".soak/table.json")
 MAX_TABLE_BYTES = 64 * 1024 * 1024
@@ -60,17 +60,15 @@ def save(path: Path, soaked: Soaked) -> None:
 
 
 def soak(
-    path: Path, commit: str, processes: int, may_go_on: Callable[[], bool], profiles: tuple[str, ...] = ()
+    path: Path, commit: str, processes: int, may_go_on: Callable[[], bool], profiles: tuple[str, ...] = (), *, goal: int
 ) -> Generator[tuple[Verdict, Tally], None, None]:
     """Each verdict, with what this commit came to so far. The table at `path` grows along. Ends when `may_go_on` says
-    no, or with the first bad verdict.
+    no, with the first bad verdict, or when each profile has `goal` seeds of this commit.
     """
     soaked = load(path)
     here = soaked.commits.setdefault(commit, empty())
     files = () if profiles else scenarios(soaked.next_seed.get(SCENARIOS, 0))
-    # Who had least goes first: soaks that end in the middle of a round leave nobody behind.
-    names = sorted(profiles or known_profiles(), key=lambda name: soaked.next_seed.get(name, 0))
-    verdicts = run(chain(files, interleaved(names, dict(soaked.next_seed), None)), processes)
+    verdicts = run(chain(files, _drawn(lacking(here, profiles, goal), dict(soaked.next_seed))), processes)
     try:
         for number, verdict in enumerate(verdicts, 1):
             here.add(verdict)
@@ -83,6 +81,17 @@ def soak(
     finally:
         verdicts.close()
         save(path, soaked)
+
+
+def lacking(tally: Tally, profiles: tuple[str, ...], goal: int) -> dict[str, int]:
+    """How many seeds each of `profiles` (none: of all) has yet to play."""
+    return {name: max(0, goal - tally.profiles.get(name, Row()).seeds) for name in profiles or known_profiles()}
+
+
+def _drawn(lacks: dict[str, int], first: dict[str, int]) -> Iterator[Job]:
+    """Who lacks most goes first: soaks that end in the middle of a round leave nobody behind."""
+    for left in range(max(lacks.values()), 0, -1):
+        yield from (Job(name, first.get(name, 0) + lack - left) for name, lack in lacks.items() if lack >= left)
 
 
 def scenarios(first: int) -> list[Job]:

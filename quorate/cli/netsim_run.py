@@ -111,7 +111,8 @@ def _jobs_of(
             for seed in range(start, start + (seeds or 1))
         )
     names = profiles or (() if scenarios else tuple(known_profiles()))
-    jobs += interleaved(names, dict.fromkeys(names, first or 0), seeds or SEEDS)
+    start = first or 0
+    jobs += interleaved(names, range(start, start + (seeds or SEEDS)))
     return jobs
 
 

@@ -3,7 +3,6 @@
 Law: it goes on where the last soak stopped, and what never happened in all seeds of a commit is told as a failure.
 """
 
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,15 +19,25 @@ if TYPE_CHECKING:
     from quorate.netsim.soak import Soaked
 
 SECONDS = 600.0
+SEEDS = 10_000
 CRASH_STATES = 10_000
 TELL_EVERY = 100
 COLUMNS = ("commit", "profile", "seeds", "bad", "first_bad", "virtual_s")
 
 
 @click.command()
-@click.option("--seconds", type=click.FloatRange(0.0), default=SECONDS, show_default=True, help="Real seconds.")
+@click.option("--seconds", type=click.FloatRange(0.0), default=SECONDS, show_default=True, help="Real seconds, or inf.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(1),
+    default=SEEDS,
+    show_default=True,
+    help="The goal: so many of each profile on this commit, those of earlier soaks counted in.",
+)
 @click.option("--table", type=click.Path(dir_okay=False, path_type=Path), help="Where it adds up (.soak/table.json).")
-@click.option("--commit", help="What the seeds count for (default: the commit checked out here, or the version).")
+@click.option(
+    "--commit", help="What the seeds count for (default: the last commit to what is simulated, or the version)."
+)
 @click.option(
     "--crash-states",
     type=click.IntRange(0),
@@ -40,7 +49,9 @@ COLUMNS = ("commit", "profile", "seeds", "bad", "first_bad", "virtual_s")
 @JOBS
 @OUTPUT
 def soak(
+    *,
     seconds: float,
+    seeds: int,
     table: Path | None,
     commit: str | None,
     crash_states: int,
@@ -52,21 +63,22 @@ def soak(
 
     Without --profile each scenario file is played first, under a new seed.
 
-    Exit code 7 also if some kind of fault or some fault point was met in no seed of this commit: a simulator that never
-    does what it says it does proves nothing.
+    Exit code 7 also if an earlier soak of this commit broke one, or if some kind of fault or some fault point was met
+    in no seed of it: a simulator that never does what it says it does proves nothing.
     """
     from quorate.netsim import soak as soaking
+    from quorate.netsim.revision import revision
 
     names = known(profiles)
     place = table or soaking.TABLE
-    of = commit or commit_here()
+    of = commit or revision()
     until = time.monotonic() + seconds
     bad = None
-    verdicts = soaking.soak(place, of, jobs, lambda: time.monotonic() < until, names)
-    for number, (verdict, _) in enumerate(verdicts, 1):
+    verdicts = soaking.soak(place, of, jobs, lambda: time.monotonic() < until, names, goal=seeds)
+    for number, (verdict, tally) in enumerate(verdicts, 1):
         bad = verdict if verdict.bad else None
         if number % TELL_EVERY == 0:
-            click.echo(f"{number} seeds played, {max(0.0, until - time.monotonic()):.0f} s to go", err=True)
+            click.echo(f"{number:,} seeds played. {_still_to_play(tally, names, seeds, jobs)}", err=True)
     if bad is None:
         _crash(place, of, crash_states)
     soaked = soaking.load(place)
@@ -80,9 +92,22 @@ def soak(
         click.echo()
         counts = soaked.crashes.get(of, {})
         told.rows(("crash states", "number"), ({"crash states": n, "number": c} for n, c in counts.items()))
+        click.echo(f"\n{_still_to_play(soaked.commits[of], names, seeds, jobs)}")
     if bad is not None:
         raise _broken(bad)
+    _demand_none_broken(soaked.commits[of], of)
     _demand_all_met(soaked.commits[of], of)
+
+
+def _still_to_play(tally: "Tally", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
+    from quorate.netsim.soak import lacking
+
+    left = sum(lacking(tally, profiles, goal).values())
+    if not left:
+        return f"Each profile has its {goal:,} seeds."
+    rows = tally.profiles.values()
+    each_s = sum(row.real_s for row in rows) / sum(row.seeds for row in rows)
+    return f"{left:,} more make {goal:,} of each profile: about {left * each_s / jobs / 3600:,.1f} hours at this pace."
 
 
 def _crash(place: Path, commit: str, states: int) -> None:
@@ -122,6 +147,19 @@ def _broken(verdict: "Verdict") -> Ended:
     return Ended(happened, f"To see it again: quorate netsim replay {file}", Exit.DID_NOT_SUCCEED)
 
 
+def _demand_none_broken(tally: "Tally", commit: str) -> None:
+    """A soak goes on behind a bad seed, which makes the commit no better."""
+    from quorate.netsim.finding import FOLDER
+
+    bad = [f"{profile}-{row.first_bad}" for profile, row in tally.profiles.items() if row.bad]
+    if bad:
+        raise Ended(
+            f"In an earlier soak of {commit} a promise was broken: {', '.join(bad)}.",
+            f"It left what repeats that in {FOLDER}/. The commit that mends it begins a new count.",
+            Exit.DID_NOT_SUCCEED,
+        )
+
+
 def _demand_all_met(tally: "Tally", commit: str) -> None:
     never = tally.never_met()
     if never:
@@ -131,17 +169,3 @@ def _demand_all_met(tally: "Tally", commit: str) -> None:
             "Soak longer; what stays unmet needs a profile or a scenario that meets it.",
             Exit.DID_NOT_SUCCEED,
         )
-
-
-def commit_here() -> str:
-    """Of the checkout this runs in, marked if it has changes; the version of the package where there is none."""
-    from importlib.metadata import version
-
-    told = subprocess.run(
-        ["git", "describe", "--always", "--dirty", "--abbrev=12"],
-        cwd=Path(__file__).parent,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return told.stdout.strip() if told.returncode == 0 else version("quorate")

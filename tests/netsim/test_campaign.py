@@ -14,8 +14,8 @@ BAD = Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operat
 
 
 def test_verdicts_come_in_the_order_of_the_jobs_from_several_processes_too() -> None:
-    jobs = list(interleaved(("alone", "pair"), {"pair": 5}, 2))
-    assert [(job.profile, job.seed) for job in jobs] == [("alone", 0), ("pair", 5), ("alone", 1), ("pair", 6)]
+    jobs = list(interleaved(("alone", "pair"), range(5, 7)))
+    assert [(job.profile, job.seed) for job in jobs] == [("alone", 5), ("pair", 5), ("alone", 6), ("pair", 6)]
     together = list(run(jobs, 2))
     assert [(verdict.profile, verdict.seed) for verdict in together] == [(job.profile, job.seed) for job in jobs]
     assert [verdict.digest for verdict in together] == [verdict.digest for verdict in run(jobs, 1)]
@@ -29,7 +29,7 @@ def test_whoever_stops_listening_stops_the_campaign() -> None:
         played.append(job.seed)
         return Verdict(job.profile, job.seed, OK)
 
-    verdicts = run(interleaved(("x",), {}, None), 1, judging)
+    verdicts = run(interleaved(("x",), range(1_000)), 1, judging)
     assert next(verdicts).seed == 0
     verdicts.close()
     assert played == [0]

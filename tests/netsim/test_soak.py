@@ -25,7 +25,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def seeds(path: Path, commit: str, number: int) -> list[int]:
     left = iter(range(number))
-    return [v.seed for v, _ in soak.soak(path, commit, 1, lambda: next(left, None) is not None, ("plain",))]
+    return [v.seed for v, _ in soak.soak(path, commit, 1, lambda: next(left, None) is not None, ("plain",), goal=100)]
 
 
 def test_it_goes_on_with_the_first_seed_nobody_has_played(tmp_path: Path) -> None:
@@ -49,7 +49,7 @@ def test_it_stops_at_the_first_broken_promise(tmp_path: Path) -> None:
 def test_a_profile_that_was_left_behind_goes_first(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     assert seeds(path, "one", 1) == [0, 1]
-    first, _ = next(soak.soak(path, "one", 1, lambda: True, ("plain", "five")))
+    first, _ = next(soak.soak(path, "one", 1, lambda: True, ("plain", "five"), goal=100))
     assert (first.profile, first.seed) == ("five", 0)
 
 
@@ -63,7 +63,7 @@ def test_what_is_not_a_table_is_refused_and_left_alone(tmp_path: Path) -> None:
 
 def test_whoever_stops_in_the_middle_has_counted_what_was_played(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
-    soaking = soak.soak(path, "one", 1, lambda: True, ("plain",))
+    soaking = soak.soak(path, "one", 1, lambda: True, ("plain",), goal=100)
     next(soaking)
     soaking.close()
     assert soak.load(path).next_seed == {"plain": 1}
@@ -74,7 +74,7 @@ def test_each_scenario_file_is_played_before_any_seed_is_drawn(tmp_path: Path) -
     path = tmp_path / "table.json"
     files = len(soak.scenarios(0))
     for round_ in range(2):
-        soaking = soak.soak(path, "one", 1, lambda: True)
+        soaking = soak.soak(path, "one", 1, lambda: True, goal=100)
         played = [next(soaking)[0] for _ in range(files + 1)]
         soaking.close()
         assert {verdict.profile for verdict in played[:-1]} == {soak.SCENARIOS}
@@ -84,3 +84,15 @@ def test_each_scenario_file_is_played_before_any_seed_is_drawn(tmp_path: Path) -
     assert len(names) == files
     assert soak.job_of(soak.SCENARIOS, files + 1).drawn().seed == files + 1
     assert soak.job_of("plain", 3) == Job("plain", 3)
+
+
+def test_it_ends_when_each_profile_has_its_seeds_of_this_commit(tmp_path: Path) -> None:
+    path = tmp_path / "table.json"
+    assert seeds(path, "earlier", 0) == [0]
+    assert seeds(path, "one", 0) == [1]
+
+    def played() -> list[tuple[str, int]]:
+        return [(v.profile, v.seed) for v, _ in soak.soak(path, "one", 1, lambda: True, ("plain", "five"), goal=2)]
+
+    assert played() == [("five", 0), ("plain", 2), ("five", 1)]
+    assert played() == []

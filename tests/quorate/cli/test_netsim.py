@@ -227,6 +227,16 @@ def test_a_soak_ends_with_the_first_broken_promise_and_its_file(here: Here, monk
     assert "alone-0 broke a promise: kept: somebody was killed" in ran.error
     assert "quorate netsim replay netsim-failures/alone-0.yaml" in ran.error
     assert Path("netsim-failures/alone-0.yaml").exists()
+    monkeypatch.setattr(campaign, "draw", lambda _seed, _profile: GOOD)
+    again = here.run(*SOAK)
+    assert again.code == 7
+    assert "In an earlier soak of abc a promise was broken: alone-0." in again.error
+
+
+def test_a_soak_says_how_far_it_is_from_its_goal(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(campaign, "draw", lambda _seed, _profile: GOOD)
+    assert "9,999 more make 10,000 of each profile" in here.run(*SOAK).out
+    assert "Each profile has its 3 seeds." in here.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
 @pytest.mark.parametrize("name", list(netsim.PARTS))

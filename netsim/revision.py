@@ -1,0 +1,31 @@
+"""Which code a seed was played on.
+
+Law: it is named by the last commit that changed what is simulated. A commit to documents, tests or the table of the
+soak itself begins no new count, and the repository of somebody who has installed Quorate is never taken for ours.
+"""
+
+import subprocess
+from importlib.metadata import version
+from pathlib import Path
+
+SIMULATED = ("scheduling", "consensus", "netsim", "pyproject.toml", ":!*.md")
+"""As git names paths. `pyproject.toml` says which PySyncObj."""
+TOP = Path(__file__).resolve().parent.parent
+
+
+def revision(top: Path = TOP) -> str:
+    """Twelve digits, with `-dirty` if something has changed since; the version of the package where `top` is no
+    checkout, or git cannot tell.
+    """
+    if not (top / ".git").exists():
+        return version("quorate")
+    try:
+        commit = _git(top, "log", "-1", "--format=%h", "--abbrev=12")
+        return f"{commit}-dirty" if _git(top, "status", "--porcelain") else commit
+    except (OSError, subprocess.CalledProcessError):
+        return version("quorate")
+
+
+def _git(top: Path, *words: str) -> str:
+    told = subprocess.run(["git", *words, "--", *SIMULATED], cwd=top, capture_output=True, text=True, check=True)
+    return told.stdout.strip()
