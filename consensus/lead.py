@@ -5,7 +5,7 @@ Laws:
   real time, whoever leads.
 - `stamp` is a hybrid logical clock: never behind any stamp applied, close to the wall clock otherwise.
 - A leader whose wall clock is further than `max_skew_ms` from the voters' median does not stamp but hands leadership
-  on.
+  on. While nobody can take over, one that is ahead stamps by that median.
 """
 
 from quorate.consensus.ports import Clock, PeerId
@@ -28,39 +28,42 @@ class LeaderClock:
     def elapsed(self, now: float) -> int:
         return self._elapsed + int((now - self._since) * 1000)
 
-    def stamp(self) -> int:
-        self._stamp = hlc.next_stamp(self._stamp, self._clock.wall_ms())
+    def stamp(self, ahead_ms: int) -> int:
+        """`ahead_ms`: by how much the wall clock is known to be wrong."""
+        self._stamp = hlc.next_stamp(self._stamp, self._clock.wall_ms() - ahead_ms)
         return self._stamp
 
 
+def origin_ms(wall_ms: int, now: float) -> int:
+    """What a wall clock showed when our monotonic clock began: it changes only when that wall clock is set."""
+    return wall_ms - int(now * 1000)
+
+
 class Skew:
-    """The other voters' wall clocks as the leader hears them, each as an offset to its own (transit time included,
-    hence a bound in seconds, not milliseconds)."""
+    """The other voters' wall clocks as the leader hears them (transit time included, hence a bound in seconds, not
+    milliseconds). They are kept by its monotonic clock, so that a jump of its own wall clock shows at once.
+    """
 
     def __init__(self) -> None:
-        self._offsets: dict[PeerId, tuple[float, int]] = {}
-        self.due = float("-inf")
-        """Until then the median is what it was: nothing new was heard, and nothing heard is forgotten."""
+        self._origins: dict[PeerId, tuple[float, int]] = {}
 
-    def heard(self, peer: PeerId, wall_ms: int, own_wall_ms: int, now: float) -> None:
-        self._offsets[peer] = (now, wall_ms - own_wall_ms)
-        self.due = float("-inf")
+    def heard(self, peer: PeerId, wall_ms: int, now: float) -> None:
+        self._origins[peer] = (now, origin_ms(wall_ms, now))
 
     def fresh(self, now: float) -> list[int]:
         """Of the voters heard not long ago."""
-        return [offset for at, offset in self._offsets.values() if now - at < SKEW_FORGOTTEN_S]
+        return [origin for at, origin in self._origins.values() if now - at < SKEW_FORGOTTEN_S]
 
     def is_known(self, now: float, voters: int) -> bool:
         """A majority was heard, us included."""
         return 1 + len(self.fresh(now)) > voters // 2
 
-    def own_from_median_ms(self, now: float, voters: int) -> int:
+    def own_from_median_ms(self, wall_ms: int, now: float, voters: int) -> int:
         """How far this peer's wall clock is ahead of the voters' median; 0 when less than a majority was heard. Of an
         even number the lower median counts: a stamp that ran ahead can never be taken back.
         """
-        heard = [at for at, _ in self._offsets.values() if now - at < SKEW_FORGOTTEN_S]
-        self.due = min(heard, default=float("inf")) + SKEW_FORGOTTEN_S
-        offsets = sorted([0, *self.fresh(now)])
-        if len(offsets) <= voters // 2:
+        own = origin_ms(wall_ms, now)
+        origins = sorted([own, *self.fresh(now)])
+        if len(origins) <= voters // 2:
             return 0
-        return -offsets[(len(offsets) - 1) // 2]
+        return own - origins[(len(origins) - 1) // 2]

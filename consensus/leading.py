@@ -59,8 +59,6 @@ class Leading:
         self._clock: LeaderClock | None = None
         """None: not leading, or not yet confirmed."""
         self._skew = Skew()
-        self._is_off = False
-        """By more than a leader may be."""
         self.skew_ms = 0
         """This peer's wall clock minus the voters' median: as we measure it while leading, else as we were told."""
         self._configured_in = 0
@@ -102,7 +100,7 @@ class Leading:
         # Everything of earlier leaders is applied, hence the state's times are those of the last entry in our log.
         clock = LeaderClock(self._peer.ports.clock, machine.elapsed, machine.stamp, now)
         self._reach("lead.stamp")
-        if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(), True, [])):
+        if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
             self._clock, self._limits = clock, None
 
     def _configure(self, now: float) -> None:
@@ -176,23 +174,19 @@ class Leading:
         self.due = NEVER  # what is on its way (an entry, a handover) steps us when it is over
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
-        if (self._is_off or now >= self._skew.due) and self._hands_on(now):
+        is_wanted = self._batch.waiting or (raft.applied_index == raft.last_index and self._is_due(clock, now))
+        if not is_wanted or self._hands_on():
             return False
-        if self._batch.waiting:
-            ops = self._batch.take()
-        elif raft.applied_index == raft.last_index and self._is_due(clock, now):
-            ops = []
-        else:
-            return False
+        ops = self._batch.take()
         self._reach("batch.propose")
-        return raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(), False, ops))
+        return raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops))
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Whether a timer of the state is due; if not, notes when one will be."""
         elapsed_due, wall_due = self._peer.machine.next_due()
         wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
         if wall_due is not None:
-            wait_ms = min(wait_ms, wall_due - self._peer.ports.clock.wall_ms())
+            wait_ms = min(wait_ms, wall_due - self.wall_ms())
         if wait_ms <= 0:
             return True
         self.due = now + wait_ms / 1000
@@ -200,20 +194,33 @@ class Leading:
 
     # --- wall clocks -------------------------------------------------------------------------------------------------
 
-    def _hands_on(self, now: float) -> bool:
-        self.skew_ms = self._skew.own_from_median_ms(now, len(self._peer.raft.voters))
-        self._is_off = abs(self.skew_ms) > self._peer.settings.max_skew_ms
-        return self._is_off and self.succession.hand_on(now, "its clock is off")
+    def wall_ms(self) -> int:
+        """The time of day by which this leader stamps."""
+        return self._peer.ports.clock.wall_ms() - self._ahead_ms
+
+    @property
+    def _ahead_ms(self) -> int:
+        return self.skew_ms if self.skew_ms > self._peer.settings.max_skew_ms else 0
+
+    def vouches_for_clock(self) -> bool:
+        """Whether an entry could be stamped now. If its wall clock is why not, this leader hands on."""
+        return self._clock is not None and self._peer.raft.accepting and not self._hands_on()
+
+    def _hands_on(self) -> bool:
+        peer = self._peer
+        now = peer.now()  # not that of the step, which may have been long: the two clocks are read together
+        self.skew_ms = self._skew.own_from_median_ms(peer.ports.clock.wall_ms(), now, len(peer.raft.voters))
+        return abs(self.skew_ms) > peer.settings.max_skew_ms and self.succession.hand_on(now, "its clock is off")
 
     def _may_stamp(self, now: float) -> bool:
         """Not before a majority has said what time it is: a stamp is for ever."""
-        return self._skew.is_known(now, len(self._peer.raft.voters)) and not self._hands_on(now)
+        return self._skew.is_known(now, len(self._peer.raft.voters)) and not self._hands_on()
 
     def heard_beat(self, peer: PeerId, message: Beat) -> None:
         own = self._peer.ports.clock.wall_ms()
         now = self._peer.now()
         if peer in self._peer.raft.voters:
-            self._skew.heard(peer, message.wall_ms, own, now)
+            self._skew.heard(peer, message.wall_ms, now)
         self.succession.heard(peer, Fitness(message.flush_ms, message.late_ms), now)
         self._peer.send(peer, BeatReply(message.wall_ms - own + self.skew_ms, self._peer.raft.behind()))
 

@@ -3,6 +3,7 @@
 Laws:
 - Only a leader looks at its wall clock and its table of zones, and what it finds goes as data into a `Fire`. So peers
   with different tables have equal states, and an occasion is decided once whatever leaders do.
+- Nothing is reckoned by a clock that may not stamp: a proposal outlives the leadership in which it was made.
 - One proposal for a schedule at a time, and at most `AT_ONCE` in all: what is due meanwhile waits its turn.
 - What cannot be reckoned (a zone this peer does not know) is said in the schedule, which then stands still until some
   leader can.
@@ -13,6 +14,7 @@ from typing import Protocol
 
 from quorate.consensus.commands import Fire, Outcome, Refused
 from quorate.consensus.head_starts import HeadStarts
+from quorate.consensus.leading import Leading
 from quorate.consensus.machine import Machine
 from quorate.consensus.machine.schedule_records import Address, Schedule
 from quorate.consensus.ports import Ports
@@ -33,7 +35,7 @@ LONGEST_REST_S = 60.0
 REVIVE_S = 10.0
 """Between two looks at what stands still because no leader so far could reckon on (it did not know the zone, say)."""
 LOOK_S = 0.25
-"""Between two looks at what is due while some of it rests."""
+"""Between two looks at what is due while some of it rests, or the leader cannot tell the time."""
 
 _parsed = lru_cache(maxsize=1_000)(parse_rule)
 
@@ -49,6 +51,7 @@ class Surroundings(Protocol):
     ports: Ports
     proposer: Proposer
     raft: Raft
+    leading: Leading
     head_starts: HeadStarts
 
     def new_id(self) -> TaskId: ...
@@ -73,9 +76,12 @@ class Occasions:
         due_ms = self._peer.machine.recurring.next_ms()
         if due_ms is None or not self._peer.raft.leading or now < self._look_at:
             return
-        wall_ms = self._peer.ports.clock.wall_ms()
-        if due_ms > wall_ms or len(self._asked) >= AT_ONCE:
+        if due_ms > self._peer.leading.wall_ms() or len(self._asked) >= AT_ONCE:
             return
+        if not self._peer.leading.vouches_for_clock():
+            self._look_at = now + LOOK_S
+            return
+        wall_ms = self._peer.leading.wall_ms()  # as just compared with the others
         due = []
         for schedule in self._peer.machine.recurring.due(wall_ms):
             if schedule.address not in self._asked and self._rests_until(schedule.address) <= now:
@@ -99,7 +105,7 @@ class Occasions:
     def _next_at(self, due_ms: int | None) -> float:
         if due_ms is None:
             return float("inf")
-        wait_ms = due_ms - self._peer.ports.clock.wall_ms()
+        wait_ms = due_ms - self._peer.leading.wall_ms()
         if wait_ms <= 0 and self._asked:
             return float("inf")
         return max(self._now + max(0, wait_ms) / 1000, self._look_at)

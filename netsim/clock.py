@@ -20,7 +20,17 @@ class VirtualClock:
         self._rate = rate
         self._from_world = 0.0
         self._from_own = 0.0
-        self.wall_offset_ms = wall_offset_ms
+        self._offset_ms = self._greatest_offset_ms = wall_offset_ms
+
+    @property
+    def wall_offset_ms(self) -> int:
+        """To set it makes the wall clock jump."""
+        return self._offset_ms
+
+    @wall_offset_ms.setter
+    def wall_offset_ms(self, offset_ms: int) -> None:
+        self._offset_ms = offset_ms
+        self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
 
     @property
     def rate(self) -> float:
@@ -36,7 +46,11 @@ class VirtualClock:
         return self._from_own + (self._world.now - self._from_world) * self._rate
 
     def wall_ms(self) -> int:
-        return WALL_START_MS + self.wall_offset_ms + int(self.monotonic() * 1000)
+        return WALL_START_MS + self._offset_ms + int(self.monotonic() * 1000)
+
+    def furthest_ms(self) -> int:
+        """What the wall clock would show had it stayed as far ahead as it ever was."""
+        return self.wall_ms() - self._offset_ms + self._greatest_offset_ms
 
     def world_time(self, monotonic: float) -> float:
         """The world's second at which this clock shows `monotonic`."""

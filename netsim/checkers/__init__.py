@@ -44,6 +44,7 @@ from quorate.netsim.checkers.sagas import SagaEnd
 from quorate.netsim.checkers.sessions import TrustEndsFirst
 from quorate.netsim.checkers.settling import HEAL_WITHIN_S, HistoriesEqual, ReplicasConverge, TasksEnd
 from quorate.netsim.checkers.staged import StagedWhole
+from quorate.netsim.checkers.stamps import StampsAgreed
 from quorate.netsim.checkers.states import EqualStates, FullStates
 from quorate.netsim.checkers.story import Story
 from quorate.netsim.checkers.streams import EveryEventOnce, ToldTheEnd
@@ -115,6 +116,7 @@ def of_scheduling(world: World, record: Record, ledger: Ledger) -> list[Checker]
     """What holds of the order, the places, the times and the ends of tasks, and of what is kept beside them."""
     return [
         ledger,
+        StampsAgreed(world),
         PauseKept(ledger),
         QuotaKept(ledger),
         ThrottleKept(ledger),

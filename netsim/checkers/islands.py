@@ -4,9 +4,10 @@ Laws:
 - What a site was told is kept by its peer comes to an end in the cluster, or its peer says why not.
 - Without the log a handler begins only where no majority was heard for long, and without a fence.
 - While an island stands as it is, each key of its outboxes is run by one of its peers.
-- A peer that the network keeps from every majority has told its handlers so after `TOLD_WITHIN_S`.
+- A member that the network keeps from every majority of voters has told its handlers so after `TOLD_WITHIN_S`.
 """
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from quorate.consensus.members import majority_of
@@ -133,7 +134,6 @@ class CutOffToldInTime:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._majority = majority_of(world.ids)
         links, machines = world.network.links, world.machines
         self._ways = {
             me: [(machines[other], links[me, other], links[other, me]) for other in world.ids if other != me]
@@ -145,19 +145,19 @@ class CutOffToldInTime:
 
     def step(self, machine: Machine) -> None:
         peer = machine.peer
-        if peer is None or self._reaches_majority(machine.id):
+        if peer is None or peer.raft.removed or self._reaches_majority(machine.id, peer.raft.voters):
             self._reached[machine.id] = self._world.now
             return
         cut_s = min(peer.isolated_s, self._world.now - self._reached.get(machine.id, 0.0))
         if cut_s > TOLD_WITHIN_S + LATE_S and peer.proctor.trusted(peer.now()):
             raise Violation(self.name, f"{machine.id} is cut off for {cut_s:.1f} s, and trusts its session")
 
-    def _reaches_majority(self, me: str) -> bool:
-        seen = 1
+    def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
+        seen = int(me in voters)
         for other, there, back in self._ways[me]:
             if other.peer is not None and not (other.freezes or there.blocked or back.blocked):
-                seen += 1
-        return seen >= self._majority
+                seen += other.id in voters
+        return seen >= majority_of(voters)
 
     def end(self) -> None:
         """Each cut has been judged."""

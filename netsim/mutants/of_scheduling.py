@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus import candidates
 from quorate.consensus.commands import Applied, Fire, Planned, Refused
-from quorate.consensus.lead import LeaderClock
+from quorate.consensus.lead import LeaderClock, Skew
 from quorate.consensus.machine import (
     breakers,
     configurations,
@@ -144,6 +144,11 @@ def keep_resources_when_a_session_ends(patch: Patching) -> None:
 
 
 # --- time ---
+
+
+def believe_the_own_wall_clock(patch: Patching) -> None:
+    """A leader stamps by its wall clock, whatever those of the others show."""
+    patch.setattr(Skew, "own_from_median_ms", lambda *_: 0)
 
 
 def set_the_life_of_the_cluster_back(patch: Patching) -> None:

@@ -186,6 +186,7 @@ _ALL = (
         ("a_peer_restarts_with_all_there_is_of_a_resource",),
         (("scheduling", 0),),
     ),
+    Mutant(s.believe_the_own_wall_clock, "", (), (("calendar", 0),)),
     Mutant(s.set_the_life_of_the_cluster_back, "", (), (("calendar", 0),)),
     Mutant(s.count_deadlines_by_the_life_of_the_cluster, "", (), (("scheduling", 0),)),
     Mutant(s.cancel_a_second_before_the_deadline, "", (), (("scheduling", 0),)),

@@ -52,6 +52,11 @@ QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
 LEADER_DIES = Scenario(
     name="the leader dies", seed=5, seconds=6.0, load=Load(rate=20.0), faults=several("kill", "leader", (2.0,), 2.0)
 )
+CLOCK_AHEAD = Scenario(
+    name="the leader's clock jumps ahead",
+    seconds=5.0,
+    faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
+)
 ALL_DIE = Scenario(
     name="all die at once", seed=5, seconds=6.0, load=Load(rate=20.0), faults=several("kill", "all", (3.0,), 0.5)
 )
@@ -288,6 +293,7 @@ PLANTED = [
     Planted("forgotten_stays_gone", of_keeping.let_history_forget_later, DEMANDING),
     Planted("occasion_once", of_scheduling.fire_without_looking_at_the_occasion, CALENDAR),
     Planted("occasion_once", of_scheduling.lose_the_occasions_of_an_election, CALENDAR),
+    Planted("stamps_agreed", of_scheduling.believe_the_own_wall_clock, CLOCK_AHEAD),
     Planted("times_rise", of_scheduling.set_the_life_of_the_cluster_back, LEADER_DIES),
     Planted("histories_equal", mistakes.stamp_history_by_the_own_clock, QUIET),
     Planted("saga_end", of_groups.undo_from_the_first_step, GROUPED),
