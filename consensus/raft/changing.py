@@ -46,8 +46,10 @@ class Changing:
         """What the leader sees to by itself."""
         if now >= self._goal_until:
             fresh = self._goal_until == float("-inf")
-            self._goal = commit_index if fresh else self._next_goal
-            self._next_goal, self._goal_until = commit_index, now + self._settings.election_min_s
+            # A new leader may not know yet what is committed: all before its own first entry could be.
+            committed = max(commit_index, self._state.first_of_term - 1)
+            self._goal = committed if fresh else self._next_goal
+            self._next_goal, self._goal_until = committed, now + self._settings.election_min_s
         if not self._roster.votes:
             if self.may_change(commit_index):
                 self._hand_on(now)

@@ -154,7 +154,7 @@ class Solo:
             epoch = max(message.epoch for to, message in self.sent if to == frm and isinstance(message, Append))
         term = self.raft.term if term is None else term
         probe = max((message.probe for _, message in self.sent if isinstance(message, Append)), default=0)
-        self.deliver(frm, AppendReply(term, True, match, True, epoch, probe, 0, 0, b""))
+        self.deliver(frm, AppendReply(term, True, match, frm in self.voters, epoch, probe, 0, 0, b""))
 
     def reject(self, frm: str, go_on_after: int, *, epoch: int) -> None:
         self.deliver(frm, AppendReply(self.raft.term, False, go_on_after, True, epoch, 0, 0, 0, b""))

@@ -1,11 +1,13 @@
 """Members come and go while the cluster works."""
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.members import Change, Objection, Role
 from quorate.consensus.ports import PeerId
 from tests.consensus.raft.chaos import Chaos
 from tests.consensus.raft.lab import Node, World
+from tests.consensus.raft.solo import Solo
 
 
 def change(world: World, peer: PeerId, role: Role | None, within_s: float = 20.0) -> Node:
@@ -241,3 +243,25 @@ def test_thirty_peers_follow_three_voters() -> None:
         world.kill(peer)
     write(world, 20)
     assert len(world.acked) == 40
+
+
+def test_a_new_leader_that_does_not_yet_know_what_is_committed_makes_no_voter_of_who_lacks_it() -> None:
+    """After a restart it knows of no commit, and by that measure a learner with next to nothing had caught up."""
+    solo = Solo().founded()
+    solo.become_leader()
+    solo.acknowledge("b", solo.raft.last_index)
+    solo.settle()
+    added = solo.raft.change(Change("d", "voter"))
+    assert isinstance(added, int)
+    for number in range(5):
+        assert solo.raft.propose(b"%d" % number)
+    solo.settle()
+    solo = Solo(disk=solo.disk).greeted()
+    assert solo.raft.on_hello(replace(solo.raft.hello(), peer="d", disk="disk of d")) is None
+    solo.raft.connected("d")
+    solo.become_leader()
+    solo.acknowledge("b", solo.raft.last_index)
+    for held, may_vote in ((added, False), (solo.raft.last_index, True)):
+        solo.acknowledge("d", held)
+        solo.settle()
+        assert solo.raft.is_voter("d") == may_vote
