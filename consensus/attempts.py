@@ -118,13 +118,12 @@ class Surroundings(Protocol):
 
 
 class Attempts:
-    def __init__(self, settings: PeerSettings, ports: Ports, incarnation: int, peer: Surroundings) -> None:
+    def __init__(self, settings: PeerSettings, ports: Ports, peer: Surroundings) -> None:
         self.places = 0
         """Attempts this peer wants to hold now."""
         self._settings = settings
         self._ports = ports
         self._reach = ports.points.reach
-        self._incarnation = incarnation
         self._peer = peer
         self.planner = Planner(settings.me, settings.claim_patience_s, settings.placing, ports.work.places_for)
         self._next = NextInLine()
@@ -149,7 +148,7 @@ class Attempts:
     def free(self) -> int:
         """Places to claim for now, by our own count and by the state's."""
         session = self._peer.machine.sessions.get(self._settings.me)
-        if session is None or session.incarnation != self._incarnation or not self._peer.serving:
+        if session is None or session.incarnation != self._peer.proposer.incarnation or not self._peer.serving:
             return 0
         if not self._peer.proctor.trusted(self._peer.now()):
             return 0
@@ -235,13 +234,13 @@ class Attempts:
                 self.planner.settled(task)
             then()
 
-        command = Claim(self._settings.me, self._incarnation, tuple(wanted))
+        command = Claim(self._settings.me, self._peer.proposer.incarnation, tuple(wanted))
         offer(command, self._peer.now() + CLAIM_DEADLINE_S, settled)
 
     # --- what the log says
 
     def follow(self, events: Sequence[Event]) -> None:
-        me, incarnation, held = self._settings.me, self._incarnation, self._held
+        me, incarnation, held = self._settings.me, self._peer.proposer.incarnation, self._held
         for event in events:
             if not isinstance(event, TaskEvent):
                 continue
@@ -381,7 +380,7 @@ class Attempts:
         current = {
             task.id: task
             for task in machine.running_on(self._settings.me)
-            if task.state is State.RUNNING and task.incarnation == self._incarnation
+            if task.state is State.RUNNING and task.incarnation == self._peer.proposer.incarnation
         }
         for task_id, fence in list(self._held.items()):
             task = current.pop(task_id, None)

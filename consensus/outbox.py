@@ -46,6 +46,7 @@ PASSING = frozenset(
         "quarantined",
         "stale_lookup",
         "stopping",
+        "superseded",
         "too_many_bytes",
         "too_many_tasks",
         "window",

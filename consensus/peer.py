@@ -41,6 +41,7 @@ from quorate.consensus.reactor import Reactor, Sink, Subscription, Woken
 from quorate.consensus.reads import ReadReply, Reads
 from quorate.consensus.receiving import takers
 from quorate.consensus.renewals import Renewals
+from quorate.consensus.renumbering import Renumbering
 from quorate.consensus.saving import Saving
 from quorate.consensus.settings import PeerSettings
 from quorate.consensus.status import Status, status_of
@@ -92,8 +93,8 @@ class Peer:
         settings, life = self.settings, recovery.incarnation
         self.proposer = Proposer(settings.me, life, settings.pending_ops, lambda: self.machine.level)
         self.meter = Meter(self.now())
-        self.proctor = Proctor(self)
-        self.attempts = Attempts(settings, self.ports, life, self)
+        self.proctor = Proctor(self, Renumbering(self).begin)
+        self.attempts = Attempts(settings, self.ports, self)
         self.head_starts = HeadStarts(settings.policy, settings.policies)
         self.foresight = Foresight(settings.recoveries)
         self.submitter = Submitter(self)

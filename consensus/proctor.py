@@ -8,12 +8,22 @@ cluster counts the TTL
 - No two wall clocks are compared.
 """
 
+from collections.abc import Callable
 from typing import Protocol
 
 from msgspec.structs import replace
 
 from quorate.consensus.agenda import Agenda
-from quorate.consensus.commands import CloseSession, Command, Done, OpenSession, Outcome, RenewSession, SessionInfo
+from quorate.consensus.commands import (
+    CloseSession,
+    Command,
+    Done,
+    OpenSession,
+    Outcome,
+    Refused,
+    RenewSession,
+    SessionInfo,
+)
 from quorate.consensus.meter import Meter
 from quorate.consensus.ports import Ports
 from quorate.consensus.proposer import Proposer, Reply
@@ -44,10 +54,12 @@ class Surroundings(Protocol):
 
 
 class Proctor:
-    def __init__(self, peer: Surroundings) -> None:
+    def __init__(self, peer: Surroundings, superseded: Callable[[], None] = lambda: None) -> None:
+        """`superseded`: called when a life that never had a session is refused one for its number."""
         self._peer = peer
         self._settings = peer.settings
-        self._incarnation = peer.proposer.incarnation
+        self._superseded = superseded
+        self._had_session = False
         self._open = False
         self._busy = False
         self._closing = False
@@ -115,8 +127,8 @@ class Proctor:
         assert self._info is not None
         me, ttl_ms = self._settings.me, int(self._settings.session_ttl_s * 1000)
         if self._open:
-            return RenewSession(me, self._incarnation, self._slots, self._peer.meter.load(now))
-        return OpenSession(me, self._incarnation, ttl_ms, self._info)
+            return RenewSession(me, self._peer.proposer.incarnation, self._slots, self._peer.meter.load(now))
+        return OpenSession(me, self._peer.proposer.incarnation, ttl_ms, self._info)
 
     def _offer(self, command: Command, deadline: float, reply: Reply) -> None:
         self._peer.ports.points.reach("session.renew")
@@ -132,16 +144,18 @@ class Proctor:
             self._open = told is self._info  # otherwise it was described anew meanwhile
             lasts = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
             self._trusted_until = max(self._trusted_until, sent_at + lasts)
-            self._was_trusted = True
+            self._was_trusted = self._had_session = True
         else:
             self._open = False
             self._next_at = sent_at + RETRY_S
+            if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self._had_session:
+                self._superseded()
         self._peer.agenda.call_at(self.wake_at())
 
     def close(self, deadline: float, reply: Reply) -> None:
         """Leave in peace: what is still held is put back at once, without counting as a death."""
         self._closing = True
-        self._offer(CloseSession(self._settings.me, self._incarnation), deadline, reply)
+        self._offer(CloseSession(self._settings.me, self._peer.proposer.incarnation), deadline, reply)
 
     def wake_at(self) -> float:
         if self._info is None or self._closing:

@@ -212,6 +212,12 @@ class Proposer:
         for number in [number for number, pending in self.pending.items() if not pending.reserved]:
             self._give_up(number)
 
+    def go_on_as(self, incarnation: int) -> None:
+        """What was said in the earlier name is given up."""
+        self.incarnation = incarnation
+        for number in self.numbers():
+            self._give_up(number)
+
     def _give_up(self, number: int) -> None:
         pending = self.pending.pop(number)
         self._unsent.pop(number, None)

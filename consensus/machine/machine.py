@@ -312,6 +312,11 @@ class Machine:
         """Live tasks by queue and state."""
         return reads.counts(self._store)
 
+    def newest_life(self, peer: str) -> int:
+        """The greatest incarnation in whose name anything was applied; 0: none."""
+        client = self._store.clients.records.get(peer)
+        return 0 if client is None else client.incarnation
+
     def recorded(self, peer: str, incarnation: int, number: int) -> Applied | None:
         """What was told of that operation, if it was applied and its client has not moved on."""
         return self._dedup.recorded(peer, incarnation, number)

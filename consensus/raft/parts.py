@@ -163,7 +163,8 @@ def _next_life(found: Identity | None, given: Given) -> Identity:
 def _first_incarnation(given: Given) -> int:
     """Not 1: a wiped disk forgets how often its peer has lived, and the state still remembers what earlier lives were
     answered under their numbers. Milliseconds and chance make the first life of a folder new, and later than all
-    before, also when a folder is replaced within a second. In bounds until the year 2109."""
+    before, also when a folder is replaced within a second. In bounds until the year 2109. Where the clock
+    was wrong, `consensus/renumbering.py` puts it right."""
     return given.clock.wall_ms() << 6 | given.entropy.getrandbits(6)
 
 

@@ -110,6 +110,11 @@ class Raft(View):
         """This life's incarnation is durable: nothing, not even a hello, may be sent before."""
         return self._awake
 
+    def skip_to(self, incarnation: int, durable: Callable[[], object]) -> None:
+        """Later lives of this folder are numbered from there on."""
+        self._core.standing.update(incarnation=incarnation)
+        self._core.gate.when_durable(durable)
+
     # --- greetings and connections ------------------------------------------------------------------------------------
 
     def hello(self) -> Hello:
@@ -120,7 +125,7 @@ class Raft(View):
             founding=identity.founding,
             peer=self.me,
             disk=identity.disk,
-            incarnation=identity.incarnation,
+            incarnation=self._core.standing.began_as,
             map=self._p.founding.map(),
             wall_ms=self.clock.wall_ms(),
             config=self.config.index,

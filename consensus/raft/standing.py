@@ -26,6 +26,8 @@ from quorate.consensus.raft.roster import Roster
 class Standing:
     def __init__(self, identity: Identity, log: Log, roster: Roster, save: Callable[[Identity], None]) -> None:
         self.identity = identity
+        self.began_as = identity.incarnation
+        """By which other peers know this process, however far the folder has skipped ahead since."""
         self._log = log
         self._roster = roster
         self._save = save

@@ -163,7 +163,7 @@ def attempts_of_a(log: Log, work: Started) -> tuple[Attempts, Surroundings]:
         history=world.machines["a"].history,
     )
     peer = Surroundings(log.machine, settings, ports)
-    attempts = peer.attempts = Attempts(settings, ports, 1, peer)
+    attempts = peer.attempts = Attempts(settings, ports, peer)
     attempts.follow([event for change in log.changes for event in change.events if _starts(event, id_of(1))])
     return attempts, peer
 

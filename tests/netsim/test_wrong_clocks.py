@@ -1,11 +1,14 @@
-"""One wall clock of three is far ahead. What is decided by it can never be taken back, so nothing is."""
+"""One wall clock of three is far off. What is decided by it can never be taken back, so nothing is."""
 
 import pytest
 
 from quorate.consensus.succession import Succession
 from quorate.netsim.clock import WALL_START_MS
+from quorate.netsim.demands import Put
+from quorate.netsim.play import play
+from quorate.netsim.scenario import Fault, Operation, Scenario
 from quorate.scheduling.hlc import wall_ms_of
-from tests.netsim.cluster import answered, cluster, leader_id, running, submit
+from tests.netsim.cluster import answered, cluster, ended_everywhere, leader_id, others, running, submit
 from tests.netsim.test_occasions import occasions, recur, schedule_at
 
 DAY_MS = 86_400_000
@@ -39,3 +42,35 @@ def test_no_occasion_is_passed_over_by_a_clock_that_is_ahead(
     assert schedule_at(world, wrong).missed == 0
     assert len(occasions(world, wrong)) in (12, 13)
     assert world.steps - steps < 3_000, "what is due by the wrong clock keeps nobody busy"
+
+
+def test_a_new_disk_in_a_machine_whose_clock_is_behind_comes_to_work() -> None:
+    """Its lives were numbered below those of the old disk, and all that it said was refused, after any restart too."""
+    world = cluster(seed=20)
+    wiped = others(world, leader_id(world))[0]
+    earlier = running(world, wiped).proposer.incarnation
+    world.wipe(wiped)
+    world.machines[wiped].clock.wall_offset_ms -= DAY_MS
+    peer = world.start(wiped)
+    greets_as = peer.hello().incarnation
+    assert greets_as < earlier
+    assert world.run_until(lambda: peer.proctor.trusted(peer.now()), 5.0)
+    assert peer.hello().incarnation == greets_as, "to its connections it is the same process"
+    asked = submit(world, wiped)
+    assert answered(world, asked, 5.0)
+    assert world.run_until(lambda: ended_everywhere(world, asked.task), 5.0)
+    world.kill(wiped)
+    assert world.start(wiped).proposer.incarnation > peer.proposer.incarnation > earlier
+
+
+def test_what_its_outbox_has_accepted_meanwhile_is_not_refused_for_that() -> None:
+    faults = (
+        Fault(at=2.0, do="clock_jump", on=("c",), amount=-3_000.0),
+        Fault(at=2.0, do="partition", on=("c",), for_s=2.0),
+        Fault(at=2.0, do="disk_slow", on=("c",), amount=0.3),
+        Fault(at=2.1, do="wipe", on=("c",), for_s=0.0),
+    )
+    letter = Operation(at=3.0, do="put", via="c", key="letter", ask=Put())
+    outcome = play(Scenario(seconds=10.0, faults=faults, operations=(letter,)))
+    assert outcome.violation is None
+    assert outcome.report.faults["wipe"] == outcome.report.points["letter.taken"] == 1
