@@ -46,6 +46,7 @@ from quorate.netsim.world import World
 from quorate.scheduling.breaker import BreakerRule
 from quorate.scheduling.calendar import next_ms, parse_rule, utc
 from quorate.scheduling.effects import DeleteValue, PutValue
+from quorate.scheduling.hlc import wall_ms_of
 from quorate.scheduling.recurrence import Recurrence
 from quorate.scheduling.task import NewTask, TaskId
 
@@ -317,7 +318,9 @@ def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:
 
 
 def _next_ms(rule: str, peer: Peer) -> int:
-    return next_ms(parse_rule(rule), utc, peer.ports.clock.wall_ms()) or 0
+    """As the HTTP interface reckons it: a clock that is behind the log brings no occasions of the past."""
+    now_ms = max(peer.ports.clock.wall_ms(), wall_ms_of(peer.machine.stamp))
+    return next_ms(parse_rule(rule), utc, now_ms) or 0
 
 
 def _enough(_outcome: Outcome, _index: int) -> None:

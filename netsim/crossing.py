@@ -45,4 +45,9 @@ def crossed(own: Profile, parents: Sequence[Profile]) -> Profile:
 def _conditions(last_first: Sequence[Profile]) -> Conditions:
     usual = asdict(Conditions())
     said = (pair for parent in last_first for pair in asdict(parent.conditions).items())
-    return Conditions(**{name: value for name, value in said if value != usual[name]})
+    conditions = Conditions(**{name: value for name, value in said if value != usual[name]})
+    if not conditions.regions:
+        return conditions
+    # A task that is kept to a region which lacks its version would wait for ever, and rightly.
+    every = tuple(sorted({version for versions in conditions.versions.values() for version in versions}))
+    return replace(conditions, versions=dict.fromkeys(conditions.versions, every))
