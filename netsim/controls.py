@@ -19,6 +19,7 @@ from quorate.consensus.commands import (
     Done,
     DropSchedule,
     Forget,
+    MakeReady,
     Outcome,
     Pause,
     PauseSchedule,
@@ -54,6 +55,8 @@ CALENDAR = "calendar"
 """The namespace of recurring tasks."""
 VALUES = "default"
 TIDY_S = 0.5
+SUSPECTED_S = 15.0
+"""From the end of the load: by then every death has been counted."""
 OCCASIONS_WITHIN_S = 6.0
 """From the end of the load, until schedules are dropped: by then what is due has been decided."""
 GROUP_TRIES = 20
@@ -250,6 +253,17 @@ class Controls:
         """The load is over."""
         if self._asked:
             self._tidy(self._world.now + OCCASIONS_WITHIN_S, 0)
+        self._world.after(SUSPECTED_S, self._release_suspects)
+
+    def _release_suspects(self) -> None:
+        """A task with which too many peers have died waits for a person, who knows that the faults were to blame."""
+        leader = self._world.leader()
+        if leader is None:
+            return
+        for task in list(leader.machine.tasks.values()):
+            if task.reason == "quarantined" and task.deaths >= leader.machine.limits.poison_limit:
+                leader.call(MakeReady(task.id), leader.now() + self._deadline_s, _enough)
+                self._world.touch(leader.id)
 
     def missing(self) -> str:
         if self.waiting_for - self._groups.keys():

@@ -23,9 +23,10 @@ if TYPE_CHECKING:
     from quorate.netsim.world import World
 
 NEVER = float("inf")
-Sight = tuple[str, int, int, int]
-"""What is seen of a peer from outside: role, term, commit index, the last entry that its state has applied."""
-UNSEEN: Sight = ("", -1, 0, -1)
+Sight = tuple[str, int, int, int, int]
+"""What is seen of a peer from outside: role, term, commit index, the last entry that its state has applied, the
+entry of its configuration."""
+UNSEEN: Sight = ("", -1, 0, -1, 0)
 TOLD_POINTS = {"snapshot.taken": "snapshot", "install.done": "installed"}
 """Fault points that are also events worth telling, by the kind of event."""
 
@@ -130,7 +131,9 @@ class Process:
     # --- work.Watching
 
     def started(self, attempt: Attempt) -> None:
-        world, began = self._world, Began(self._machine.id, self._machine.life, attempt)
+        world, peer = self._world, self._machine.peer
+        trusted = peer is not None and peer.proctor.trusted(peer.now())
+        began = Began(self._machine.id, self._machine.life, attempt, trusted)
         if attempt.fence:
             world.began.append(began)
         else:

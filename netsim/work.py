@@ -36,6 +36,8 @@ class Began(NamedTuple):
     peer: str
     life: int
     attempt: Attempt
+    trusted: bool
+    """Whether its peer trusted its session at that moment; by the end of the step it may no more."""
 
 
 class Ran(NamedTuple):

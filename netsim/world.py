@@ -192,7 +192,7 @@ class World(Lives, Scoped):
         self.steps += 1
         peer.step()
         raft = peer.raft
-        seen = (raft.role, raft.term, raft.commit_index, peer.machine.index)
+        seen = (raft.role, raft.term, raft.commit_index, peer.machine.index, raft.config.index)
         machine.changed = seen != machine.seen
         if machine.changed:
             self._tell(machine, peer, seen)
@@ -211,7 +211,7 @@ class World(Lives, Scoped):
     def _tell(self, machine: Machine, peer: Peer, seen: Sight) -> None:
         """What has changed goes into the trace."""
         before, machine.seen = machine.seen, seen
-        role, term, commit, applied = seen
+        role, term, commit, applied, _ = seen
         if (role, term) != before[:2]:
             self.trace.note(self.now, "role", machine.id, role=role, term=term)
         if commit != before[2]:

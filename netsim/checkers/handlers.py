@@ -89,13 +89,13 @@ class BegunRightly:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
                 raise Violation(self.name, f"{what} without the result of {dependency}, on which it depends")
+        if not began.trusted:
+            raise Violation(self.name, f"{what} without a session it may trust")
         peer = self._progress.now.peer
         if peer is None or (machine.id, machine.life) != (began.peer, began.life):
             return  # its process died in that very step
         if grant.incarnation != peer.proposer.incarnation:
             raise Violation(self.name, f"{what}, which was granted to another life of it")
-        if not peer.proctor.trusted(peer.now()):
-            raise Violation(self.name, f"{what} without a session it may trust")
 
     def end(self) -> None:
         for began in self._untold:

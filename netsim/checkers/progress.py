@@ -69,7 +69,7 @@ class Progress:
 
     def _change(self, seen: Seen, machine: Machine) -> None:
         assert machine.peer is not None
-        role, term, commit, applied = machine.seen
+        role, term, commit, applied, _ = machine.seen
         if term < seen.term:
             raise Violation(self.name, f"{machine.id} went back from term {seen.term} to {term}")
         if commit < seen.commit:

@@ -71,7 +71,7 @@ class VersionKept(Reader):
         self._given[event.task, event.fence] = wanted & has
 
     def end(self) -> None:
-        for peer, _, attempt in self._world.began:
+        for peer, _, attempt, _ in self._world.began:
             wanted = self._given.get((attempt.task, attempt.fence))
             if wanted is not None and attempt.version not in wanted:
                 text = f"{peer} runs {attempt.task} with version {attempt.version!r}, not {_listed(wanted)}"

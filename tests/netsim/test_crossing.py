@@ -1,8 +1,11 @@
 """Features meet in crossed profiles that no other profile brings together."""
 
+import pytest
+
 from quorate.netsim.crossing import crossed
 from quorate.netsim.drawn import DRAWN
 from quorate.netsim.faults.rules import KINDS
+from quorate.netsim.play import run
 from quorate.netsim.profiles import PROFILES
 from quorate.netsim.swarm import draw
 
@@ -23,3 +26,19 @@ def test_a_cross_has_what_each_parent_needs_and_the_first_decides() -> None:
     assert (cross.peers, cross.conditions.spares) == (PROFILES["members"].peers, 2)
     assert cross.conditions.pending_ops == PROFILES["narrow"].conditions.pending_ops
     assert {"member", "overload"} <= set(cross.always)
+
+
+FALSE_ALARMS = {
+    "a removed peer is no island": 60,
+    "a schedule is set by a clock that is behind": 218,
+    "a voter is out and in again between two commits": 264,
+    "an attempt begins in the step in which trust ends": 659,
+    "a region lacks a version": 3014,
+    "five peers die with one task": 3024,
+}
+"""Mistakes of the simulator itself, and the seed that showed each."""
+
+
+@pytest.mark.parametrize("what", FALSE_ALARMS)
+def test_no_promise_is_said_to_be_broken_where(what: str) -> None:
+    run(FALSE_ALARMS[what], CROSSED)

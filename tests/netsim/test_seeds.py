@@ -16,12 +16,14 @@ ESSENTIAL = {
     "five",
     "kill-anywhere",
     "leftovers",
+    "members",
     "overload",
     "pipelining",
     "plain",
     "power",
     "sick-disks",
     "slow-disks",
+    "versions",
 }
 """Each of these goes after a failure of its own; the others mix and narrow them, and get fewer seeds."""
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)}

@@ -58,7 +58,7 @@ def test_a_new_disk_in_a_machine_whose_clock_is_behind_comes_to_work() -> None:
     assert peer.hello().incarnation == greets_as, "to its connections it is the same process"
     asked = submit(world, wiped)
     assert answered(world, asked, 5.0)
-    assert world.run_until(lambda: ended_everywhere(world, asked.task), 5.0)
+    assert world.run_until(ended_everywhere(world, asked.task), 5.0)
     world.kill(wiped)
     assert world.start(wiped).proposer.incarnation > peer.proposer.incarnation > earlier
 

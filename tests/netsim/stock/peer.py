@@ -14,6 +14,7 @@ from pysyncobj.config import SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
+from quorate.consensus.members import Config
 from quorate.consensus.raft.audited import audited_code
 from quorate.consensus.raft.engine import ROLES
 from quorate.netsim.machine import Machine
@@ -207,6 +208,11 @@ class StockPeer:
     @property
     def items(self) -> list[int]:
         return list(vars(self.sync).get("items", ()))
+
+    @property
+    def config(self) -> Config:
+        """Its members never change here."""
+        return Config(0, {})
 
     def is_voter(self, _peer: str) -> bool:
         return True
