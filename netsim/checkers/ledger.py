@@ -26,7 +26,7 @@ from quorate.netsim.violation import Violation
 
 TAGS = frozenset(
     b"finish schedule_set schedule_drop schedule_pause schedule_resume fire trigger namespace pause resume "
-    b"value save reject restore forget configure again begin reconcile propose cast rollout open".split()
+    b"value save reject restore forget configure again begin reconcile propose cast rollout open once".split()
 )
 """Operations that somebody judges by; reading all of them would take as long as the peers take."""
 KEPT = 4_000

@@ -1,13 +1,15 @@
 """The session of one program, kept alive and trusted as our own clients do it.
 
-Law: it is trusted from when an opening or a renewal left, by the program's own clock, for less than the cluster grants.
+Law: it is trusted from when a renewal left, by the program's own clock, for less than the cluster grants.
 """
 
 from collections.abc import Callable
 
-from quorate.consensus.commands import BeginSession, EndSession, Refused
+import msgspec
+
+from quorate.consensus.commands import BeginSession, EndSession, Once, Refused
 from quorate.netsim.checkers.parties import Parties
-from quorate.netsim.parties.asking import Answer, Asking
+from quorate.netsim.parties.asking import Answer, Asking, Told
 from quorate.scheduling.trust import trusted_s
 
 RENEWED_EVERY = 1 / 5
@@ -36,11 +38,12 @@ class Session:
         return self.is_trusted and not self._host.is_dead
 
     def begin(self, then: Callable[[], None]) -> None:
-        def told(answer: Answer) -> None:
+        def renewed(answer: Answer) -> None:
             self._heard(answer)
             then()
 
-        self._asking.call(f"begin {self.name}", BeginSession(self.name, round(self._ttl_s * 1000)), told)
+        command = Once(self.name, msgspec.msgpack.encode(BeginSession(self.name, round(self._ttl_s * 1000))))
+        self._asking.call(f"begin {self.name}", command, lambda _answer: self._renew(renewed))
 
     def end(self, then: Callable[[], None]) -> None:
         """In peace. From now on it is not trusted."""
@@ -50,12 +53,12 @@ class Session:
         self._is_over = True
         self._asking.call(f"end {self.name}", EndSession(self.name), lambda _answer: then())
 
-    def _renew(self) -> None:
+    def _renew(self, told: Told) -> None:
         if not self._is_over:
             self._asking.ask(
                 f"renew {self.name}",
                 lambda peer, deadline, reply: peer.renewals.renew(self.name, deadline, reply),
-                self._heard,
+                told,
             )
 
     def _heard(self, answer: Answer) -> None:
@@ -67,4 +70,4 @@ class Session:
             self._ended()
             return
         self._trusted_until = max(self._trusted_until, answer.sent_at + trusted_s(self._ttl_s))
-        self._host.after(self._ttl_s * RENEWED_EVERY, self._renew)
+        self._host.after(self._ttl_s * RENEWED_EVERY, self._renew, self._heard)

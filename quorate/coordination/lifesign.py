@@ -151,7 +151,12 @@ class LifeSign:
 
     async def _open(self) -> None:
         body = {"ttl": self.ttl_s, "label": label(Path(sys.argv[0]).name)}
-        await self._say(self._call("/v1/sessions", body, {"Idempotency-Key": self._key}))
+        try:
+            await self._say(self._call("/v1/sessions", body, {"Idempotency-Key": self._key}))
+        except NotFound as missing:
+            if missing.kind == "no_session":  # opened by an earlier try, whose answer was lost, and ended since
+                self.gone()
+            raise
         if self._every_s < math.inf:
             self._keeping = asyncio.get_running_loop().create_task(self._keep())
 

@@ -3,8 +3,9 @@
 Law: from that entry on a session has its whole time once more, counted by the life of the cluster.
 """
 
-from quorate.consensus.commands import BeginSession
+from quorate.consensus.commands import BeginSession, Once
 from quorate.consensus.events import ClientSessionEvent
+from quorate.consensus.machine.decoding import read_command
 from quorate.netsim.checkers.ledger import Ledger, Line, Reader
 from quorate.netsim.violation import Violation
 
@@ -17,7 +18,8 @@ class OutageSparesSessions(Reader):
         self._ttls: dict[str, int] = {}
 
     def read(self, line: Line) -> None:
-        for command in line.commands:
+        for said in line.commands:
+            command = read_command(said.command) if isinstance(said, Once) else said
             if isinstance(command, BeginSession):
                 self._ttls[command.id] = command.ttl_ms
         for event in line.events:

@@ -5,11 +5,12 @@ before it asked, less 5 %: the cluster counts from later.
 """
 
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
 
-from quorate.consensus.commands import BeginSession, EndSession
+from quorate.consensus.commands import BeginSession, EndSession, Unknown
 from quorate.consensus.machine.coordination.records import ClientSession, Place
 from quorate.node.http.call import Call
 from quorate.node.http.coordination.model import (
@@ -21,7 +22,8 @@ from quorate.node.http.coordination.model import (
 from quorate.node.http.coordination.parties import keyed_session, session_named
 from quorate.node.http.decode import decode
 from quorate.node.http.model import NothingAsked
-from quorate.node.http.problems import Problem
+from quorate.node.http.once import once
+from quorate.node.http.problems import Problem, from_outcome
 from quorate.node.http.reading import read_point
 from quorate.node.http.service import Service
 from quorate.node.http.told import encode
@@ -30,15 +32,32 @@ HOLDS_TOLD: Final = 1_000
 
 
 async def open_session(service: Service, call: Call) -> web.StreamResponse:
-    """The same Idempotency-Key is the same session, renewed."""
+    """The same Idempotency-Key is the same session, renewed; 404 once it has ended.
+
+    A copy that reaches the log late must not open it again: the next renewal would be done, and its client would trust
+    locks that others hold by then.
+    """
     call.query()
     asked = decode(await call.json_body(), SessionAsked)
     key = call.idempotency_key()
     session = keyed_session(call.principal, key) if key else str(service.peer.new_id())
     command = BeginSession(session, round(asked.ttl * 1000), asked.label, call.principal)
-    index = await service.asking.call(command, call.timeout_s())
+    deadline = service.peer.now() + call.timeout_s()
+    index = await service.asking.call(once(call, command), call.timeout_s())
+    if key:
+        index = await _renewed(service, session, deadline)
     headers = {"Location": f"/v1/sessions/{session}"}
     return service.answers.json(encode(_told(service, session)), status=201, index=index, headers=headers)
+
+
+async def _renewed(service: Service, session: str, deadline: float) -> int:
+    """It has been opened, so no answer may say that nothing was done."""
+    try:
+        return await service.asking.renew(session, max(0.0, deadline - service.peer.now()))
+    except Problem as problem:
+        if problem.status == HTTPStatus.NOT_FOUND:
+            raise
+        raise from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
 
 
 async def get_session(service: Service, call: Call) -> web.StreamResponse:

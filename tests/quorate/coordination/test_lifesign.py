@@ -26,11 +26,13 @@ class SlowPeer:
         """One after the other, and the last from then on."""
         self.asked: list[Call] = []
         self.has_session = True
+        self.first_has_ended = False
 
     async def ask(self, call: Call) -> Answer:
         self.asked.append(call)
         self.now += self.answers_in_s.pop(0) if len(self.answers_in_s) > 1 else self.answers_in_s[0]
-        if call.path.endswith("/renew") and not self.has_session:
+        is_over = self.first_has_ended and call.headers == self.asked[0].headers
+        if is_over or (call.path.endswith("/renew") and not self.has_session):
             raise NotFound(404, {"type": "urn:quorate:problem:no_session"})
         return Answer(200, {}, msgspec.json.encode({"id": "s", "places": 0}))
 
@@ -127,4 +129,12 @@ async def test_a_session_that_the_cluster_has_ended_is_followed_by_another(peer:
     assert (first.has_ended, first.is_trusted, second.is_trusted) == (True, False, True)
     keys = {call.headers["Idempotency-Key"] for call in peer.asked if call.path == "/v1/sessions"}
     assert len(keys) == 2
+    await signs.close()
+
+
+async def test_so_is_one_that_ended_before_its_opening_was_answered(peer: SlowPeer) -> None:
+    peer.first_has_ended = True
+    signs = LifeSigns(peer)  # type: ignore[arg-type]
+    assert (await signs.begin(TTL_S)).is_trusted
+    assert len({call.headers["Idempotency-Key"] for call in peer.asked}) == 2
     await signs.close()
