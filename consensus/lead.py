@@ -67,3 +67,10 @@ class Skew:
         if len(origins) <= voters // 2:
             return 0
         return own - origins[(len(origins) - 1) // 2]
+
+    def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:
+        """The same of another; 0 when it was not heard lately."""
+        at, origin = self._origins.get(peer, (float("-inf"), 0))
+        if now - at >= SKEW_FORGOTTEN_S:
+            return 0
+        return origin - origin_ms(own_wall_ms, now) + self.own_from_median_ms(own_wall_ms, now, voters)

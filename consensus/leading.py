@@ -65,7 +65,7 @@ class Leading:
         self._limits: Limits | None = None
         """Those of the state that were compared last with the cluster file's."""
         self._behind: dict[PeerId, int] = {}
-        self.succession = Succession(peer)
+        self.succession = Succession(peer, self._keeps_time)
 
     def follow(self, leader: PeerId | None, term: int) -> None:
         """Somebody else leads than before, or nobody; or the way to the leader may be another."""
@@ -195,7 +195,7 @@ class Leading:
     # --- wall clocks -------------------------------------------------------------------------------------------------
 
     def wall_ms(self) -> int:
-        """The time of day by which this leader stamps."""
+        """The time of day by which this peer stamps, or would: its own, unless that is known to be ahead."""
         return self._peer.ports.clock.wall_ms() - self._ahead_ms
 
     @property
@@ -211,6 +211,11 @@ class Leading:
         now = peer.now()  # not that of the step, which may have been long: the two clocks are read together
         self.skew_ms = self._skew.own_from_median_ms(peer.ports.clock.wall_ms(), now, len(peer.raft.voters))
         return abs(self.skew_ms) > peer.settings.max_skew_ms and self.succession.hand_on(now, "its clock is off")
+
+    def _keeps_time(self, other: PeerId) -> bool:
+        peer = self._peer
+        off_ms = self._skew.from_median_ms(other, peer.ports.clock.wall_ms(), peer.now(), len(peer.raft.voters))
+        return abs(off_ms) <= peer.settings.max_skew_ms
 
     def _may_stamp(self, now: float) -> bool:
         """Not before a majority has said what time it is: a stamp is for ever."""

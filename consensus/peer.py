@@ -51,7 +51,7 @@ from quorate.consensus.turns import Turns
 from quorate.consensus.upgrading import Upgrading
 from quorate.consensus.whole_state import restored
 from quorate.consensus.wiring import raft_of
-from quorate.scheduling import ulid
+from quorate.scheduling import hlc, ulid
 from quorate.scheduling.task import ENDED, Ending, NewTask, Task, TaskId
 
 LETTING_GO = (Release, Withdraw, EndSession)
@@ -234,6 +234,10 @@ class Peer:
 
     def status(self) -> Status:
         return status_of(self)
+
+    def wall_ms(self) -> int:
+        """The time of day, for what is to stand in the log: not behind that, nor ahead as the own clock may be."""
+        return max(self.leading.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
 
     @property
     def skew_ms(self) -> int:

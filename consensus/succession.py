@@ -7,7 +7,7 @@ Laws:
   better figures: where everybody is slow, everybody stays where he is.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from quorate.consensus.draining import is_drained
@@ -49,7 +49,9 @@ class Surroundings(Protocol):
 
 
 class Succession:
-    def __init__(self, peer: Surroundings) -> None:
+    def __init__(self, peer: Surroundings, keeps_time: Callable[[PeerId], bool]) -> None:
+        """`keeps_time`: false of one whose wall clock is off, and who would therefore hand on at once."""
+        self._keeps_time = keeps_time
         self._peer = peer
         self._rules = peer.settings.leadership
         self._heard: dict[PeerId, Heard] = {}
@@ -88,7 +90,7 @@ class Succession:
 
     def hand_on(self, now: float, why: str) -> bool:
         """To the fittest there is. False: nobody can take over, or a successor is being told already."""
-        able = self.able()
+        able = list(filter(self._keeps_time, self.able())) or self.able()
         return self._tell_best([peer for peer in able if not self._is_slow(peer, now)] or able, why)
 
     def able(self) -> list[PeerId]:
@@ -117,7 +119,7 @@ class Succession:
         heard = self._heard
         return [
             peer
-            for peer in self.able()
+            for peer in filter(self._keeps_time, self.able())
             if peer in heard and not self._is_slow(peer, now) and now - heard[peer].since >= for_s
         ]
 

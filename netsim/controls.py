@@ -47,7 +47,6 @@ from quorate.netsim.world import World
 from quorate.scheduling.breaker import BreakerRule
 from quorate.scheduling.calendar import next_ms, parse_rule, utc
 from quorate.scheduling.effects import DeleteValue, PutValue
-from quorate.scheduling.hlc import wall_ms_of
 from quorate.scheduling.recurrence import Recurrence
 from quorate.scheduling.task import NewTask, TaskId
 
@@ -261,7 +260,7 @@ class Controls:
         if leader is None:
             return
         for task in list(leader.machine.tasks.values()):
-            if task.reason == "quarantined" and task.deaths >= leader.machine.limits.poison_limit:
+            if task.reason == "quarantined":
                 leader.call(MakeReady(task.id), leader.now() + self._deadline_s, _enough)
                 self._world.touch(leader.id)
 
@@ -332,9 +331,7 @@ def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:
 
 
 def _next_ms(rule: str, peer: Peer) -> int:
-    """As the HTTP interface reckons it: a clock that is behind the log brings no occasions of the past."""
-    now_ms = max(peer.ports.clock.wall_ms(), wall_ms_of(peer.machine.stamp))
-    return next_ms(parse_rule(rule), utc, now_ms) or 0
+    return next_ms(parse_rule(rule), utc, peer.wall_ms()) or 0
 
 
 def _enough(_outcome: Outcome, _index: int) -> None:

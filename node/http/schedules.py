@@ -29,7 +29,6 @@ from quorate.node.http.submitting import submitted_by
 from quorate.node.http.told import encode
 from quorate.scheduling.calendar import Rule, Zone, next_ms, parse_rule
 from quorate.scheduling.configuration import Own
-from quorate.scheduling.hlc import wall_ms_of
 from quorate.scheduling.recurrence import MOST_CAUGHT_UP, Recurrence, fits_window
 from quorate.scheduling.task import NewTask, TaskId
 
@@ -66,7 +65,7 @@ async def next_occasions(service: Service, call: Call) -> web.StreamResponse:
     index, headers = await read_point(service, call, asked.get("consistency"))
     schedule = _find(service, namespace, name)
     rule, zone = _rule(schedule.asked.rule), _zone(service, schedule.asked.zone)
-    after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else _now_ms(service)
+    after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.wall_ms()
     told = occasions_told(schedule, rule, zone, after_ms, int(text))
     return service.answers.json(encode(told), index=index, headers=headers)
 
@@ -85,7 +84,7 @@ async def put_schedule(service: Service, call: Call) -> web.StreamResponse:
         found(config, service.peer.machine.configurations, "task.config")
     template = _template(service, call, asked, namespace)
     await check_handlers(service, (asked.task,), ("task.",), call.timeout_s())
-    first_ms = next_ms(rule, zone, _now_ms(service))
+    first_ms = next_ms(rule, zone, service.peer.wall_ms())
     if first_ms is None:
         raise bad("rule", f"{asked.rule!r} never comes again; expected one that does")
     recurrence = Recurrence(
@@ -129,7 +128,7 @@ async def resume_schedule(service: Service, call: Call) -> web.StreamResponse:
     await service.asking.read(call.timeout_s())
     schedule = _find(service, namespace, name)
     rule, zone = _rule(schedule.asked.rule), _zone(service, schedule.asked.zone)
-    first_ms = next_ms(rule, zone, _now_ms(service)) or 0
+    first_ms = next_ms(rule, zone, service.peer.wall_ms()) or 0
     command = ResumeSchedule(namespace, name, schedule.generation, first_ms)
     return await _change(service, call, command, namespace, name)
 
@@ -208,8 +207,3 @@ def _zone(service: Service, name: str) -> Zone:
     if zone is None:
         raise bad("zone", f"got {name!r}, which this peer does not know; expected an IANA name such as Europe/Berlin")
     return zone
-
-
-def _now_ms(service: Service) -> int:
-    """Of this peer's clock, but never before what stands in the log."""
-    return max(service.peer.ports.clock.wall_ms(), wall_ms_of(service.peer.machine.stamp))

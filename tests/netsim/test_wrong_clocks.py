@@ -74,3 +74,30 @@ def test_what_its_outbox_has_accepted_meanwhile_is_not_refused_for_that() -> Non
     outcome = play(Scenario(seconds=10.0, faults=faults, operations=(letter,)))
     assert outcome.violation is None
     assert outcome.report.faults["wipe"] == outcome.report.points["letter.taken"] == 1
+
+
+@pytest.mark.parametrize("off_ms", [DAY_MS, -DAY_MS])
+def test_a_follower_reckons_the_first_occasion_of_a_schedule_by_the_time_of_the_cluster(off_ms: int) -> None:
+    world = cluster(seed=31)
+    wrong = others(world, leader_id(world))[0]
+    world.machines[wrong].clock.wall_offset_ms += off_ms
+    world.run(2.0)
+    assert running(world, wrong).wall_ms() - WALL_START_MS == pytest.approx(world.now * 1000, abs=1_100)
+
+
+@pytest.mark.parametrize("seed", [1, 31])
+@pytest.mark.parametrize("off_ms", [DAY_MS, -DAY_MS])
+def test_two_wrong_clocks_of_five_do_not_hand_on_to_each_other(
+    off_ms: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In the region that is preferred they did, fifty times a second."""
+    world = cluster(seed=seed, peers=5)
+    world.run(2.5)
+    leader = running(world, leader_id(world))
+    wrong, term = (leader.id, others(world, leader.id)[0]), leader.raft.term
+    monkeypatch.setattr(Succession, "_place", lambda _self, peer: int(peer not in wrong))
+    for peer in wrong:
+        world.machines[peer].clock.wall_offset_ms += off_ms
+    world.run(5.0)
+    assert leader_id(world) not in wrong
+    assert leader.raft.term - term <= 5

@@ -319,6 +319,9 @@ class FakePeer:
     def subscribe(self, after: tuple[int, int] | None, sink: Sink) -> Subscription:
         return self.reactor.subscribe(after, sink)
 
+    def wall_ms(self) -> int:
+        return max(self.ports.clock.wall_ms(), self.machine.stamp >> 16)
+
     def status(self) -> Status:
         member = MemberStatus(ME, True, True, "voter", "open", 1, self.http, "", 4, 0, "1")
         away = MemberStatus("b", False, True, "voter", "", 0, "", "", 0, 0, "")
