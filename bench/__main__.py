@@ -89,6 +89,7 @@ def _machine(folder: Path) -> dict[str, object]:
         "cores": os.cpu_count(),
         "load average, 1 min": round(os.getloadavg()[0], 2),
         "idle cores (spinning)": round(probes.idle_cores(), 2),
+        "a Python call, ns": round(probes.call_ns(), 1),
         "fdatasync of 4 KiB, p50 ms": round(probes.flush_ms(folder), 3),
         "loopback round trip, p50 us": round(probes.round_trip_us(), 1),
     }

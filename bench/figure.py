@@ -2,7 +2,8 @@
 
 Law: the floors are those of two idle cores and a disk that flushes in 0.3 ms. On less they scale, by what was measured
 while the figure itself was: rates fall, and times grow, with the share of two cores that was left to us or with how
-much slower the disk flushes, whichever is worse. Bytes, and what the cluster's own timers decide, do not scale.
+much slower the disk flushes, whichever is worse. A rate of `computing` needs no disk, and falls with the cores alone.
+Bytes, and what the cluster's own timers decide, do not scale.
 """
 
 from typing import Literal
@@ -12,7 +13,8 @@ import msgspec
 FLUSH_MS = 0.3
 CORES = 2.0
 
-Kind = Literal["rate", "time", "fixed"]
+Kind = Literal["rate", "computing", "time", "fixed"]
+RATES = ("rate", "computing")
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -43,6 +45,8 @@ class Figure(msgspec.Struct, frozen=True):
     def scaled_floor(self) -> float | None:
         if self.floor is None or self.kind == "fixed":
             return self.floor
+        if self.kind == "computing":
+            return self.floor * min(1.0, self.machine.cores_left / CORES)
         return self.floor * self.machine.share if self.kind == "rate" else self.floor / self.machine.share
 
     @property
@@ -50,7 +54,7 @@ class Figure(msgspec.Struct, frozen=True):
         floor = self.scaled_floor
         if floor is None:
             return ""
-        enough = self.value >= floor if self.kind == "rate" else self.value <= floor
+        enough = self.value >= floor if self.kind in RATES else self.value <= floor
         return "ok" if enough else "short"
 
 
@@ -61,7 +65,7 @@ def number(value: float | None) -> str:
 
 
 def row(figure: Figure) -> str:
-    bound = "" if figure.floor is None else (">= " if figure.kind == "rate" else "<= ")
+    bound = "" if figure.floor is None else (">= " if figure.kind in RATES else "<= ")
     return (
         f"{figure.case:9} {figure.name:62} {number(figure.value):>8} {figure.unit:8}"
         f"{bound + number(figure.floor):>11} {number(figure.scaled_floor):>8}"

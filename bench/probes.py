@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+import timeit
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +18,7 @@ from bench.figure import Machine
 from quorate.node.flush_probe import flush_latency
 
 ROUND_TRIPS = 2_000
+CALLS = 500_000
 SPIN_S = 0.5
 TICKS_S = os.sysconf("SC_CLK_TCK")
 NOT_BUSY = (3, 4)
@@ -60,6 +62,11 @@ def round_trip_us() -> float:
             took.append(time.perf_counter() - began)
     child.wait()
     return sorted(took)[len(took) // 2] * 1e6
+
+
+def call_ns() -> float:
+    """Of an empty Python function, the best of five: tells a slower processor from slower code."""
+    return min(timeit.repeat(lambda: None, number=CALLS, repeat=5)) / CALLS * 1e9
 
 
 def idle_cores() -> float:

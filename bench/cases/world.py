@@ -62,7 +62,13 @@ def world(run: Run) -> Iterator[Figure]:
     each = virtual_s / sum(seed.took_s for seed in told)
     machine = watching.machine
     yield Figure(
-        "world", f"virtual seconds per second, a seed on each of {cores} cores", each * cores, "", machine, 100, "rate"
+        "world",
+        f"virtual seconds per second, a seed on each of {cores} cores",
+        each * cores,
+        "",
+        machine,
+        100,
+        "computing",
     )
     yield Figure("world", "  on one of them", each, "", machine)
     for what, count in (
