@@ -153,13 +153,14 @@ class SimDisk:
             self._queue.clear()
             self._failed(DiskFailure(reason))
             return
-        try:
-            for op in ops:
+        for done, op in enumerate(ops):
+            try:
                 self.executing(op)
-                self._execute(op)
-        except Killed:
-            self._queue.clear()
-            raise
+            except Killed:
+                self._queue.clear()
+                self._broken_off(ops[:done])
+                raise
+            self._execute(op)
         self._sync(ops)
         self.flushes += 1
         self._queue.pop(0)
@@ -168,6 +169,19 @@ class SimDisk:
         self._done(ticket)
         if self._queue and life == self._life:
             self._start()
+
+    def _broken_off(self, done: Sequence[DiskOp]) -> None:
+        """A batch that never finished is durable up to the last sync that left nothing of it in the cache."""
+        cached: set[str] = set()
+        durable = 0
+        for count, op in enumerate(done, 1):
+            if isinstance(op, Write):
+                cached.add(op.name)
+            elif isinstance(op, Sync):
+                cached.discard(op.name)
+                durable = durable if cached else count
+        for tell in self.made_durable:
+            tell(done[:durable])
 
     def _execute(self, op: DiskOp) -> None:
         if type(op) is Write:  # most are
@@ -200,8 +214,10 @@ class SimDisk:
         self._life += 1
         if self._queue:
             _, ops = self._queue[0]
-            for op in ops[: self._entropy.below(len(ops) + 1)]:
+            done = ops[: self._entropy.below(len(ops) + 1)]
+            for op in done:
                 self._execute(op)
+            self._broken_off(done)
         self._queue.clear()
 
     def lose_power(self) -> None:

@@ -7,6 +7,7 @@ soak itself begins no new count, and the repository of somebody who has installe
 import subprocess
 from importlib.metadata import version
 from pathlib import Path
+from zlib import crc32
 
 SIMULATED = ("scheduling", "consensus", "netsim", "pyproject.toml", ":!*.md")
 """As git names paths. `pyproject.toml` says which PySyncObj."""
@@ -14,16 +15,20 @@ TOP = Path(__file__).resolve().parent.parent
 
 
 def revision(top: Path = TOP) -> str:
-    """Twelve digits, with `-dirty` if something has changed since; the version of the package where `top` is no
-    checkout, or git cannot tell.
+    """Twelve digits, and after a `+` a checksum of what has changed since; the version of the package where `top`
+    is no checkout, or git cannot tell.
     """
     if not (top / ".git").exists():
         return version("quorate")
     try:
         commit = _git(top, "log", "-1", "--format=%h", "--abbrev=12")
-        return f"{commit}-dirty" if _git(top, "status", "--porcelain") else commit
+        new = _git(top, "ls-files", "--others", "--exclude-standard").splitlines()
+        changes = _git(top, "diff", "HEAD").encode() + b"".join(
+            name.encode() + (top / name).read_bytes() for name in new
+        )
     except (OSError, subprocess.CalledProcessError):
         return version("quorate")
+    return f"{commit}+{crc32(changes):08x}" if changes else commit
 
 
 def _git(top: Path, *words: str) -> str:

@@ -9,7 +9,8 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from quorate.consensus.commands import Done, SaveCheckpoint, TakeItem, Unknown
+from quorate.consensus.attempts import UNHEARD
+from quorate.consensus.commands import Done, Refused, SaveCheckpoint, TakeItem, Unknown
 from quorate.consensus.ports import Entropy
 from quorate.consensus.questions import Answer, Question
 from quorate.netsim.disk import Schedule
@@ -196,7 +197,7 @@ class SimWork:
 
         def answered(answer: Answer) -> None:
             if not isinstance(answer, Done):
-                if isinstance(answer, Unknown):
+                if isinstance(answer, Unknown) or (isinstance(answer, Refused) and answer.reason in UNHEARD):
                     self._schedule(rule.run_s, self._take, attempt, rule, done)
                 return  # or the attempt is not the current one any more: its fence is stale
             if done:

@@ -122,7 +122,7 @@ def of_scheduling(world: World, record: Record, ledger: Ledger) -> list[Checker]
         ThrottleKept(ledger),
         ResourcesKept(world, ledger),
         VersionKept(world, ledger),
-        NoStarvation(ledger),
+        NoStarvation(world, ledger),
         DeadlineKept(ledger),
         OccasionOnce(world, ledger),
         HandledOnce(ledger),

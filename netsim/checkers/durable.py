@@ -1,7 +1,7 @@
 """What stands durable on each machine's disk, by its own reading of every batch that was flushed.
 
 Laws:
-- Only bytes of finished batches count: what a peer believes, or holds in memory, is not asked.
+- Only bytes that were synced count: what a peer believes, or holds in memory, is not asked.
 - An entry is known by its index, its term and a fingerprint of its bytes.
 """
 

@@ -3,6 +3,7 @@
 Law: while a namespace has ready tasks that nothing keeps back, others are granted no more between two of its own than
 the promise allows: what all peers can take in two scheduling rounds, and, since it may have had all places of a peer
 at once while nobody else waited, as many turns of each that waits now; more where their weights are greater.
+Once a fault has struck, a task may first be left to its favourites, who may be away, for as long as peers are patient.
 """
 
 from quorate.consensus.commands import Pause, Resume, SetNamespace, SetRollout
@@ -11,6 +12,7 @@ from quorate.netsim.checkers.ledger import Ledger, Line, Reader
 from quorate.netsim.rounds import ROUNDS
 from quorate.netsim.violation import Violation
 from quorate.netsim.work import PLACES
+from quorate.netsim.world import World
 from quorate.scheduling.task import State, TaskId
 
 MOST_PEERS = 5
@@ -20,8 +22,11 @@ GRANTS = ROUNDS * MOST_PEERS * PLACES
 class NoStarvation(Reader):
     name = "no_starvation"
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)
+        self._world = world
+        self._since: dict[str, float] = {}
+        """When each was first passed over."""
         self._ready: dict[str, set[TaskId]] = {}
         """Plain tasks, by namespace."""
         self._passed: dict[str, float] = {}
@@ -73,11 +78,18 @@ class NoStarvation(Reader):
         for space, ready in self._ready.items():
             if space == to or not ready or space in self._limited:
                 continue
+            if space not in self._passed:
+                self._passed[space], self._since[space] = 0.0, self._world.now
             share = min(1.0, self._weights.get(space, 1) / self._weights.get(to, 1))
-            self._passed[space] = passed = self._passed.get(space, 0.0) + share
-            if passed > GRANTS + PLACES * sum(map(bool, self._ready.values())):
+            self._passed[space] = passed = self._passed[space] + share
+            if passed > GRANTS + PLACES * sum(map(bool, self._ready.values())) and not self._is_left_to_others(space):
                 raise Violation(
                     self.name,
                     f"entry {at} grants {event.task} of {to}; {len(ready)} ready tasks of {space} have seen "
                     f"{passed:.0f} grants to others since its last one",
                 )
+
+    def _is_left_to_others(self, space: str) -> bool:
+        world = self._world
+        patience_s = world.settings_of(world.ids[0]).claim_patience_s * (len(world.ids) - 1)
+        return bool(world.struck) and world.now - self._since[space] <= patience_s

@@ -1,12 +1,13 @@
 """Retries are kept: a task fails for good only when its rule says so.
 
 Law: counted in the log, an attempt that failed is tried again until the retries of the task are used up, and not once
-more.
+more. No task is quarantined before as many of its attempts were lost as `poison_limit` says.
 """
 
 from collections import Counter
 
 from quorate.consensus.events import TaskEvent
+from quorate.netsim.checkers.attempts import LOST
 from quorate.netsim.checkers.checker import Looks
 from quorate.netsim.checkers.story import Story
 from quorate.netsim.machine import Machine
@@ -25,12 +26,15 @@ class RetriesKept:
     def __init__(self, story: Story) -> None:
         self._story = story
         self._retried: Counter[TaskId] = Counter()
+        self._lost: Counter[TaskId] = Counter()
         self._failing: set[TaskId] = set()
         """Those whose failure handler is at work."""
 
-    def step(self, machine: Machine) -> None:  # noqa: ARG002 - the story is of all
+    def step(self, machine: Machine) -> None:
         for at, event in self._story.tasks:
-            if event.kind == "again":
+            if event.kind in LOST:
+                self._judge_lost(at, event, machine)
+            elif event.kind == "again":
                 self._retried[event.task] = 0
                 self._failing.discard(event.task)
             elif event.kind == "failing":
@@ -43,6 +47,13 @@ class RetriesKept:
                 self._judge(at, event)
             elif event.state is State.FAILED:
                 self._judge(at, event)
+
+    def _judge_lost(self, at: int, event: TaskEvent, machine: Machine) -> None:
+        assert machine.peer is not None
+        self._lost[event.task] += 1
+        lost, limit = self._lost[event.task], machine.peer.machine.limits.poison_limit
+        if event.kind == "quarantined" and lost < limit:
+            raise Violation(self.name, f"entry {at} quarantines {event.task} after {lost} lost attempts of {limit}")
 
     def _judge(self, at: int, event: TaskEvent) -> None:
         retry, retried = event.record.retry, self._retried[event.task]

@@ -25,7 +25,8 @@ def begin_without_a_trusted_session(patch: Patching) -> None:
 
     def start_trusting(self: Attempts, task: Task, fence: int) -> None:
         trusted = Proctor.trusted
-        Proctor.trusted = always(True)  # type: ignore[method-assign]  # for this one call
+        lies = iter([True])  # to the first who asks: the world, which asks next, hears the truth
+        Proctor.trusted = lambda self, now: next(lies, False) or trusted(self, now)  # type: ignore[method-assign]  # for this one call
         start(self, task, fence)
         Proctor.trusted = trusted  # type: ignore[method-assign]  # as it was
 

@@ -8,7 +8,17 @@ from quorate.consensus.attempts import Attempts
 from quorate.consensus.commands import Applied, Claim, Done, Finish, Outcome, Refused
 from quorate.consensus.gap import HistoryGap
 from quorate.consensus.lead import LeaderClock
-from quorate.consensus.machine import Machine, dependants, derived, moves, operations, sessions, staging
+from quorate.consensus.machine import (
+    Machine,
+    deaths,
+    dependants,
+    derived,
+    failing,
+    moves,
+    operations,
+    sessions,
+    staging,
+)
 from quorate.consensus.machine import attempts as machine_attempts
 from quorate.consensus.machine import submit as machine_submit
 from quorate.consensus.machine.store import Store
@@ -38,6 +48,11 @@ def forget_the_fence_check(patch: Patching) -> None:
         return finish(store, replace(command, fence=task.fence) if task is not None else command)
 
     patch.setitem(operations.APPLY, Finish, finish_any)
+
+
+def quarantine_at_the_first_death(patch: Patching) -> None:
+    """Whatever ran on a peer that died is taken to have killed it."""
+    patch.setattr(deaths, "lose", lambda store, task, _failure, detail: failing.lose(store, task, "poison", detail))
 
 
 def claim_without_compare(patch: Patching) -> None:

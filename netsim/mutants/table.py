@@ -186,6 +186,7 @@ _ALL = (
         ("a_peer_restarts_with_all_there_is_of_a_resource",),
         (("scheduling", 0),),
     ),
+    Mutant(w.quarantine_at_the_first_death, "", (), (("kill-anywhere", 0),)),
     Mutant(s.believe_the_own_wall_clock, "", (), (("calendar", 0),)),
     Mutant(s.set_the_life_of_the_cluster_back, "", (), (("calendar", 0),)),
     Mutant(s.count_deadlines_by_the_life_of_the_cluster, "", (), (("scheduling", 0),)),

@@ -33,6 +33,9 @@ FALSE_ALARMS = {
     "a schedule is set by a clock that is behind": 218,
     "a voter is out and in again between two commits": 264,
     "an attempt begins in the step in which trust ends": 659,
+    "a worker of a pool reaches no majority": 1151,
+    "a process dies behind the syncs of its first batch": 1175,
+    "the favourites of a task are frozen": 2426,
     "a region lacks a version": 3014,
     "five peers die with one task": 3024,
 }

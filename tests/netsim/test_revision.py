@@ -25,7 +25,10 @@ def test_only_a_change_to_what_is_simulated_begins_a_new_count(tmp_path: Path) -
     first = committed(tmp_path, "consensus/peer.py")
     assert committed(tmp_path, "docs/soak.json") == committed(tmp_path, "consensus/DESIGN.md") == first
     (tmp_path / "consensus/new.py").touch()
-    assert revision(tmp_path) == f"{first}-dirty"
+    changed = revision(tmp_path)
+    assert changed.startswith(f"{first}+")
+    (tmp_path / "consensus/peer.py").write_text("mended")
+    assert revision(tmp_path) != changed
     assert not committed(tmp_path, "consensus/new.py").startswith(first)
 
 
