@@ -205,6 +205,13 @@ def test_promise_4_a_wall_clock_that_jumps_an_hour_takes_nothing_from_anybody(ju
     submitted = [submit(world, peer) for peer in world.ids]
     assert world.run_until(lambda: sum(running(world, p).attempts.held for p in world.ids) == 3, 5.0)
     world.machines[leader_id(world)].clock.wall_offset_ms += jump_ms
+    world.run(3.0)
+    # That leader has handed on before it wrote anything. One that has nobody to hand on to goes on writing.
+    leader = running(world, leader_id(world))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(leader.leading.succession, "able", list)
+        world.machines[leader.id].clock.wall_offset_ms += jump_ms
+        world.run(3.0)
     for asked in submitted:
         assert world.run_until(ended_everywhere(world, asked.task), 30.0)
     assert [ran.attempt for ran in world.ran] == [1, 1, 1]
