@@ -325,13 +325,15 @@ def test_hasty_programs_cost_patient_ones_no_renewal_where_disks_are_slow() -> N
     world = cluster(seed=23)
     peer = running(world, others(world, leader_id(world))[0])
     for machine in world.machines.values():
-        machine.disk.flush_s = (0.3, 0.3)
+        machine.disk.flush_s = (0.45, 0.45)
     answered_at: list[int] = []
     for number in range(25):
         peer.renewals.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
+        world.touch(peer.id)
+        world.run(0.1)
         peer.renewals.renew(f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index))
         world.touch(peer.id)
-        world.run(0.2)
+        world.run(0.1)
     world.run(3.0)
     assert len(answered_at) == 25
     assert all(answered_at), "each by an entry of the log"
