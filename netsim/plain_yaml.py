@@ -42,7 +42,7 @@ class _Loader(yaml.SafeLoader):
 
     yaml_implicit_resolvers = {}  # noqa: RUF012 - the class attribute PyYAML asks for, filled below
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         event = self.peek_event()  # type: ignore[no-untyped-call]  # PyYAML has no types there
         if getattr(event, "anchor", None) is not None:
             name = f"{'*' if self.check_event(yaml.AliasEvent) else '&'}{event.anchor}"
