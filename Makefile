@@ -1,7 +1,7 @@
 # Everything runs from .venv, which `make venv` makes and every other target asks for.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv check test bench demo up soak stock formats clean
+.PHONY: help venv upgrade check test bench demo up soak stock formats clean
 
 BIN := .venv/bin
 SOAK_S ?= 600
@@ -18,8 +18,11 @@ help: ## what can be made
 
 venv: .venv/.installed ## the virtual environment, with Quorate in it (PYTHON=... chooses the interpreter)
 
-.venv/.installed: pyproject.toml .ci/venv
+.venv/.installed: pyproject.toml .ci/venv .ci/constraints.txt
 	@PYTHON="$(PYTHON)" .ci/venv
+
+upgrade: ## make .venv anew with the newest versions allowed, and pin those (then: make test)
+	@PYTHON="$(PYTHON)" .ci/pin
 
 check: venv ## style, types and layers
 	@$(BIN)/ruff check --quiet .
