@@ -23,6 +23,7 @@ import structlog
 from quorate.consensus.commands import Cancel, Outcome, Refused
 from quorate.node.boot import Node
 from quorate.node.config import load
+from quorate.node.garbage import keep_out_of_garbage_collection
 from quorate.scheduling.task import TaskId
 
 PROBE_S = 0.005
@@ -143,7 +144,7 @@ class Wishes:
 async def serve(file: Path, peer_id: str) -> None:
     loop = asyncio.get_running_loop()
     node = Node(load(file, peer_id), peer_id)
-    await node.start()
+    await node.start(keep_out_of_garbage_collection)
     wishes = Wishes(node, loop)
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

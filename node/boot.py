@@ -9,7 +9,6 @@ Laws:
 """
 
 import asyncio
-import gc
 import sys
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -66,10 +65,6 @@ SIZING_S = 0.2
 PRUNE_S = 5.0
 DOOR_S = 0.5
 """How soon newcomers may ask after there is an invitation."""
-GC_THRESHOLDS = (10_000, 20, 50)
-"""Requests and operations leave no cycles behind, so looking for some after every 700 new objects, as Python does,
-finds nothing: 9 to 13 % of a busy peer's CPU time, 4 % with these.
-"""
 MIB = 1024 * 1024
 LAG_WINDOW_S = 5.0
 LAG_READY_MS = 1_000.0
@@ -110,11 +105,11 @@ class Node:
         self._undo: list[Callable[[], object]] = []
         self._stopping = False
 
-    async def start(self) -> Recovery:
+    async def start(self, loaded: Callable[[], None] = lambda: None) -> Recovery:
         """Raises what names the cause when the folder, a port or a certificate cannot be used; nothing is left running
-        then."""
+        then. `loaded` is called when the folder has been read, before anybody waits for this peer's answers."""
         try:
-            return await self._start()
+            return await self._start(loaded)
         except BaseException:
             for undo in reversed(self._undo):
                 result = undo()
@@ -122,7 +117,7 @@ class Node:
                     await result
             raise
 
-    async def _start(self) -> Recovery:
+    async def _start(self, loaded: Callable[[], None]) -> Recovery:
         loop = self._loop
         self._tls = LiveTls(self.config, self.me.id) if self.config.tls is not None else None
         self.disk = self._open_storage(self.me.data, loop, self._flushed, self._disk_failed)
@@ -146,7 +141,7 @@ class Node:
         self.peer = Peer(self.settings, ports, found=self._found)
         recovery = self.peer.open()
         self.arrival = Arrival(recovery.kind, self.peer.status, self._way, self.peer.now)
-        _keep_out_of_garbage_collection()
+        loaded()
         self.shell = Shell(loop, self.peer, self._step_failed)
         self._undo.append(self.shell.stop)
         self.peer.describe(self._session_info())
@@ -368,13 +363,6 @@ def _look_for_modules_beside(config: ClusterConfig) -> None:
     folder = str(Path(config.source.file).absolute().parent)
     if config.modules and folder not in sys.path:
         sys.path.insert(0, folder)
-
-
-def _keep_out_of_garbage_collection() -> None:
-    """What was loaded lives long: a full collection need not walk it each time (it would stall the loop)."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
 
 
 def admitted(turned_away: str, *, leads: bool) -> Check:

@@ -23,6 +23,7 @@ from quorate.node.boot import Node
 from quorate.node.certificate import Untrusted
 from quorate.node.config import ClusterConfig
 from quorate.node.folder_lock import FolderInUseError
+from quorate.node.garbage import keep_out_of_garbage_collection
 from quorate.node.history.file import HistoryError
 from quorate.node.plugins import BadPlugin
 from quorate.node.registry import DuplicateHandler, UnusableModule
@@ -85,7 +86,7 @@ async def _run(config: ClusterConfig, peer_id: str, found: bool) -> int:
     asked = asyncio.ensure_future(_asked_to_stop())
     await asyncio.sleep(0)  # the signals are ours from here on
     node = Node(config, peer_id, found=found)
-    starting = asyncio.ensure_future(node.start())
+    starting = asyncio.ensure_future(node.start(keep_out_of_garbage_collection))
     await asyncio.wait([starting, asked], return_when=FIRST_COMPLETED)
     if asked.done() and starting.cancel():
         await asyncio.wait([starting])

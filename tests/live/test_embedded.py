@@ -1,12 +1,14 @@
 """A peer inside somebody's own program, on its loop or on a thread of its own."""
 
 import ast
+import gc
 import os
 import signal
 import socket
 import subprocess
 import sys
 import threading
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -92,6 +94,22 @@ def test_a_peer_on_a_thread_leaves_the_program_as_it_was(alone: LiveCluster) -> 
     eventually(lambda: not ours(), 10.0, f"no thread of ours: {ours()}")
     with socket.create_server(("127.0.0.1", alone.http_port["a"])):
         assert True, "the port is free"
+
+
+def test_the_garbage_of_the_program_is_collected_as_before(alone: LiveCluster) -> None:
+    """Also what was in use when the peer started."""
+
+    class Cycle:
+        def __init__(self) -> None:
+            self.itself = self
+
+    cycle, thresholds = Cycle(), gc.get_threshold()
+    left = weakref.ref(cycle)
+    with quorate.Peer(alone.file, "a"):
+        del cycle
+        gc.collect()
+        assert left() is None
+        assert gc.get_threshold() == thresholds
 
 
 def ours() -> list[str]:
