@@ -10,12 +10,12 @@ A package offers one so:
     nearest-cache = "shop.placement:nearest_cache"
 """
 
-import inspect
 import re
 from collections.abc import Iterable
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
 
+from quorate.scheduling.handler import signature_of
 from quorate.scheduling.strategies import BUILT_IN
 
 NAME_FORM: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
@@ -130,7 +130,7 @@ def _loaded(kind: Kind, point: EntryPoint) -> Any:
 
 def _can_take(called: Any, count: int) -> bool:
     try:
-        signature = inspect.signature(called)
+        signature = signature_of(called)
     except (TypeError, ValueError):
         return True  # written in C: it does not say
     try:

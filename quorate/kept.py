@@ -4,6 +4,7 @@ Law: every change leaves with a key of its own, so that every repetition is the 
 same calls, which stand here once.
 """
 
+import builtins
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -181,7 +182,7 @@ class Values:
         number: int = self._run(lambda calls: count_value(calls, key, delta, namespace))
         return number
 
-    def older(self, key: str, *, namespace: str = DEFAULT) -> list[OlderValue]:
+    def older(self, key: str, *, namespace: str = DEFAULT) -> builtins.list[OlderValue]:
         """What it was before, the latest first, as far as it was `put` with `older`."""
         found: list[OlderValue] = self._run(lambda calls: older_values(calls, key, namespace))
         return found

@@ -3,6 +3,7 @@
 Law: a letter says who has it: `waiting` is on the disk of one peer, `taken` on those of a majority.
 """
 
+import builtins
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from typing import Any
@@ -105,7 +106,7 @@ class Outbox:
         told: LetterInfo = self._run(lambda calls: put(calls, task))
         return told
 
-    def list(self) -> list[LetterInfo]:
+    def list(self) -> builtins.list[LetterInfo]:
         """The oldest first."""
         told: list[LetterInfo] = self._run(letters)
         return told
@@ -130,7 +131,7 @@ class AsyncOutbox:
         """Submit a task object: to the cluster if it can be reached, else into the outbox."""
         return await put(self._calls, task)
 
-    async def list(self) -> "list[LetterInfo]":
+    async def list(self) -> builtins.list[LetterInfo]:
         """The oldest first."""
         return await letters(self._calls)
 

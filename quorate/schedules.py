@@ -4,6 +4,7 @@ Law: a schedule is set as a whole and may be set again; a trigger carries a key,
 do the same calls, which stand here once.
 """
 
+import builtins
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
@@ -175,7 +176,7 @@ class Schedules:
         told: ScheduleInfo = self._run(lambda calls: get_schedule(calls, name, namespace))
         return told
 
-    def list(self, namespace: str | None = None) -> list[ScheduleInfo]:
+    def list(self, namespace: str | None = None) -> builtins.list[ScheduleInfo]:
         """By name; of all namespaces without one."""
         told: list[ScheduleInfo] = self._run(lambda calls: list_schedules(calls, namespace))
         return told
@@ -231,7 +232,7 @@ class AsyncSchedules:
     async def get(self, name: str, *, namespace: str = DEFAULT) -> ScheduleInfo:
         return await get_schedule(self._calls, name, namespace)
 
-    async def list(self, namespace: str | None = None) -> list[ScheduleInfo]:
+    async def list(self, namespace: str | None = None) -> builtins.list[ScheduleInfo]:
         """By name; of all namespaces without one."""
         return await list_schedules(self._calls, namespace)
 

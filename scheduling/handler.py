@@ -7,6 +7,7 @@ different ones.
 
 import inspect
 import re
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
@@ -84,7 +85,7 @@ class Handler:
             check_declared(self.islands, idempotent=self.idempotent)
         except BadRule as bad:
             raise ValueError(f"{bad.field} of handler {self.name!r}: {bad}") from None
-        signature = inspect.signature(self.function)
+        signature = signature_of(self.function)
         by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
         named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]
         object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
@@ -122,6 +123,15 @@ class Handler:
             self.signature.bind(*positions, **keywords)
         except TypeError as error:
             raise BadArguments(f"{self.name}{self.signature}: {error}") from None
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """As `inspect.signature`, but an annotation may name what only a type checker imports (PEP 649)."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 class Declared:

@@ -143,6 +143,33 @@ def test_no_file_is_longer_than_can_be_read_in_one_go() -> None:
     assert not needless, f"no longer long, so take them out of LONG_FILES: {needless}"
 
 
+def hidden_in_annotations(kind: ast.ClassDef) -> Iterator[ast.Name]:
+    """Names in the annotations of its fields and methods that a field or method bears too."""
+    fields = [node for node in kind.body if isinstance(node, ast.AnnAssign)]
+    methods = [node for node in kind.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    parameters = [node for method in methods for node in ast.walk(method.args) if isinstance(node, ast.arg)]
+    members = {dotted_name(field.target) for field in fields} | {method.name for method in methods}
+    annotations = [
+        *(field.annotation for field in fields),
+        *(parameter.annotation for parameter in parameters),
+        *(method.returns for method in methods),
+    ]
+    for annotation in filter(None, annotations):
+        yield from (node for node in ast.walk(annotation) if isinstance(node, ast.Name) and node.id in members)
+
+
+def test_an_annotation_means_the_same_whenever_it_is_evaluated() -> None:
+    """From Python 3.14 on that is when its class is complete (PEP 649): beside a method `list`, `list[int]` raises."""
+    hidden = [
+        f"{relative(path)}:{name.lineno}: {name.id}"
+        for path in code_files()
+        for kind in definitions(path)
+        if isinstance(kind, ast.ClassDef)
+        for name in hidden_in_annotations(kind)
+    ]
+    assert not hidden, f"call the type by another name, such as `builtins.list`: {hidden}"
+
+
 def test_tests_wait_for_facts_and_never_sleep_for_luck() -> None:
     def sleeps(path: Path) -> Iterator[str]:
         for name, call in calls(path):

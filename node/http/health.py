@@ -15,6 +15,7 @@ from quorate.node.http import regions
 from quorate.node.http.answers import TEXT
 from quorate.node.http.call import Call
 from quorate.node.http.problems import bad
+from quorate.node.http.regions import RegionTold
 from quorate.node.http.service import Service
 from quorate.node.http.told import encode
 from quorate.scheduling.task import State
@@ -103,7 +104,7 @@ class ClusterTold(msgspec.Struct):
     island: Sequence[str]
     level: int
     next_level: int
-    regions: Sequence[regions.RegionTold]
+    regions: Sequence[RegionTold]
 
 
 async def get_cluster(service: Service, call: Call) -> web.StreamResponse:

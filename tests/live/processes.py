@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
 import urllib.error
@@ -77,7 +76,7 @@ class LiveCluster:
         path = self.folder / f"{peer}.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
-    def signal(self, peer: str, number: signal.Signals) -> None:
+    def signal(self, peer: str, number: int) -> None:
         self.processes[peer].send_signal(number)
 
     def kill(self, *peers: str) -> None:
@@ -109,7 +108,8 @@ class LiveCluster:
             with urllib.request.urlopen(request, timeout=timeout_s) as answer:
                 return answer.status, _decoded(answer.read())
         except urllib.error.HTTPError as error:
-            return error.code, _decoded(error.read())
+            with error:
+                return error.code, _decoded(error.read())
         except OSError:
             return 0, None
 

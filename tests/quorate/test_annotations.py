@@ -1,0 +1,29 @@
+"""From Python 3.14 on, an annotation may name what only a type checker imports (PEP 649)."""
+
+import runpy
+import sys
+from pathlib import Path
+
+import pytest
+
+from quorate.scheduling.handler import BadArguments
+
+MODULE = """
+from typing import TYPE_CHECKING
+import quorate
+if TYPE_CHECKING:
+    from shop import Order
+
+@quorate.task("shop.ship")
+def ship(order: Order) -> Order:
+    return order
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python itself refuses such a module before 3.14")
+def test_a_handler_may_be_annotated_with_what_is_not_imported(tmp_path: Path) -> None:
+    (tmp_path / "shipping.py").write_text(MODULE)
+    handler = runpy.run_path(str(tmp_path / "shipping.py"))["ship"].handler
+    handler.check({"order": 1})
+    with pytest.raises(BadArguments, match="missing a required argument: 'order'"):
+        handler.check({})
