@@ -55,7 +55,8 @@ class TlsCluster(LiveCluster):
             with urllib.request.urlopen(request, timeout=timeout_s, context=self.context(holder)) as answer:
                 return answer.status, decoded(answer.read())
         except urllib.error.HTTPError as error:
-            return error.code, decoded(error.read())
+            with error:
+                return error.code, decoded(error.read())
         except OSError:
             return 0, None
 

@@ -21,6 +21,11 @@ from quorate.node.folder_lock import FolderInUseError, FolderLock
 from quorate.node.kernel_flush import KernelFlush
 from tests.polling import eventually_async
 
+HAS_FLUSHING_WRITES = hasattr(os, "RWF_DSYNC")
+"""Not a Python that was built for old C libraries, as conda's are."""
+FLUSHED_APPEND = ["pwritev"] if HAS_FLUSHING_WRITES else ["pwrite", "fdatasync"]
+of_flushing_writes = pytest.mark.skipif(not HAS_FLUSHING_WRITES, reason="this Python was built without RWF_DSYNC")
+
 
 class Recording(OsFiles):
     """The real files, with a log of calls, a gate to hold the flusher at, and a fault per call name."""
@@ -166,6 +171,7 @@ async def test_a_flushed_batch_is_what_a_reader_finds(shell: Shell) -> None:
     assert shell.disk.read("b") == b"\0\0\0"
 
 
+@of_flushing_writes
 async def test_a_plain_append_is_one_system_call(threaded: Shell) -> None:
     await threaded.run(Create("journal", 1000))
     threaded.files.calls.clear()
@@ -195,7 +201,7 @@ async def test_waiting_appends_to_one_file_share_one_flush_and_are_reported_in_o
     threaded.files.gate.set()
     await within(lambda: len(threaded.tickets) == 51)
     assert threaded.tickets == list(range(1, 52))
-    assert threaded.files.calls.count("pwritev") <= 2
+    assert threaded.files.calls.count(FLUSHED_APPEND[-1]) in (1, 2)
     assert threaded.disk.read_at("journal", 0, 150) == b"".join(b"%03d" % n for n in range(50))
 
 
@@ -208,7 +214,7 @@ async def test_batches_of_different_files_are_never_merged(threaded: Shell) -> N
         threaded.disk.submit(3 + 2 * n, [Write("vote", n, b"v")])
     threaded.files.gate.set()
     await within(lambda: len(threaded.tickets) == 7)
-    assert threaded.files.calls == ["pwritev"] * 6
+    assert threaded.files.calls == FLUSHED_APPEND * 6
 
 
 async def test_short_writes_are_continued(shell: Shell) -> None:
@@ -247,12 +253,13 @@ async def test_the_first_error_is_told_once_and_nothing_is_done_afterwards(
 async def test_a_failed_flush_is_never_tried_again(threaded: Shell) -> None:
     await threaded.run(Create("journal", 100))
     threaded.files.calls.clear()
-    threaded.files.faults["pwritev"] = errno.EIO
+    threaded.files.faults[FLUSHED_APPEND[-1]] = errno.EIO
     await threaded.run(Write("journal", 0, b"1"))
-    assert threaded.files.calls == ["pwritev"]
+    assert threaded.files.calls == FLUSHED_APPEND
     assert threaded.tickets == [1]
 
 
+@of_flushing_writes
 async def test_a_kernel_without_flushing_writes_gets_a_flush_of_its_own(threaded: Shell) -> None:
     await threaded.run(Create("journal", 100))
     threaded.files.calls.clear()
@@ -362,7 +369,7 @@ async def test_a_flush_the_kernel_reports_as_failed_ends_the_disk(handed: Shell,
 async def test_where_the_kernel_says_not_now_the_thread_flushes(handed: Shell, by_hand: HandFlush) -> None:
     by_hand.refuses = True
     await handed.run(Write("journal", 0, b"abc"))
-    assert handed.files.calls == ["pwrite", "pwritev"]
+    assert handed.files.calls == ["pwrite", *FLUSHED_APPEND]
     assert handed.disk.read_at("journal", 0, 3) == b"abc"
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+from contextlib import closing
 from threading import Event
 from typing import Any
 
@@ -93,7 +94,7 @@ async def test_a_page_is_full_though_many_of_its_rows_were_just_forgotten(shelf:
 
 
 def stored(shelf: Shelf) -> list[int]:
-    with sqlite3.connect(shelf.file) as connection:
+    with closing(sqlite3.connect(shelf.file)) as connection:
         return [end for (end,) in connection.execute("SELECT end_seq FROM ended ORDER BY end_seq")]
 
 
@@ -106,5 +107,5 @@ async def test_the_labels_of_what_is_forgotten_or_pruned_go_with_it(shelf: Shelf
     history.forget([(8, 9)])
     history.prune((3, 0))
     await within(lambda: stored(shelf) == [4, 5, 6, 7])
-    with sqlite3.connect(shelf.file) as connection:
+    with closing(sqlite3.connect(shelf.file)) as connection:
         assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]

@@ -2,6 +2,7 @@
 
 import shutil
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -66,7 +67,8 @@ def test_whoever_is_killed_meanwhile_goes_on_where_he_was(tmp_path: Path, monkey
             lives += 1
     assert lives > 2
     assert sum(written) == len(ended())
-    assert Reading(path).between(0, 100, 1 << 30)[0] == ended()
+    with closing(Reading(path)) as reading:
+        assert reading.between(0, 100, 1 << 30)[0] == ended()
 
 
 def test_a_newer_history_is_refused_with_the_way_out_and_left_alone(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ import io
 import json
 from typing import Any, NamedTuple
 
+import msgspec
 import pytest
 
 import quorate.node.http.server as http_server
@@ -23,6 +24,18 @@ class Bad(NamedTuple):
     status: int = 400
     headers: dict[str, str] = JSON
     path: str = "/v1/tasks"
+
+
+VERY_DEEP = b"[" * 7_000 + b"]" * 7_000
+
+
+def _fits_the_stack(text: bytes) -> bool:
+    """How deep a decoder may go differs from one Python to the next."""
+    try:
+        msgspec.json.decode(text)
+    except RecursionError:
+        return False
+    return True
 
 
 def _task(why: str, field: str, status: int = 400, **fields: Any) -> Bad:
@@ -218,8 +231,8 @@ BAD: list[Bad] = [
     _head("an unknown token", "Authorization", 401, Authorization="Bearer x"),
     Bad(
         "a label that is a number, before what is nested too deep",
-        b'{"handler":"shop.ship","labels":{"a":1},"args":' + b"[" * 7_000 + b"]" * 7_000 + b"}",
-        "labels[...]",
+        b'{"handler":"shop.ship","labels":{"a":1},"args":' + VERY_DEEP + b"}",
+        "labels.a" if _fits_the_stack(VERY_DEEP) else "labels[...]",
     ),
     Bad("an unknown query parameter", b'{"handler":"shop.ship"}', "dry_run", path="/v1/tasks?dry_run=1"),
     Bad("wait: no ids", b'{"ids":[]}', "ids", path="/v1/tasks/wait"),

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,7 +19,7 @@ Write = Callable[[str, int | None], None]
 Read = Callable[[], str]
 
 
-def a_database(path: Path | str) -> sqlite3.Connection:
+def a_database(path: Path) -> sqlite3.Connection:
     database = sqlite3.connect(path, timeout=30)
     with database:
         database.execute(sql.TABLE)
@@ -39,8 +39,15 @@ def last_row(database: sqlite3.Connection) -> str:
 
 
 def an_sql_resource(folder: Path) -> tuple[Write, Read]:
-    database = a_database(":memory:")
-    return partial(write_row, database), partial(last_row, database)
+    def write(text: str, fence: int | None) -> None:
+        with closing(a_database(folder / "ledger.db")) as database:
+            write_row(database, text, fence)
+
+    def read() -> str:
+        with closing(a_database(folder / "ledger.db")) as database:
+            return last_row(database)
+
+    return write, read
 
 
 def a_file_resource(folder: Path) -> tuple[Write, Read]:
@@ -120,6 +127,7 @@ def test_a_connection_that_commits_each_statement_by_itself_is_not_guarded_and_s
     database.execute("BEGIN")
     sql.admit(database, "ledger", 1)
     database.execute("COMMIT")
+    database.close()
 
 
 def test_drivers_of_postgresql_get_the_same_words_with_their_own_marks() -> None:
