@@ -170,6 +170,18 @@ def test_an_annotation_means_the_same_whenever_it_is_evaluated() -> None:
     assert not hidden, f"call the type by another name, such as `builtins.list`: {hidden}"
 
 
+def test_the_state_holds_no_repr() -> None:
+    """What it escapes depends on the version of Python."""
+    found = [
+        f"{relative(path)}:{node.lineno}"
+        for path in code_files("consensus/machine")
+        for node in nodes(path)
+        if (isinstance(node, ast.FormattedValue) and node.conversion == ord("r"))
+        or (isinstance(node, ast.Name) and node.id == "repr")
+    ]
+    assert not found, f"use `quoted`: {found}"
+
+
 def test_tests_wait_for_facts_and_never_sleep_for_luck() -> None:
     def sleeps(path: Path) -> Iterator[str]:
         for name, call in calls(path):

@@ -12,6 +12,7 @@ Laws:
 from quorate.consensus.commands import Applied, Done, Refused, ResetBreaker
 from quorate.consensus.events import BreakerEvent
 from quorate.consensus.machine.breaker_records import Breaker, BreakerKind, BreakerState
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.records import Session
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.breaker import BreakerRule, Counted, count, in_window, trips
@@ -214,7 +215,7 @@ def reset(store: Store, command: ResetBreaker) -> Applied:
         _close(store, breaker, "reset")
         return Done()
     if rule_of(store, command.kind, command.name) is None:
-        return Refused("not_found", f"there is no breaker of {command.kind} {command.name!r}", "name")
+        return Refused("not_found", f"there is no breaker of {command.kind} {quoted(command.name)}", "name")
     return Done()
 
 

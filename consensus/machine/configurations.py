@@ -8,6 +8,7 @@ from typing import Any
 
 from quorate.consensus.commands import Applied, Done, Refused
 from quorate.consensus.commands.configurations import DropConfiguration, PutConfiguration
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.configuration import CONFIGURATIONS_MAX, NAME_CHARS_MAX, Configured
 from quorate.scheduling.task import NewTask
@@ -17,7 +18,7 @@ def put(store: Store, command: PutConfiguration) -> Applied:
     known = store.configurations.records.get(command.name)
     version = known.version if known is not None else 0
     if command.expect is not None and command.expect != version:
-        return Refused("version_mismatch", f"configuration {command.name!r} has version {version}", "expect")
+        return Refused("version_mismatch", f"configuration {quoted(command.name)} has version {version}", "expect")
     if not 0 < len(command.name) <= NAME_CHARS_MAX:
         return Refused("malformed", f"the name of a configuration has 1 to {NAME_CHARS_MAX} characters", "name")
     if known is None and len(store.configurations.records) >= CONFIGURATIONS_MAX:
@@ -32,7 +33,7 @@ def put(store: Store, command: PutConfiguration) -> Applied:
 
 def drop(store: Store, command: DropConfiguration) -> Applied:
     if command.name not in store.configurations.records:
-        return Refused("not_found", f"there is no configuration {command.name!r}")
+        return Refused("not_found", f"there is no configuration {quoted(command.name)}")
     store.configurations.drop(command.name)
     return Done()
 
@@ -51,11 +52,11 @@ def refusal_of(store: Store, reference: str) -> Refused | None:
     name, _, version = reference.rpartition("@")
     known = store.configurations.records.get(name)
     if known is None:
-        return Refused("unknown_config", f"there is no configuration {name!r}", "config")
+        return Refused("unknown_config", f"there is no configuration {quoted(name)}", "config")
     if str(known.version) != version:
-        return Refused("stale_config", f"configuration {name!r} has changed meanwhile; ask again", "config")
+        return Refused("stale_config", f"configuration {quoted(name)} has changed meanwhile; ask again", "config")
     if not known.says.active:
-        return Refused("inactive_config", f"configuration {name!r} is not active", "config")
+        return Refused("inactive_config", f"configuration {quoted(name)} is not active", "config")
     return None
 
 

@@ -16,6 +16,7 @@ from quorate.consensus.machine.configurations import refusal_of
 from quorate.consensus.machine.group_records import Group, Member
 from quorate.consensus.machine.members import is_going, settle_step, tell
 from quorate.consensus.machine.order import SEQ_MASK
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.consensus.machine.submit import Plan, again_in_group, carry_out, examine, keep_found
 from quorate.scheduling import ulid
@@ -41,7 +42,7 @@ def submit_group(store: Store, command: SubmitGroup) -> Applied:
     known = store.grouped.keys.get((new.namespace, new.key)) if new.key else None
     if known is not None:
         if store.groups.records[known].digest != new.digest:
-            return Refused("key_reused", f"key {new.key!r} belongs to group {known} with other contents", "key")
+            return Refused("key_reused", f"key {quoted(new.key)} belongs to group {known} with other contents", "key")
         return Done([known])
     refused = _malformed(store, command) or _forgotten(store, new) or _too_many(store, len(command.tasks))
     if refused is not None:
@@ -95,9 +96,13 @@ def _forgotten(store: Store, new: NewGroup) -> Refused | None:
 def refused_as_forgotten(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
     """`first`: the task that carries the key, `digest` the one it carries."""
     if digest != new.digest:
-        detail = f"key {new.key!r} belongs to a group that has ended, with other contents; its first task was {first}"
+        detail = (
+            f"key {quoted(new.key)} belongs to a group that has ended, with other contents; its first task was {first}"
+        )
         return Refused("key_reused", detail, "key")
-    detail = f"key {new.key!r} belongs to a group that has ended and is no longer told; its first task was {first}"
+    detail = (
+        f"key {quoted(new.key)} belongs to a group that has ended and is no longer told; its first task was {first}"
+    )
     return Refused("group_forgotten", f"{detail}; nothing was done", "key")
 
 

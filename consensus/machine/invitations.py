@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from quorate.consensus.commands import Applied, Done, Invite, Join, Refused, RevokeInvitation
 from quorate.consensus.commands.invitations import DIGEST_BYTES
 from quorate.consensus.machine.invitation_records import Invitation
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 
 MAX_KEPT = 256
@@ -65,7 +66,7 @@ def join(store: Store, command: Join) -> Applied:
     if len(found.joined) >= found.uses:
         return Refused("invitation_used_up", "as many have come with this invitation as may; ask for another", "token")
     if _is_taken(store, command.peer):
-        return Refused("peer_exists", f"another peer is called {command.peer!r}; choose another id", "id")
+        return Refused("peer_exists", f"another peer is called {quoted(command.peer)}; choose another id", "id")
     joined = {**found.joined, command.peer: command.newcomer}
     store.invitations.put(found.name, replace(found, joined=joined))
     return Done([command.peer, found.role])

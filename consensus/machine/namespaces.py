@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from quorate.consensus.commands.order import MAX_NAMESPACES, MAX_QUEUE_WEIGHTS, SetNamespace
 from quorate.consensus.commands.outcomes import Applied, Done, Refused
 from quorate.consensus.machine.order_records import Namespace
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.records import Session
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.task import NewTask, Task
@@ -71,19 +72,25 @@ def refusal(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
 
 def _refusal(store: Store, space: Namespace, count: int) -> Refused | None:
     if space.closed:
-        return Refused("namespace_closed", f"namespace {space.name!r} is closed: it takes no submissions", "namespace")
+        return Refused(
+            "namespace_closed", f"namespace {quoted(space.name)} is closed: it takes no submissions", "namespace"
+        )
     if space.live and count > space.live:
-        detail = f"namespace {space.name!r} may have {space.live} live tasks, got {count}; send fewer at a time"
+        detail = f"namespace {quoted(space.name)} may have {space.live} live tasks, got {count}; send fewer at a time"
         return Refused("quota_burst", detail, "namespace")
     live = store.live_in(space.name)
     if space.live and live + count > space.live:
-        detail = f"namespace {space.name!r} has {live} live tasks of {space.live} it may have, and {count} are asked"
+        detail = (
+            f"namespace {quoted(space.name)} has {live} live tasks of {space.live} it may have, and {count} are asked"
+        )
         return Refused("quota", detail, "namespace")
     if space.rate and count > space.burst:
-        detail = f"namespace {space.name!r} may submit {space.burst} tasks at once, got {count}; send fewer at a time"
+        detail = (
+            f"namespace {quoted(space.name)} may submit {space.burst} tasks at once, got {count}; send fewer at a time"
+        )
         return Refused("quota_burst", detail, "namespace")
     if space.rate and _tokens(store, space) < count * TOKEN:
-        detail = f"namespace {space.name!r} may submit {space.rate} tasks per second; wait a little"
+        detail = f"namespace {quoted(space.name)} may submit {space.rate} tasks per second; wait a little"
         return Refused("quota_rate", detail, "namespace")
     return None
 

@@ -71,7 +71,7 @@ class Restoring:
             for at, images in chunk.slices:
                 name = _name_of(at)
                 if name not in self._tables:
-                    raise DamagedSnapshot(f"it has a table {name!r}, which this version does not know: {NEWER}")
+                    raise DamagedSnapshot(f"it has a table {name!a}, which this version does not know: {NEWER}")
                 self._load(self._tables[name], [self._decoders[name].decode(image) for image in images])
         except (msgspec.MsgspecError, ValueError, RecursionError, LookupError) as error:
             raise DamagedSnapshot(f"a chunk of {len(data)} bytes cannot be read: {error}") from error
@@ -109,7 +109,7 @@ class Restoring:
     def _load(self, table: AnyTable, records: list[Any]) -> None:
         for record in records:
             if not table.load(record):
-                raise DamagedSnapshot(f"table {table.name} has {table.of(record)!r} twice")
+                raise DamagedSnapshot(f"table {table.name} has {table.of(record)!a} twice")
             take_up = _TAKEN_UP.get(type(record))
             if take_up is not None:
                 take_up(self.store, record)

@@ -14,6 +14,7 @@ from quorate.consensus.commands.outcomes import Applied, Done, Refused
 from quorate.consensus.commands.rollouts import MAX_ROLLOUTS, DropRollout, SetRollout, SettleRollout
 from quorate.consensus.events import RolloutEvent
 from quorate.consensus.machine.importance import took_ms
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.rollout_records import STEPS_KEPT, Arm, Rollout, Step
 from quorate.consensus.machine.store import Store
 from quorate.consensus.machine.versions import version_for
@@ -60,17 +61,17 @@ def set_rollout(store: Store, command: SetRollout) -> Applied:
 def _refusal(store: Store, command: SetRollout, known: Rollout | None) -> Refused | None:
     records = store.rollouts.records
     if command.old == command.new:
-        return Refused("malformed", f"the old and the new are both {command.new!r}", "new")
+        return Refused("malformed", f"the old and the new are both {quoted(command.new)}", "new")
     if command.peers and command.kind not in BY_PEERS:
         return Refused("malformed", f"a {command.kind} decides before a task is on any peer", "peers")
     if known is not None and known.kind != command.kind:
-        return Refused("rollout_exists", f"{command.name!r} is the name of a rollout of a {known.kind}", "name")
+        return Refused("rollout_exists", f"{quoted(command.name)} is the name of a rollout of a {known.kind}", "name")
     if known is None and len(records) >= MAX_ROLLOUTS:
         return Refused("too_many_rollouts", f"there are {MAX_ROLLOUTS} rollouts already; delete those that are over")
     if command.kind in ONE_AT_A_TIME:
         others = sorted([one.name for one in records.values() if one.kind == command.kind and one is not known])
         if others:
-            detail = f"{others[0]!r} is a rollout of a {command.kind} already; delete it first"
+            detail = f"{quoted(others[0])} is a rollout of a {command.kind} already; delete it first"
             return Refused("rollout_exists", detail, "name")
     return None
 
@@ -198,4 +199,4 @@ def _told(command: SetRollout) -> str:
 
 
 def _unknown(name: str) -> Refused:
-    return Refused("not_found", f"there is no rollout {name[:128]!r}", "name")
+    return Refused("not_found", f"there is no rollout {quoted(name[:128])}", "name")

@@ -9,6 +9,7 @@ from hashlib import blake2b
 
 import msgspec
 
+from quorate.consensus.levels import NEWEST, structs_in
 from quorate.consensus.machine.tables import Tables
 
 SHAPE_BYTES = 4
@@ -16,8 +17,9 @@ SHAPE_BYTES = 4
 
 @cache
 def of_records() -> bytes:
-    """`SHAPE_BYTES` long."""
-    tables = Tables().all()
-    schemas, components = msgspec.json.schema_components([table.kind for table in tables])
-    said = msgspec.json.encode([[table.name for table in tables], schemas, components], order="deterministic")
-    return blake2b(said, digest_size=SHAPE_BYTES).digest()
+    """`SHAPE_BYTES` long. Of names alone: a schema would also differ with docstrings, Python and msgspec."""
+    said = [
+        (table.name, sorted(kind.__struct_fields__ for kind in structs_in(table.kind, NEWEST)))
+        for table in Tables().all()
+    ]
+    return blake2b(msgspec.json.encode(said), digest_size=SHAPE_BYTES).digest()

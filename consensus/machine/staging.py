@@ -15,6 +15,7 @@ from quorate.consensus.machine import checkpoints, moves, values
 from quorate.consensus.machine.coordination.barriers import arrive, obstacle_to
 from quorate.consensus.machine.coordination.places import held_by, vacate
 from quorate.consensus.machine.coordination.records import Place, attempt_life
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.consensus.machine.submit import Plan, carry_out, examine
 from quorate.scheduling.effects import AddToValue, Attend, Checkpoint, DeleteValue, Effect, LetGo, PutValue, Remark
@@ -105,7 +106,9 @@ def _examine_releases(store: Store, staged: list[Operation], examined: Examined)
             numbers = store.lines.lives.get(examined.life, [])
             place = held_by(store, (one.kind, one.namespace, one.name), one.fence, numbers)
             if place is None or place.life != examined.life:
-                return Refused("not_held", f"{one.kind} {one.name!r} is not held under fence {one.fence} any more")
+                return Refused(
+                    "not_held", f"{one.kind} {quoted(one.name)} is not held under fence {one.fence} any more"
+                )
             examined.places.append(place)
     return None
 
@@ -118,7 +121,7 @@ def _examine_arrivals(store: Store, staged: list[Operation], examined: Examined)
             (one.kind, one.namespace, one.name) == (arrival.kind, arrival.namespace, arrival.name)
             for arrival in examined.arrivals
         ):
-            return Refused("arrived_twice", f"an attempt arrives at {one.kind} {one.name!r} once")
+            return Refused("arrived_twice", f"an attempt arrives at {one.kind} {quoted(one.name)} once")
         command = Arrive(
             one.kind, one.namespace, one.name, one.party, examined.life, "", one.parties, one.patience_ms,
             one.on_death, one.style, one.kept_ms,

@@ -20,6 +20,7 @@ from quorate.consensus.machine.members import refusal as refusal_of_groups
 from quorate.consensus.machine.members import revive as revive_member
 from quorate.consensus.machine.moves import place, withhold
 from quorate.consensus.machine.nesting import is_shallow
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.records import Ended, Telling, unpack_task
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.graph import find_cycle
@@ -85,7 +86,9 @@ def _identify(store: Store, plan: Plan, tasks: tuple[NewTask, ...], stale: bool)
         first = _first_with_key(store, keys, task) if task.key else None
         if first is not None:
             if first.digest != task.digest:
-                return Refused("key_reused", f"key {task.key!r} belongs to task {first.id} with other contents", "key")
+                return Refused(
+                    "key_reused", f"key {quoted(task.key)} belongs to task {first.id} with other contents", "key"
+                )
             plan.aliases[task.id] = first.id
             plan.ids.append(first.id)
             continue
@@ -297,7 +300,7 @@ def _from_history(store: Store, command: Again) -> Task | Refused:
     if task is None or task.id != command.task or not could_be_ours(store, task):
         return Refused("malformed", f"the record is not that of task {command.task} here", "record")
     if task.key and (task.namespace, task.key) in store.keys:
-        return Refused("key_reused", f"key {task.key!r} belongs to another task by now", "key")
+        return Refused("key_reused", f"key {quoted(task.key)} belongs to another task by now", "key")
     return task
 
 

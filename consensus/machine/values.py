@@ -10,6 +10,7 @@ import msgspec
 from quorate.consensus.commands import Applied, ChangeValue, Done, Refused
 from quorate.consensus.events import ValueEvent
 from quorate.consensus.machine.coordination.places import bury, is_alive
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.consensus.machine.value_records import Older, Value, ValueKey
 from quorate.scheduling.effects import COUNT_MAX, AddToValue, DeleteValue, PutValue
@@ -121,9 +122,8 @@ def _changed(store: Store, changes: Changes, old: Value | None, change: Change) 
 def _put(store: Store, change: PutValue) -> Value | Refused:
     limit = store.bounds.value_bytes
     if len(change.value) > limit:
-        detail = (
-            f"the value {change.key!r} of namespace {change.namespace!r} has {len(change.value)} bytes, at most {limit}"
-        )
+        key, namespace = quoted(change.key), quoted(change.namespace)
+        detail = f"the value {key} of namespace {namespace} has {len(change.value)} bytes, at most {limit}"
         return Refused("value_too_large", detail, "value")
     if change.session and not is_alive(store, change.session):
         return Refused("no_session", f"there is no session {change.session} (any more)", "session")
@@ -134,10 +134,12 @@ def _put(store: Store, change: PutValue) -> Value | Refused:
 def _counted(old: Value | None, change: AddToValue) -> Value | Refused:
     number = _number_in(old)
     if number is None:
-        return Refused("not_a_number", f"what is kept under {change.key!r} is no whole number", "key")
+        return Refused("not_a_number", f"what is kept under {quoted(change.key)} is no whole number", "key")
     number += change.delta
     if abs(number) > COUNT_MAX:
-        return Refused("out_of_range", f"{change.key!r} would be {number}, beyond what JSON can tell exactly", "delta")
+        return Refused(
+            "out_of_range", f"{quoted(change.key)} would be {number}, beyond what JSON can tell exactly", "delta"
+        )
     if old is None:
         return Value(*_key(change), b"%d" % number, 0, 0, "", "")
     return msgspec.structs.replace(old, value=b"%d" % number, older=())
@@ -159,7 +161,7 @@ def _unexpected(store: Store, change: Change) -> Refused | None:
         return None
     stands = f"has version {version}" if version else "is not there"
     wanted = f"version {change.expect} was expected" if change.expect else "it was expected not to be there"
-    detail = f"the value {change.key!r} of namespace {change.namespace!r} {stands}, {wanted}"
+    detail = f"the value {quoted(change.key)} of namespace {quoted(change.namespace)} {stands}, {wanted}"
     return Refused("version_mismatch", detail, "expect")
 
 
@@ -173,7 +175,7 @@ def _beyond(store: Store, changes: Changes) -> Refused | None:
         more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
     for namespace, more in sorted(more_keys.items()):
         if more > 0 and store.value_index.keys_in(namespace) + more > bounds.value_keys:
-            detail = f"{more} more would be over the limit of {bounds.value_keys} kept values in {namespace!r}"
+            detail = f"{more} more would be over the limit of {bounds.value_keys} kept values in {quoted(namespace)}"
             return Refused("too_many_values", detail, "key")
     if more_bytes > 0 and store.value_index.size + more_bytes > bounds.values_bytes:
         detail = f"{more_bytes} more would be over the limit of {bounds.values_bytes} bytes of kept values"

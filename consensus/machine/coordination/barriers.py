@@ -18,6 +18,7 @@ from quorate.consensus.events import GatheringEvent
 from quorate.consensus.machine.coordination.places import bury, is_alive
 from quorate.consensus.machine.coordination.records import Address
 from quorate.consensus.machine.coordination.rounds import Arrival, Round, RoundState
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.gathering import MAX_PATIENCE_MS
 
@@ -69,7 +70,7 @@ def told(round_: Round) -> Done:
 def _told_again(store: Store, known: Arrival, key: str) -> Applied:
     if key == known.keys[-1]:
         return told(store.rounds.records[known.round])
-    detail = f"{known.party!r} has arrived again since; two that arrive beside each other need names of their own"
+    detail = f"{quoted(known.party)} has arrived again since; two that arrive beside each other need names of their own"
     return Refused("arrived_since", detail, "party")
 
 
@@ -82,7 +83,7 @@ def _refusal(store: Store, command: Arrive, current: Round | None) -> Refused | 
         return _no_room(store)
     if current.entered:
         inside = current.parties - current.lost - current.present
-        return Refused("occupied", f"{inside} who entered {command.name!r} have not left yet", "name")
+        return Refused("occupied", f"{inside} who entered {quoted(command.name)} have not left yet", "name")
     for field in ("parties", "on_death", "style"):
         if getattr(current, field) != getattr(command, field):
             return _differs(field, getattr(current, field), getattr(command, field), command.name)
@@ -90,7 +91,7 @@ def _refusal(store: Store, command: Arrive, current: Round | None) -> Refused | 
 
 
 def _differs(field: str, theirs: object, yours: object, name: str) -> Refused:
-    return Refused("differs", f"whoever came to {name!r} first said {field} {theirs}, not {yours}", field)
+    return Refused("differs", f"whoever came to {quoted(name)} first said {field} {theirs}, not {yours}", field)
 
 
 def _no_room(store: Store) -> Refused | None:
@@ -175,7 +176,8 @@ def depart(store: Store, command: Depart) -> Applied:
         return told(entered)
     leaving = None if entered is None else store.rounds.records.get(entered.left_by or entered.number)
     if known is None or known.is_lost or leaving is None or not leaving.entered:
-        detail = f"{command.party!r} has not entered {command.name!r}; a barrier with two doors has the style `double`"
+        party, name = quoted(command.party), quoted(command.name)
+        detail = f"{party} has not entered {name}; a barrier with two doors has the style `double`"
         return Refused("not_inside", detail, "party")
     if leaving.state == "open" and known.round != leaving.number:
         _hurry(store, leaving, command.patience_ms)
@@ -237,7 +239,7 @@ def settle(store: Store, command: Settle) -> Applied:
     """Done value: the number of the round."""
     current = _current(store, (command.kind, command.namespace, command.name))
     if current is None:
-        return Refused("not_found", f"nobody waits at {command.kind} {command.name!r}", "name")
+        return Refused("not_found", f"nobody waits at {command.kind} {quoted(command.name)}", "name")
     by = f" by {command.principal}" if command.principal else ""
     state: RoundState = command.outcome if current.state == "open" else "cleared"
     _end(store, current, state, f"ended{by}: {command.why}" if command.why else f"ended{by or ' by a person'}")

@@ -38,6 +38,7 @@ from quorate.consensus.machine.coordination.places import (
     vacate,
 )
 from quorate.consensus.machine.coordination.records import Address, Broken, Place
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 
 MAX_PRIMITIVES = 200_000
@@ -109,13 +110,17 @@ def _again(store: Store, command: Acquire, place: Place) -> Applied:
             return Refused("key_reused", detail, "Idempotency-Key")
         return told(store, place)
     if not place.fence or place.hold_ms or place.first in store.lines.together or len(command.names) > 1:
-        detail = f"{command.owner or command.life} has asked for {place.name!r} already, and does one thing at a time"
+        detail = (
+            f"{command.owner or command.life} has asked for {quoted(place.name)} already, and does one thing at a time"
+        )
         return Refused("already_asked", detail, "owner")
     if command.share != place.share and place.share:
-        detail = f"you hold {place.name!r} to read; release it before you ask for more, or two readers wait for ever"
+        detail = (
+            f"you hold {quoted(place.name)} to read; release it before you ask for more, or two readers wait for ever"
+        )
         return Refused("cannot_upgrade", detail, "shared")
     if len(place.keys) >= MAX_HELD_AGAIN:
-        return Refused("held_too_often", f"{place.name!r} is held {MAX_HELD_AGAIN} times by this owner already")
+        return Refused("held_too_often", f"{quoted(place.name)} is held {MAX_HELD_AGAIN} times by this owner already")
     store.places.touch(place.number)
     place.keys = [*place.keys, command.key]
     return told(store, place)
@@ -170,22 +175,28 @@ def _refusal_of(store: Store, command: Acquire, name: str) -> Refused | None:
     address = _address(command, name)
     primitive, line = store.primitives.records.get(address), store.lines.of.get(address)
     if len(command.names) > 1 and _known(store, command, name, command.key) is not None:
-        return Refused("already_held", f"you have {name!r} already; ask for the others without it", "names")
+        return Refused("already_held", f"you have {quoted(name)} already; ask for the others without it", "names")
     if primitive is not None and line is not None and primitive.limit != command.limit:
-        detail = f"{command.kind} {name!r} has a limit of {primitive.limit}, not {command.limit}, while it is in use"
+        detail = (
+            f"{command.kind} {quoted(name)} has a limit of {primitive.limit}, not {command.limit}, while it is in use"
+        )
         return Refused("limit_differs", detail, "limit")
     if command.share > command.limit:
         return Refused("too_much", f"{command.share} of {command.limit} cannot be had", "permits")
     if not command.wait_ms and not is_free_for(store, address, command.share, command.priority):
         return Refused("held", _who_holds(store, address))
     if line is not None and line.waiting is not None and len(line.waiting) >= MAX_WAITING:
-        return Refused("too_many_waiting", f"{MAX_WAITING:,} wait for {name!r} already")
+        return Refused("too_many_waiting", f"{MAX_WAITING:,} wait for {quoted(name)} already")
     return None
 
 
 def _who_holds(store: Store, address: Address) -> str:
     names = [_name_of(store, place) for place in holders_of(store, address, 3)]
-    return f"{address[0]} {address[2]!r} is held by {', '.join(names)}" if names else f"{address[2]!r} is not free yet"
+    return (
+        f"{address[0]} {quoted(address[2])} is held by {', '.join(names)}"
+        if names
+        else f"{quoted(address[2])} is not free yet"
+    )
 
 
 def _name_of(store: Store, place: Place) -> str:
@@ -251,8 +262,8 @@ def break_open(store: Store, command: Break) -> Applied:
     holders = [place for place in holders_of(store, address, MAX_PLACES) if command.fence in (0, place.fence)]
     if not holders:
         if not command.fence:
-            return Refused("not_held", f"nobody holds {command.kind} {command.name!r}", "name")
-        return Refused("not_held", f"nobody holds {command.kind} {command.name!r} with that fence", "fence")
+            return Refused("not_held", f"nobody holds {command.kind} {quoted(command.name)}", "name")
+        return Refused("not_held", f"nobody holds {command.kind} {quoted(command.name)} with that fence", "fence")
     fences = [str(place.fence) for place in holders[:MAX_HELD_AGAIN]]
     for place in holders[:MAX_HELD_AGAIN]:
         if place.number in store.places.records:
@@ -268,7 +279,7 @@ def _held(store: Store, command: Release | Proclaim) -> Place | Refused:
     place = held_by(store, address, command.fence, store.lines.parties.get(party, []))
     if place is not None and place.party == party:
         return place
-    detail = f"{command.kind} {command.name!r} is not held by you with fence {command.fence} (any more)"
+    detail = f"{command.kind} {quoted(command.name)} is not held by you with fence {command.fence} (any more)"
     return Refused("not_held", detail, "fence")
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from quorate.consensus.events import PlaceEvent
 from quorate.consensus.machine.coordination.records import Address, Broken, Line, Party, Place, Primitive
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.deadlock import REACH, Wait, circle
 from quorate.scheduling.task import State, TaskId
@@ -124,7 +125,7 @@ def _take_next(store: Store, place: Place) -> None:
     name, rest = place.rest[0], place.rest[1:]
     address = (place.kind, place.namespace, name)
     if store.lines.by_slot.get((*address, *place.party, place.slot[-1])):
-        vacate(store, place, "given_up", f"its owner has {name!r} by another request meanwhile")
+        vacate(store, place, "given_up", f"its owner has {quoted(name)} by another request meanwhile")
         return
     if not is_free_for(store, address, place.share, place.priority):
         way = circle_of(store, place.party, address)
@@ -261,7 +262,7 @@ def _wait_at(store: Store, address: Address) -> Wait[Party]:
     any_frees = address[0] == "semaphore"
     if any_frees and len(holders) == REACH:
         holders = []  # among so many somebody lets go
-    return Wait(f"{address[0]} {address[2]!r}", holders, any_frees)
+    return Wait(f"{address[0]} {quoted(address[2])}", holders, any_frees)
 
 
 def lend(store: Store, place: Place) -> None:

@@ -11,6 +11,7 @@ from quorate.consensus.commands import Applied, Done, Refused
 from quorate.consensus.commands.votes import Cast, CloseVote, Propose
 from quorate.consensus.events import GatheringEvent
 from quorate.consensus.machine.coordination.vote_records import OPEN, Vote
+from quorate.consensus.machine.quoting import quoted
 from quorate.consensus.machine.store import Store
 from quorate.scheduling.voting import Decision, decided, usual_quorum
 
@@ -29,7 +30,7 @@ def propose(store: Store, command: Propose) -> Applied:
     known = _find(store, command.namespace, command.name)
     if known is not None:
         is_same = all(getattr(known, field) == getattr(vote, field) for field in ("value", "voters", "rule", "quorum"))
-        detail = f"another vote has the name {vote.name!r}; it is {known.state}, and remembered for a while"
+        detail = f"another vote has the name {quoted(vote.name)}; it is {known.state}, and remembered for a while"
         return told(known) if is_same else Refused("exists", detail, "name")
     if len({voter.name for voter in vote.voters}) < len(vote.voters):
         return Refused("malformed", "expected each voter once", "voters")
@@ -54,14 +55,14 @@ def cast(store: Store, command: Cast) -> Applied:
         return _not_found(command.name)
     voter = next((one for one in vote.voters if one.name == command.voter), None)
     if voter is None:
-        return Refused("no_voter", f"{command.voter!r} is not among the voters of {vote.name!r}", "voter")
+        return Refused("no_voter", f"{quoted(command.voter)} is not among the voters of {quoted(vote.name)}", "voter")
     before = vote.cast.get(voter.name)
     if before is not None:
         if before == command.choice:
             return told(vote)
-        return Refused("voted", f"{voter.name!r} has voted {before} already", "choice")
+        return Refused("voted", f"{quoted(voter.name)} has voted {before} already", "choice")
     if vote.state != OPEN:
-        return Refused("decided", f"it was {vote.state} before {voter.name!r} voted", "name")
+        return Refused("decided", f"it was {vote.state} before {quoted(voter.name)} voted", "name")
     store.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
@@ -128,7 +129,7 @@ def _find(store: Store, namespace: str, name: str) -> Vote | None:
 
 
 def _not_found(name: str) -> Refused:
-    return Refused("not_found", f"there is no vote {name!r} (any more)", "name")
+    return Refused("not_found", f"there is no vote {quoted(name)} (any more)", "name")
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {Propose: propose, Cast: cast, CloseVote: close}
