@@ -12,7 +12,8 @@ from quorate.scheduling.task import Stamp
 
 COUNTER_BITS = 16
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d(\.\d{1,9})?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
+RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ](?!24)\d\d:\d\d:\d\d(\.\d{1,9})?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
+"""It has no hour 24. `datetime` takes one since Python 3.14; what one peer accepts, every leader must read."""
 
 
 def next_stamp(stamp: Stamp, wall_ms: int) -> Stamp:

@@ -41,7 +41,15 @@ def test_every_form_of_rfc_3339_is_read(text: str, wall_ms: int) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["", "2026-01-31", "2026-01-31T12:00:00", "20260131T120000Z", "2026-02-30T00:00:00Z", "1969-12-31T23:59:59Z"],
+    [
+        "",
+        "2026-01-31",
+        "2026-01-31T12:00:00",
+        "20260131T120000Z",
+        "2026-02-30T00:00:00Z",
+        "2026-01-31T24:00:00Z",
+        "1969-12-31T23:59:59Z",
+    ],
 )
 def test_what_is_no_time_with_an_offset_is_refused_by_name(text: str) -> None:
     with pytest.raises(ValueError, match=repr(text)[:12]):

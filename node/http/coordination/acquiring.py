@@ -29,7 +29,7 @@ from quorate.node.http.coordination.model import (
 )
 from quorate.node.http.coordination.parties import NO_KEY, Party, address_of, party_of
 from quorate.node.http.coordination.sessions import expires_in, no_session
-from quorate.node.http.decode import decode
+from quorate.node.http.decode import MAX_DEPTH, check_depth, decode
 from quorate.node.http.model import MAX_WAIT_S
 from quorate.node.http.problems import Problem, bad, from_outcome, too_large
 from quorate.node.http.service import Service
@@ -85,9 +85,15 @@ ASKED: Final[dict[PrimitiveKind, tuple[type[PlaceAsked], Callable[[Any], Terms]]
 
 def value_bytes(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
     """JSON without its blanks. Raises Problem."""
-    told = b"" if isinstance(value, msgspec.UnsetType) else msgspec.json.format(bytes(value), indent=-1)
+    if isinstance(value, msgspec.UnsetType):
+        return b""
+    told = msgspec.json.format(bytes(value), indent=-1)
     if len(told) > VALUE_BYTES_MAX:
         raise too_large("value", f"got {len(told):,} bytes, expected at most {VALUE_BYTES_MAX:,}")
+    try:
+        check_depth(msgspec.json.decode(told), MAX_DEPTH, "value")
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise bad("value", f"it could not be read back: {error}") from None
     return told
 
 

@@ -54,6 +54,17 @@ async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
     assert site.peer.called == []
 
 
+@pytest.mark.parametrize("value", [b"[" * 65 + b"]" * 65, b"1e999", b'"\xff"'], ids=["deep", "huge", "no UTF-8"])
+async def test_a_value_that_a_reader_might_choke_on_is_refused(site: Site, value: bytes) -> None:
+    body = b'{"voters":{"a":1},"value":%s}' % value
+    async with site.http.post(
+        "/v1/votes/plan/propose", data=body, headers={"Content-Type": "application/json"}
+    ) as answer:
+        assert answer.status == 400
+        assert (await answer.json(content_type=None))["field"] == "value"
+    assert site.peer.called == []
+
+
 async def test_both_clients_propose_vote_and_hear_the_result(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
