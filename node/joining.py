@@ -207,7 +207,8 @@ def _exchange(at: str, secure: ssl.SSLContext | None, method: str, path: str, bo
             told = answer.read(MAX_ANSWER_BYTES)
     except Untrusted as stranger:
         raise CannotJoin(f"{at}: {stranger}", "Look at the address. The token was not sent.") from stranger
-    except (http.client.HTTPException, ssl.SSLError) as failure:
+    except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
+        # Who hangs up before it has read all of a request resets the connection; afterwards it only closes it.
         raise _Later(f"{str(failure) or type(failure).__name__} ({NO_HTTP})") from failure
     except OSError as failure:
         raise _Later(str(failure) or type(failure).__name__) from failure

@@ -198,11 +198,12 @@ def test_who_was_refused_an_id_joins_with_another(tmp_path: Path) -> None:
         assert json.loads((tmp_path / "newcomer.json").read_text())["id"] == known
 
 
-def test_who_joins_at_the_port_where_peers_talk_is_told_so_at_once(tmp_path: Path) -> None:
+@pytest.mark.parametrize("read_bytes", [1, 65_536], ids=["reset", "closed"])
+def test_who_joins_at_the_port_where_peers_talk_is_told_so_at_once(tmp_path: Path, read_bytes: int) -> None:
     """And not only after a minute of asking again."""
     waits: list[str] = []
     with socket.create_server(("127.0.0.1", 0)) as raft:
-        threading.Thread(target=_hang_up_on, args=(raft, 2), daemon=True).start()
+        threading.Thread(target=_hang_up_on, args=(raft, 2, read_bytes), daemon=True).start()
         wish = Wish(f"127.0.0.1:{raft.getsockname()[1]}", "t", tmp_path)
         with pytest.raises(CannotJoin, match="under `http`"):
             join(wish, AGAIN_S / 2, waits.append)
@@ -210,11 +211,11 @@ def test_who_joins_at_the_port_where_peers_talk_is_told_so_at_once(tmp_path: Pat
     assert "peers talk to each other at the one under `raft`" in waits[0]
 
 
-def _hang_up_on(listener: socket.socket, callers: int) -> None:
+def _hang_up_on(listener: socket.socket, callers: int, read_bytes: int) -> None:
     """As a peer does with whoever greets it wrongly."""
     for _ in range(callers):
         caller, _ = listener.accept()
-        caller.recv(65_536)
+        caller.recv(read_bytes)
         caller.close()
 
 
