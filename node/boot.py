@@ -104,6 +104,7 @@ class Node:
         self._lag = LoopLag(LAG_WINDOW_S)
         self._undo: list[Callable[[], object]] = []
         self._stopping = False
+        self._quarantine_told = False
 
     async def start(self, loaded: Callable[[], None] = lambda: None) -> Recovery:
         """Raises what names the cause when the folder, a port or a certificate cannot be used; nothing is left running
@@ -157,6 +158,7 @@ class Node:
         self._every(USAGE_S, self._look_at_machine)
         self._every(PRUNE_S, self._prune)
         self._every(DOOR_S, self._open_to_newcomers)
+        self._every(LOOK_S, self._tell_of_quarantine)
         self._lag.start(loop)
         for warning in self.config.warnings:
             log.warning("config", problem=str(warning))
@@ -304,6 +306,12 @@ class Node:
     def _way(self) -> Way:
         raft = self.peer.raft
         return Way(self.peer.isolated_s if raft.founded else None, raft.fetching)
+
+    def _tell_of_quarantine(self) -> None:
+        why = self.peer.divergence.quarantined
+        if why and not self._quarantine_told:
+            self._quarantine_told = True
+            log.error("state_differs", why=why, hint="this peer serves nothing; see docs/operations/restarts.md")
 
     def _open_to_newcomers(self) -> None:
         if self._tls is not None:

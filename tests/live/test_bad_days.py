@@ -37,6 +37,21 @@ if "BREAKABLE" in os.environ:
         time.sleep(60)
 '''
 
+ODD_STATE = '''
+"""States are compared often, and that of one peer seems to be another."""
+import os
+import quorate
+from quorate.consensus import divergence
+from quorate.consensus.machine import Machine
+
+@quorate.task("state.here")
+def here(): return True
+
+divergence.EVERY = 20
+if "ODD" in os.environ:
+    Machine.state_hash = property(lambda _: bytes(16))
+'''
+
 
 def others_go_on(cluster: LiveCluster, without: str) -> None:
     for peer in cluster.ids:
@@ -157,3 +172,23 @@ def test_an_emptied_folder_is_refilled_from_the_others_and_a_frozen_peer_delays_
     finally:
         cluster.signal(frozen, signal.SIGCONT)
     eventually(lambda: cluster.is_ready(frozen), 30.0, "the thawed peer is ready again")
+
+
+def test_a_peer_whose_state_differs_says_so_and_serves_again_with_an_empty_folder(tmp_path: Path) -> None:
+    """As docs/operations/restarts.md has it."""
+    cluster = LiveCluster(tmp_path, more="modules: [odd]\n")
+    (tmp_path / "odd.py").write_text(ODD_STATE)
+    try:
+        cluster.start("a", "b")
+        cluster.start("c", env={"ODD": "1"})
+        cluster.wait_until_ready("a", "b")
+        eventually(lambda: accepted(cluster, "a") and "state_differs" in cluster.log("c"), 60.0, "c says so in its log")
+        assert not cluster.is_ready("c")
+        others_go_on(cluster, without="c")
+        assert [cluster.log(peer).count("state_differs") for peer in "abc"] == [0, 0, 1]
+        cluster.kill("c")
+        (cluster.folder / "data" / "c").rename(cluster.folder / "data" / "c.old")
+        cluster.start("c")
+        cluster.wait_until_ready("c")
+    finally:
+        cluster.stop()
