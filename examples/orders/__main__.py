@@ -117,7 +117,7 @@ def _play(console: Console, submissions: list[Order], folder: Path, seed: int, *
     console.print(
         "A sale is a saga of steps (pay, reserve, ship), and each step is a task; what cannot be sent is undone. "
         "Three equal peers share them. First the payment gateway is down for a while, at a third of the orders the "
-        "peer that leads is killed (kill -9), at two thirds another is frozen (SIGSTOP). Then the books are checked "
+        "peer that leads is killed (kill -9), at half of them another is frozen (SIGSTOP). Then the books are checked "
         "against records that the cluster does not keep.",
         highlight=False,
     )
