@@ -101,12 +101,13 @@ def test_a_handle_works_through_another_peer_when_its_own_dies(cluster: FakeClus
 
 
 def test_a_wait_nobody_can_answer_ends_and_can_be_begun_again(cluster: FakeCluster) -> None:
-    with Client(cluster.endpoints, timeout=0.3, connect_timeout=0.3) as client:
+    # The calls that are to succeed have this limit too, and peers that share a busy process with the test.
+    with Client(cluster.endpoints, timeout=2.0, connect_timeout=2.0) as client:
         handle = client.submit("builtin.noop")
         for peer in cluster.peers:
             peer.script.extend(["drop"] * 1_000)
         with pytest.raises(CannotConnect):
-            handle.result(timeout=5)
+            handle.result(timeout=30)
         for peer in cluster.peers:
             peer.script.clear()
         assert handle.result(timeout=5) is None

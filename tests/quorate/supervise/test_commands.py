@@ -16,11 +16,12 @@ Start = Callable[..., Candidate]
 
 SAYS_SIGNALS = """
 import signal, sys
-for name in sys.argv[1:]:
-    signal.signal(getattr(signal, name), lambda number, _: print(signal.Signals(number).name, flush=True))
+# No handlers: one that prints while the line before is still being flushed ends the program.
+awaited = {getattr(signal, name) for name in sys.argv[1:]}
+assert not signal.pthread_sigmask(signal.SIG_BLOCK, awaited), "it was started deaf"
 print("ready", flush=True)
 while True:
-    signal.pause()
+    print(signal.sigwait(awaited).name, flush=True)
 """
 
 
