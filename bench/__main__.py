@@ -12,47 +12,47 @@ import click
 import msgspec
 
 from bench import probes
-from bench.cases import Case, Run
+from bench.cases import BenchOptions, Case
+from bench.cases.backlog import backlog
 from bench.cases.bulk import bulk
-from bench.cases.contended import contended
-from bench.cases.crowd import crowd
+from bench.cases.contention import contention
+from bench.cases.cpu_bound import cpu_bound
 from bench.cases.failover import failover
-from bench.cases.growth import growth
-from bench.cases.hogs import hogs
 from bench.cases.http64 import http64
-from bench.cases.inside import inside
 from bench.cases.islands import islands
+from bench.cases.join import join
 from bench.cases.latency import chain, latency
 from bench.cases.locks import locks
-from bench.cases.order import order
-from bench.cases.prompt import prompt
+from bench.cases.log_throughput import log_throughput
+from bench.cases.ready_queue import ready_queue
 from bench.cases.replacement import replacement
-from bench.cases.rolling import rolling
+from bench.cases.rolling_restart import measure_rolling_restart
+from bench.cases.simulator import simulator
+from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
 from bench.cases.transfer import transfer
-from bench.cases.world import world
-from bench.figure import HEADER, Figure, row, told
+from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
     "bulk": bulk,
     "latency": latency,
     "chain": chain,
-    "inside": inside,
+    "inside": log_throughput,
     "http64": http64,
     "failover": failover,
     "takeover": takeover,
     "transfer": transfer,
-    "rolling": rolling,
+    "rolling": measure_rolling_restart,
     "replacement": replacement,
-    "growth": growth,
-    "crowd": crowd,
-    "hogs": hogs,
-    "order": order,
-    "prompt": prompt,
-    "contended": contended,
+    "growth": join,
+    "crowd": backlog,
+    "hogs": cpu_bound,
+    "order": ready_queue,
+    "prompt": start_latency,
+    "contended": contention,
     "locks": locks,
     "islands": islands,
-    "world": world,
+    "world": simulator,
 }
 
 
@@ -68,21 +68,21 @@ CASES: dict[str, Case] = {
 )
 def main(cases: tuple[str, ...], quick: bool, output: Path | None, folder: Path) -> None:
     """Measure CASES (all of them by default)."""
-    before = _machine(folder)
+    before = _describe_host(folder)
     for name, value in before.items():
         click.echo(f"{name:28} {value}")
     click.echo("\n" + HEADER)
-    figures: list[Figure] = []
+    figures: list[Measurement] = []
     for name in cases or CASES:
-        for figure in CASES[name](Run(folder, quick)):
+        for figure in CASES[name](BenchOptions(folder, quick)):
             figures.append(figure)
-            click.echo(row(figure))
+            click.echo(format_row(figure))
     if output is not None:
-        written = {"machine": before, "quick": quick, "figures": [told(figure) for figure in figures]}
+        written = {"machine": before, "quick": quick, "figures": [to_json(figure) for figure in figures]}
         output.write_bytes(msgspec.json.format(msgspec.json.encode(written), indent=1))
 
 
-def _machine(folder: Path) -> dict[str, object]:
+def _describe_host(folder: Path) -> dict[str, object]:
     return {
         "at": time.strftime("%Y-%m-%d %H:%M:%S"),
         "python": platform.python_version(),

@@ -17,22 +17,22 @@ from typing import Any
 
 import msgspec
 
-from quorate.invitations import NewInvitation
-from quorate.netsim.live.ports import free_ports
+from quorate.client.resources.invitations import NewInvitation
+from quorate.netsim.live.network.ports import free_ports
 
 IDS = ("a", "b", "c")
-READY_WITHIN_S = 60.0
-STOP_WITHIN_S = 20.0
+READY_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 20.0
 POLL_S = 0.01
-SAID_CHARS = 2_000
+LOG_TAIL_CHARS = 2_000
 
 PLAIN = ("quorate.cli", "peer")
 """As users run them."""
-WATCHED = ("bench.peer",)
+INSTRUMENTED = ("bench.peer",)
 """... with wishes on standard input."""
 
 
-class Cluster:
+class BenchCluster:
     """`with Cluster(parent) as cluster:` gives three ready peers. `module`: of `PLAIN` and `WATCHED`."""
 
     def __init__(self, parent: Path, module: Sequence[str] = PLAIN, modules: Sequence[str] = ()) -> None:
@@ -42,8 +42,8 @@ class Cluster:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.ports: dict[str, int] = {}
 
-    def __enter__(self) -> "Cluster":
-        self.folder = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=self._parent))
+    def __enter__(self) -> "BenchCluster":
+        self.directory = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=self._parent))
         free = free_ports(2 * len(IDS))
         self.ports = dict(zip(IDS, free, strict=False))
         raft = dict(zip(IDS, free[len(IDS) :], strict=True))
@@ -51,13 +51,13 @@ class Cluster:
             {"id": name, "raft": f"127.0.0.1:{raft[name]}", "http": f"127.0.0.1:{self.ports[name]}", "data": name}
             for name in IDS
         ]
-        self.file = self.folder / "cluster.yaml"
+        self.file = self.directory / "cluster.yaml"
         described = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
         self.file.write_bytes(msgspec.json.encode(described))  # JSON is YAML
         try:
             for name in IDS:
                 self.start(name)
-            self.until_ready()
+            self.wait_until_ready()
         except BaseException:
             self.close()
             raise
@@ -72,13 +72,13 @@ class Cluster:
         for process in self.processes.values():
             process.kill()
             process.wait()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     # --- processes
 
     def start(self, name: str) -> None:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            watched = self._module is WATCHED
+        with (self.directory / f"{name}.log").open("ab") as log:
+            watched = self._module is INSTRUMENTED
             self.processes[name] = subprocess.Popen(
                 [sys.executable, "-m", *self._module, str(self.file), name],
                 stdin=subprocess.PIPE if watched else subprocess.DEVNULL,
@@ -90,15 +90,15 @@ class Cluster:
         """As somebody types it on a new machine."""
         raft, http = free_ports(2)
         self.ports[name] = http
-        own = ["--folder", str(self.folder / name), "--id", name]
+        own = ["--folder", str(self.directory / name), "--id", name]
         at = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
         command = [sys.executable, "-m", "quorate.cli", "peer", "--join", invitation.join, "--token", invitation.token]
-        with (self.folder / f"{name}.log").open("ab") as log:
+        with (self.directory / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen([*command, *own, *at], stdout=log, stderr=log)
 
-    def votes(self, name: str) -> bool:
+    def is_voter(self, name: str) -> bool:
         """As it says itself."""
-        return any(peer["id"] == name and peer["role"] == "voter" for peer in self.seen_by(name).get("peers", ()))
+        return any(peer["id"] == name and peer["role"] == "voter" for peer in self.status(name).get("peers", ()))
 
     def kill(self, name: str) -> None:
         """kill -9."""
@@ -112,12 +112,12 @@ class Cluster:
             process.stdin.close()
         else:
             process.send_signal(signal.SIGTERM)
-        process.wait(STOP_WITHIN_S)
+        process.wait(STOP_TIMEOUT_S)
 
-    def wish(self, name: str, *words: object) -> dict[str, Any]:
+    def control(self, name: str, *words: object) -> dict[str, Any]:
         """Of a watched peer; its answer."""
         self.send(name, *words)
-        return self.answer(name)
+        return self.read_reply(name)
 
     def send(self, name: str, *words: object) -> None:
         stdin = self.processes[name].stdin
@@ -125,7 +125,7 @@ class Cluster:
         stdin.write((" ".join(map(str, words)) + "\n").encode())
         stdin.flush()
 
-    def answer(self, name: str) -> dict[str, Any]:
+    def read_reply(self, name: str) -> dict[str, Any]:
         stdout = self.processes[name].stdout
         assert stdout is not None
         return dict(msgspec.json.decode(stdout.readline()))
@@ -139,7 +139,7 @@ class Cluster:
     def urls(self) -> list[str]:
         return [self.url(name) for name in IDS]
 
-    def ask(
+    def request(
         self, name: str, method: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
     ) -> tuple[int, bytes]:
         """One request on a connection of its own. Raises OSError, HTTPException."""
@@ -152,17 +152,17 @@ class Cluster:
         finally:
             connection.close()
 
-    def seen_by(self, name: str) -> dict[str, Any]:
+    def status(self, name: str) -> dict[str, Any]:
         """`GET /v1/cluster` there; empty while it does not answer."""
         try:
-            status, body = self.ask(name, "GET", "/v1/cluster")
+            status, body = self.request(name, "GET", "/v1/cluster")
         except (OSError, http.client.HTTPException):
             return {}
         return dict(msgspec.json.decode(body)) if status == 200 else {}
 
     def leader(self) -> str:
         """Of what the peers say, the newest term counts."""
-        seen = [told for name in IDS if (told := self.seen_by(name)) and told.get("leader")]
+        seen = [told for name in IDS if (told := self.status(name)) and told.get("leader")]
         return str(max(seen, key=lambda told: int(told["term"]))["leader"])
 
     def follower(self) -> str:
@@ -171,25 +171,25 @@ class Cluster:
 
     def is_ready(self, name: str) -> bool:
         try:
-            return self.ask(name, "GET", "/readyz")[0] == 200
+            return self.request(name, "GET", "/readyz")[0] == 200
         except (OSError, http.client.HTTPException):
             return False
 
-    def until_ready(self) -> None:
+    def wait_until_ready(self) -> None:
         for name in IDS:
             try:
-                until(lambda name=name: self.is_ready(name), READY_WITHIN_S, f"peer {name} ready")  # type: ignore[misc]  # mypy: default of a lambda
+                wait_until(lambda name=name: self.is_ready(name), READY_TIMEOUT_S, f"peer {name} ready")  # type: ignore[misc]  # mypy: default of a lambda
             except TimeoutError as late:
-                late.add_note(self._said(name))
+                late.add_note(self._diagnostics(name))
                 raise
 
-    def _said(self, name: str) -> str:
+    def _diagnostics(self, name: str) -> str:
         """The end of its log, and what it answers."""
-        log = (self.folder / f"{name}.log").read_text("utf-8", "replace")[-SAID_CHARS:]
-        return f"its log ends with:\n{log}\nit sees: {self.seen_by(name)}"
+        log = (self.directory / f"{name}.log").read_text("utf-8", "replace")[-LOG_TAIL_CHARS:]
+        return f"its log ends with:\n{log}\nit sees: {self.status(name)}"
 
 
-def until(fact: Callable[[], object], within_s: float, what: str) -> float:
+def wait_until(fact: Callable[[], object], within_s: float, what: str) -> float:
     """Seconds until it was so. Raises TimeoutError."""
     began = time.monotonic()
     while not fact():

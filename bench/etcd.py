@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.cluster import until
-from bench.conversation import Conversation
-from quorate.netsim.live.ports import free_ports
+from bench.cluster import wait_until
+from bench.http_client import JsonClient
+from quorate.netsim.live.network.ports import free_ports
 
-READY_WITHIN_S = 30.0
+READY_TIMEOUT_S = 30.0
 
 
 def is_installed() -> bool:
@@ -43,7 +43,7 @@ def etcd(parent: Path) -> Iterator[int]:
         for n in range(3)
     ]
     try:
-        until(lambda: _answers(clients[0]), READY_WITHIN_S, "etcd has a leader")
+        wait_until(lambda: _accepts_writes(clients[0]), READY_TIMEOUT_S, "etcd has a leader")
         yield clients[0]
     finally:
         for member in members:
@@ -52,8 +52,8 @@ def etcd(parent: Path) -> Iterator[int]:
         shutil.rmtree(folder)
 
 
-def _answers(port: int) -> bool:
+def _accepts_writes(port: int) -> bool:
     try:
-        return "error" not in Conversation(port).ask("POST", "/v3/kv/put", {"key": "aw==", "value": "dg=="})
+        return "error" not in JsonClient(port).request("POST", "/v3/kv/put", {"key": "aw==", "value": "dg=="})
     except OSError:
         return False

@@ -23,27 +23,27 @@ LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
 WARM_UP_S = 1.0
 
 
-class Load:
+class LoadStats:
     def __init__(self, seconds: float) -> None:
         self.from_s = time.perf_counter() + WARM_UP_S
         self.until_s = self.from_s + seconds
         self.statuses: Counter[int] = Counter()
-        self.took_s: list[float] = []
+        self.latencies_s: list[float] = []
 
-    def answered(self, status: int, began: float) -> bool:
+    def record(self, status: int, began: float) -> bool:
         """Whether to go on."""
         now = time.perf_counter()
         if self.from_s <= now < self.until_s:
             self.statuses[status] += 1
-            self.took_s.append(now - began)
+            self.latencies_s.append(now - began)
         return now < self.until_s
 
 
 class Connection(asyncio.Protocol):
-    def __init__(self, load: Load, ended: asyncio.Future[None]) -> None:
+    def __init__(self, load: LoadStats, ended: asyncio.Future[None]) -> None:
         self._load = load
-        self._ended = ended
-        self._got = b""
+        self._closed = ended
+        self._buffer = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -51,38 +51,38 @@ class Connection(asyncio.Protocol):
         self._send()
 
     def _send(self) -> None:
-        self._began = time.perf_counter()
+        self._sent_at = time.perf_counter()
         self._transport.write(REQUEST)
 
     def data_received(self, data: bytes) -> None:
-        self._got += data
-        head, end, body = self._got.partition(b"\r\n\r\n")
+        self._buffer += data
+        head, end, body = self._buffer.partition(b"\r\n\r\n")
         if not end:
             return
         length = LENGTH.search(head)
         if length is None or len(body) < int(length[1]):
             return
-        self._got = b""
-        if self._load.answered(int(head[9:12]), self._began):
+        self._buffer = b""
+        if self._load.record(int(head[9:12]), self._sent_at):
             self._send()
         else:
             self._transport.close()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        if not self._ended.done():
-            self._ended.set_result(None)
+        if not self._closed.done():
+            self._closed.set_result(None)
 
 
 async def run(seconds: float, connections: int, ports: list[int]) -> dict[str, object]:
     loop = asyncio.get_running_loop()
-    load = Load(seconds)
+    load = LoadStats(seconds)
     ends: list[asyncio.Future[None]] = []
     for n in range(connections):
         ended = loop.create_future()
         ends.append(ended)
         await loop.create_connection(lambda ended=ended: Connection(load, ended), "127.0.0.1", ports[n % len(ports)])  # type: ignore[misc]  # mypy: default of a lambda
     await asyncio.gather(*ends)
-    took = sorted(load.took_s) or [0.0]
+    took = sorted(load.latencies_s) or [0.0]
     return {
         "statuses": {str(status): count for status, count in load.statuses.items()},
         "seconds": seconds,

@@ -20,11 +20,11 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from quorate.consensus.commands import Cancel, Outcome, Refused
-from quorate.node.boot import Node
+from quorate.consensus.protocol.commands import Cancel, Outcome, Refused
 from quorate.node.config import load
-from quorate.node.garbage import keep_out_of_garbage_collection
-from quorate.scheduling.task import TaskId
+from quorate.node.server import Node
+from quorate.node.system.gc import tune_gc
+from quorate.scheduling.model.task import TaskId
 
 PROBE_S = 0.005
 OP_BYTES = 100
@@ -33,30 +33,30 @@ OP_REASON = "x" * 24
 OP_DEADLINE_S = 60.0
 
 
-class FineLag:
+class LagSampler:
     """How late a timer was, 200 times a second."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._late_ms: list[float] = []
+        self._lag_ms: list[float] = []
         self._busy_ms = 0.0
         """The most CPU time that the loop's thread spent between two looks: what of a stall is our own doing."""
         self._cpu_s = time.thread_time()
-        self._plan()
+        self._schedule()
 
-    def _plan(self) -> None:
+    def _schedule(self) -> None:
         due = self._loop.time() + PROBE_S
 
         def ring() -> None:
-            self._late_ms.append((self._loop.time() - due) * 1000)
+            self._lag_ms.append((self._loop.time() - due) * 1000)
             before_s, self._cpu_s = self._cpu_s, time.thread_time()
             self._busy_ms = max(self._busy_ms, (self._cpu_s - before_s) * 1000)
-            self._plan()
+            self._schedule()
 
         self._loop.call_at(due, ring)
 
-    def take(self) -> dict[str, float]:
-        late, self._late_ms = sorted(self._late_ms) or [0.0], []
+    def collect(self) -> dict[str, float]:
+        late, self._lag_ms = sorted(self._lag_ms) or [0.0], []
         busy_ms, self._busy_ms = self._busy_ms, 0.0
         last = len(late) - 1
         return {
@@ -68,75 +68,75 @@ class FineLag:
         }
 
 
-class Proposing:
+class ProposalLoad:
     """Operations of this peer, so many unanswered at once: commands that are decided, committed and refused, since the
     task they speak of never was. What is measured is the way through the log, not what a command does."""
 
     def __init__(self, node: Node, count: int, in_flight: int) -> None:
         self._node = node
-        self._left = count
-        self._unanswered = 0
+        self._remaining = count
+        self._pending = 0
         self._in_flight = in_flight
-        self._odd = 0
+        self._unexpected = 0
         self._done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._filling = False
+        self._fill_scheduled = False
 
     async def run(self) -> dict[str, float]:
-        count, began, cpu = self._left, time.perf_counter(), time.process_time()
+        count, began, cpu = self._remaining, time.perf_counter(), time.process_time()
         self._fill()
         await self._done
         wall_s = time.perf_counter() - began
-        return {"per_s": count / wall_s, "cpu_us": (time.process_time() - cpu) / count * 1e6, "odd": self._odd}
+        return {"per_s": count / wall_s, "cpu_us": (time.process_time() - cpu) / count * 1e6, "odd": self._unexpected}
 
     def _fill(self) -> None:
-        self._filling = False
+        self._fill_scheduled = False
         peer = self._node.peer
         deadline = peer.now() + OP_DEADLINE_S
-        while self._unanswered < self._in_flight and self._left:
-            self._left -= 1
-            self._unanswered += 1
-            peer.call(Cancel(TaskId("0" * 26), OP_REASON), deadline, self._answered)
-        self._node.shell.wake()
+        while self._pending < self._in_flight and self._remaining:
+            self._remaining -= 1
+            self._pending += 1
+            peer.propose(Cancel(TaskId("0" * 26), OP_REASON), deadline, self._on_result)
+        self._node.driver.wake()
 
-    def _answered(self, outcome: Outcome, index: int) -> None:
-        self._unanswered -= 1
+    def _on_result(self, outcome: Outcome, index: int) -> None:
+        self._pending -= 1
         if not (isinstance(outcome, Refused) and outcome.reason == "not_found" and index):
-            self._odd += 1
-        if not self._filling:
-            self._filling = True
+            self._unexpected += 1
+        if not self._fill_scheduled:
+            self._fill_scheduled = True
             asyncio.get_running_loop().call_soon(self._fill)
-        if not self._left and not self._unanswered and not self._done.done():
+        if not self._remaining and not self._pending and not self._done.done():
             self._done.set_result(None)
 
 
-class Wishes:
+class ControlCommands:
     def __init__(self, node: Node, loop: asyncio.AbstractEventLoop) -> None:
         self._node = node
-        self._lag = FineLag(loop)
+        self._lag = LagSampler(loop)
         self._gc_ms = self._gc_sum_ms = 0.0
-        self._gc_began = 0.0
-        gc.callbacks.append(self._collected)
+        self._gc_started = 0.0
+        gc.callbacks.append(self._on_gc)
 
-    def _collected(self, phase: str, _info: dict[str, int]) -> None:
+    def _on_gc(self, phase: str, _info: dict[str, int]) -> None:
         now = time.perf_counter()
         if phase == "start":
-            self._gc_began = now
+            self._gc_started = now
         else:
-            took_ms = (now - self._gc_began) * 1000
+            took_ms = (now - self._gc_started) * 1000
             self._gc_ms = max(self._gc_ms, took_ms)
             self._gc_sum_ms += took_ms
 
-    async def answer(self, wish: str, words: list[str]) -> object:
+    async def handle(self, wish: str, words: list[str]) -> object:
         raft = self._node.peer.raft
         if wish == "lag":
-            told = {**self._lag.take(), "gc_max": self._gc_ms, "gc_sum": self._gc_sum_ms}
+            told = {**self._lag.collect(), "gc_max": self._gc_ms, "gc_sum": self._gc_sum_ms}
             self._gc_ms = self._gc_sum_ms = 0.0
             return told
         if wish == "propose":
-            return await Proposing(self._node, int(words[0]), int(words[1])).run()
+            return await ProposalLoad(self._node, int(words[0]), int(words[1])).run()
         if wish == "snapshot":
             raft.snapshot_now()
-            self._node.shell.wake()
+            self._node.driver.wake()
             return {"asked": True}
         return {"leader": raft.leader, "term": raft.term, "snapshots": raft.counters["snapshots_taken"]}
 
@@ -144,14 +144,14 @@ class Wishes:
 async def serve(file: Path, peer_id: str) -> None:
     loop = asyncio.get_running_loop()
     node = Node(load(file, peer_id), peer_id)
-    await node.start(keep_out_of_garbage_collection)
-    wishes = Wishes(node, loop)
+    await node.start(tune_gc)
+    wishes = ControlCommands(node, loop)
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     tell: Callable[[str], object] = sys.stdout.write
     while line := await reader.readline():
         wish, *words = line.decode().split()
-        tell(msgspec.json.encode(await wishes.answer(wish, words)).decode() + "\n")
+        tell(msgspec.json.encode(await wishes.handle(wish, words)).decode() + "\n")
         sys.stdout.flush()
     await node.stop()
 

@@ -14,16 +14,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.figure import Machine
-from quorate.node.flush_probe import flush_latency
+from bench.measurement import HostCapacity
+from quorate.node.disk.probe import measure_flush_latency
 
 ROUND_TRIPS = 2_000
 CALLS = 500_000
 SPIN_S = 0.5
 TICKS_S = os.sysconf("SC_CLK_TCK")
-NOT_BUSY = (3, 4)
+IDLE_COLUMNS = (3, 4)
 """Of the `cpu` line of /proc/stat: idle, iowait."""
-COUNTED = 8
+CPU_COLUMNS = 8
 """... and what is counted at all: user, nice, system, idle, iowait, irq, softirq, steal. The rest is in these."""
 
 _SPIN = f"""
@@ -44,7 +44,7 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as end:
 
 def flush_ms(folder: Path) -> float:
     """fdatasync of an append as the log makes it, median."""
-    return flush_latency(folder).p50_ms
+    return measure_flush_latency(folder).p50_ms
 
 
 def round_trip_us() -> float:
@@ -77,39 +77,39 @@ def idle_cores() -> float:
     return min(float(len(spinning)), got_s / SPIN_S)
 
 
-class Meanwhile:
+class HostMonitor:
     """What was used while it was open. `machine` and `own_cores` may be asked when it is closed."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._directory = folder
         self._flush_before_ms = flush_ms(folder)
-        self._began = _Reading()
+        self._first_sample = _CpuSample()
 
     def close(self) -> None:
-        ended = _Reading()
-        wall_s = ended.at - self._began.at
-        self.own_cores = (ended.own_s - self._began.own_s) / wall_s
-        others = max(0.0, (ended.busy_s - self._began.busy_s) / wall_s - self.own_cores)
+        ended = _CpuSample()
+        wall_s = ended.at - self._first_sample.at
+        self.own_cores = (ended.own_s - self._first_sample.own_s) / wall_s
+        others = max(0.0, (ended.busy_s - self._first_sample.busy_s) / wall_s - self.own_cores)
         cores_left = max(0.05, (os.cpu_count() or 1) - others)
-        self.machine = Machine(
-            cores_left=round(cores_left, 2),
+        self.host = HostCapacity(
+            available_cores=round(cores_left, 2),
             # The lesser: what we have just started ourselves may still be writing.
-            flush_ms=round(min(self._flush_before_ms, flush_ms(self._folder)), 3),
+            flush_ms=round(min(self._flush_before_ms, flush_ms(self._directory)), 3),
         )
 
 
 @contextmanager
-def meanwhile(folder: Path) -> Iterator[Meanwhile]:
-    watching = Meanwhile(folder)
+def monitor_host(folder: Path) -> Iterator[HostMonitor]:
+    watching = HostMonitor(folder)
     yield watching
     watching.close()
 
 
-class _Reading:
+class _CpuSample:
     def __init__(self) -> None:
         self.at = time.monotonic()
-        fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1 : COUNTED + 1]]
-        self.busy_s = sum(ticks for n, ticks in enumerate(fields) if n not in NOT_BUSY) / TICKS_S
+        fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1 : CPU_COLUMNS + 1]]
+        self.busy_s = sum(ticks for n, ticks in enumerate(fields) if n not in IDLE_COLUMNS) / TICKS_S
         self.own_s = _cpu_s_of_tree(os.getpid())
 
 
@@ -127,10 +127,10 @@ def _cpu_s_of_tree(root: int) -> float:
         process = int(entry.name)
         parents[process] = int(fields[1])
         ticks[process] = sum(map(int, fields[11:15]))  # utime, stime, and those of children waited for
-    return sum(ticks[process] for process in ticks if _descends(process, root, parents)) / TICKS_S
+    return sum(ticks[process] for process in ticks if _is_descendant(process, root, parents)) / TICKS_S
 
 
-def _descends(process: int, root: int, parents: dict[int, int]) -> bool:
+def _is_descendant(process: int, root: int, parents: dict[int, int]) -> bool:
     while process not in (root, 0):
         process = parents.get(process, 0)
     return process == root

@@ -1,4 +1,4 @@
-"""How long may a thread keep the interpreter? The measurement behind `quorate.node.workers.switch`.
+"""How long may a thread keep the interpreter? The measurement behind `quorate.node.workers.switch_interval`.
 
 16 threads of CPU-bound Python run beside an event loop that does what a peer's loop does: a timer every 5 ms, and a
 request and an answer over sockets, each of them a system call that gives the interpreter away and has to get it back.
@@ -22,7 +22,7 @@ TIMER_S = 0.005
 class Spinners:
     def __init__(self, threads: int) -> None:
         self.stop = False
-        self.turns = [0] * threads
+        self.iterations = [0] * threads
         self._threads = [threading.Thread(target=self._spin, args=(n,), daemon=True) for n in range(threads)]
 
     def __enter__(self) -> "Spinners":
@@ -40,7 +40,7 @@ class Spinners:
             total = 0
             for n in range(200):
                 total += n * n
-            self.turns[mine] += 1
+            self.iterations[mine] += 1
 
 
 async def timers(until: float, late_ms: list[float]) -> None:
@@ -95,7 +95,7 @@ def main() -> None:
             with Spinners(THREADS) as spinners:
                 began = time.monotonic()
                 late, took = asyncio.run(measure(seconds))
-                pace = sum(spinners.turns) / (time.monotonic() - began)
+                pace = sum(spinners.iterations) / (time.monotonic() - began)
             reference = reference or pace
             cells = [f"{quantile(values, share):7.1f}" for values in (late, took) for share in (0.5, 0.99, 1.0)]
             print(

@@ -9,167 +9,172 @@ Laws:
 
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.consensus import codec
-from quorate.consensus.agenda import Agenda
-from quorate.consensus.answering import Answering
-from quorate.consensus.attempts import Attempts
-from quorate.consensus.beats import Beats
-from quorate.consensus.commands import Command, EndSession, Refused, Release, SessionInfo, Withdraw
-from quorate.consensus.divergence import Divergence
-from quorate.consensus.draining import empty, is_drained
-from quorate.consensus.fitness import TimedDisk
-from quorate.consensus.foreseeing import Foresight
-from quorate.consensus.forwarding import Forwarding
-from quorate.consensus.frames import Hello, Message
-from quorate.consensus.gap import HistoryGap
-from quorate.consensus.group_submitter import GroupSubmitter
-from quorate.consensus.head_starts import HeadStarts
+from quorate.consensus.admin.backup import BackupService
+from quorate.consensus.admin.membership import MembershipManager
+from quorate.consensus.admin.upgrade import UpgradeManager
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.drain import enforce_drain_deadline, is_drained
+from quorate.consensus.execution.handler_rpc import HandlerRpcService
+from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.execution.plugins import PriorityOffsets, RecoveryPrecomputer
+from quorate.consensus.execution.proctor import IncarnationAdvancer, Proctor
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.intake.groups import GroupSubmitter
+from quorate.consensus.intake.keepalive import KeepaliveBatcher
+from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.islands.island import Island
-from quorate.consensus.islands.telling import Reconciling
-from quorate.consensus.islands.working import NO_FENCE
-from quorate.consensus.leading import Leading
-from quorate.consensus.machine import Machine
-from quorate.consensus.membership import Membership
-from quorate.consensus.meter import Meter
-from quorate.consensus.occasions import Occasions
-from quorate.consensus.outbox import Outbox
-from quorate.consensus.ports import PeerId, Ports
-from quorate.consensus.proctor import Proctor
-from quorate.consensus.proposer import Proposer, Reply
-from quorate.consensus.raft import Recovery
-from quorate.consensus.reactor import Reactor, Sink, Subscription, Woken
-from quorate.consensus.reads import ReadReply, Reads
+from quorate.consensus.islands.outbox import Outbox
+from quorate.consensus.islands.runner import NO_FENCE
+from quorate.consensus.islands.upload import ResultUploader
+from quorate.consensus.leader.cron import CronScheduler
+from quorate.consensus.leader.health import TimedDisk
+from quorate.consensus.leader.leader import Leader
+from quorate.consensus.leader.status_reports import StatusReporter
+from quorate.consensus.leader.transfer import ManualTransfers
+from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.commands import CloseClientSession, Command, PeerDescriptor, Refused, Release, Withdraw
+from quorate.consensus.protocol.messages import Hello, Message
+from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.receiving import takers
-from quorate.consensus.renewals import Renewals
-from quorate.consensus.renumbering import Renumbering
-from quorate.consensus.saving import Saving
-from quorate.consensus.settings import PeerSettings
-from quorate.consensus.status import Status, status_of
-from quorate.consensus.submitter import Submitter
-from quorate.consensus.transfers import Transfers
-from quorate.consensus.turns import Turns
-from quorate.consensus.upgrading import Upgrading
+from quorate.consensus.replica.divergence import DivergenceDetector
+from quorate.consensus.replica.history import HistoryBackfill
+from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
+from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription, TaskCallback
+from quorate.consensus.replica.reads import LinearizableReads, ReadReply
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.waiters import CoordinationWaiters
+from quorate.consensus.status import PeerStatus, status_of
 from quorate.consensus.whole_state import restored
 from quorate.consensus.wiring import raft_of
-from quorate.scheduling import hlc, ulid
-from quorate.scheduling.task import ENDED, Ending, NewTask, Task, TaskId
+from quorate.scheduling.model import hlc, ulid
+from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Task, TaskId
 
-LETTING_GO = (Release, Withdraw, EndSession)
+RELEASE_COMMANDS = (Release, Withdraw, CloseClientSession)
 """They make room for others, so there is always room for them."""
-ROUNDS = 4
+MAX_ROUNDS = 4
 """Engine ticks in one step: what a tick applied may give us something to propose at once."""
 
 
 class Peer:
     """`settings` say who it is; `ports` are all it can touch. `open()` once, then inputs and steps."""
 
-    def __init__(self, settings: PeerSettings, ports: Ports, *, found: bool = False) -> None:
+    def __init__(self, settings: PeerSettings, ports: Ports, *, bootstrap: bool = False) -> None:
         self.id = settings.me
         self.settings = settings
         self.ports = ports
         self.now = ports.clock.monotonic
-        self.agenda = Agenda()
-        self.machine = Machine()
+        self.ticker = Ticker()
+        self.machine = StateMachine()
         self.reactor = Reactor(settings.events_kept)
-        self.turns = Turns(self, ports.points.reach)
-        self.refused_frames = 0
+        self.waiters = CoordinationWaiters(self, ports.failpoints.hit)
+        self.rejected_frames = 0
         self.stopping = False
         self._disk = TimedDisk(ports.disk, ports.clock)
-        self.raft = raft_of(self, self._disk, found=found)
-        self._reach = ports.points.reach
-        self.divergence = Divergence(settings, self.raft, self.send, ports.points)
-        self.upgrading = Upgrading(self)
-        self.reads = Reads(self.raft.read_index, settings.waiting_reads)
+        self.raft = raft_of(self, self._disk, found=bootstrap)
+        self._hit = ports.failpoints.hit
+        self.divergence = DivergenceDetector(settings, self.raft, self.send, ports.failpoints)
+        self.upgrades = UpgradeManager(self)
+        self.reads = LinearizableReads(self.raft.read_index, settings.waiting_reads)
 
-    def open(self) -> Recovery:
+    def open(self) -> StartupRecovery:
         """Read the data folder and become what it says. Raises what `Raft.open` raises when the folder cannot be
         trusted.
         """
         recovery = self.raft.open()
         if recovery.snapshot_index:
-            self._reach("recover.restore")
+            self._hit("recover.restore")
             self.machine = restored(recovery.snapshot_chunks)
             self.reactor.restart(recovery.snapshot_index)
         settings, life = self.settings, recovery.incarnation
         self.proposer = Proposer(settings.me, life, settings.pending_ops, lambda: self.machine.level)
-        self.meter = Meter(self.now())
-        self.proctor = Proctor(self, Renumbering(self).begin)
-        self.attempts = Attempts(settings, self.ports, self)
-        self.head_starts = HeadStarts(settings.policy, settings.policies)
-        self.foresight = Foresight(settings.recoveries)
-        self.submitter = Submitter(self)
-        self._occasions = Occasions(self)
+        self.meter = LoadMeter(self.now())
+        self.proctor = Proctor(self, IncarnationAdvancer(self).advance)
+        self.attempts = AttemptManager(settings, self.ports, self)
+        self.priority_offsets = PriorityOffsets(settings.policy, settings.policies)
+        self.recovery_precomputer = RecoveryPrecomputer(settings.recoveries)
+        self.submitter = TaskSubmitter(self)
+        self._cron = CronScheduler(self)
         self.groups = GroupSubmitter(self)
-        self.answering = Answering(self)
-        self.renewals = Renewals(self, self._reach)
-        self.gap = HistoryGap(self)
+        self.handler_rpc = HandlerRpcService(self)
+        self.keepalives = KeepaliveBatcher(self, self._hit)
+        self.backfill = HistoryBackfill(self)
         self.outbox = Outbox(self)
         self.island = Island(self, life)
-        self.reconciling = Reconciling(self)
-        self.leading = Leading(self)
-        self._forwarding = Forwarding(self.proposer, self.leading, self.send, self._reach)
-        beats = Beats(self, self._disk, self.leading.succession)
-        self.transfers = Transfers(self, self.leading.succession)
-        self.saving = Saving(self)
-        self.membership = Membership(self)
-        self._takers = takers(self)
-        self.raft.when_members_change(self.agenda.call)
-        self.agenda.put(
-            (self.proctor, self.attempts, self.submitter, self.outbox, self.answering, self.gap, self.renewals),
-            (self.island, self.reconciling, self.transfers, self.saving, beats, self.membership, self.upgrading),
+        self.uploader = ResultUploader(self)
+        self.leading = Leader(self)
+        self._forwarder = Forwarder(self.proposer, self.leading, self.send, self._hit)
+        beats = StatusReporter(self, self._disk, self.leading.transfer_policy)
+        self.transfers = ManualTransfers(self, self.leading.transfer_policy)
+        self.backups = BackupService(self)
+        self.membership = MembershipManager(self)
+        self._handlers = takers(self)
+        self.raft.when_members_change(self.ticker.request_tick)
+        self.ticker.register(
+            (
+                self.proctor,
+                self.attempts,
+                self.submitter,
+                self.outbox,
+                self.handler_rpc,
+                self.backfill,
+                self.keepalives,
+            ),
+            (self.island, self.uploader, self.transfers, self.backups, beats, self.membership, self.upgrades),
         )
         return recovery
 
     # --- inputs from the shell
 
     @property
-    def can_greet(self) -> bool:
+    def can_send_hello(self) -> bool:
         """Nothing may be sent, not even a hello, before this life's number is durable."""
-        return self.raft.can_greet
+        return self.raft.can_send_hello
 
     def hello(self) -> Hello:
-        return self.upgrading.greeting(self.raft.hello())
+        return self.upgrades.annotate_hello(self.raft.hello())
 
     def on_hello(self, hello: Hello) -> str | None:
         """None: talk to it. Otherwise the reason why not."""
-        self.agenda.call()  # it may be somewhere else than before
-        return self.upgrading.refuses(hello) or self.raft.on_hello(hello)
+        self.ticker.request_tick()  # it may be somewhere else than before
+        return self.upgrades.check_hello(hello) or self.raft.on_hello(hello)
 
     def on_connected(self, peer: PeerId) -> None:
         self.raft.connected(peer)
-        self.leading.look_again()
+        self.leading.on_connection_change()
 
     def on_disconnected(self, peer: PeerId) -> None:
         self.raft.disconnected(peer)
         if peer == self.raft.leader:
             self.proposer.resend_all()
-        self.leading.look_again()
+        self.leading.on_connection_change()
 
     def on_frame(self, peer: PeerId, frame: bytes) -> None:
         try:
             message = codec.decode_message(frame)
-        except codec.Malformed:
-            self.refused_frames += 1
+        except codec.MalformedMessageError:
+            self.rejected_frames += 1
             return
-        self._takers[type(message)](peer, message)
+        self._handlers[type(message)](peer, message)
 
     def on_flushed(self, ticket: int) -> None:
         self._disk.flushed()
         self.raft.flushed(ticket)
 
-    def on_work_done(self, task: TaskId, fence: int, ending: Ending) -> None:
+    def on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> None:
         if fence == NO_FENCE:
-            self.island.ended(task, fence, ending)
+            self.island.on_work_done(task, fence, ending)
         else:
-            self.attempts.ended(task, fence, ending)
+            self.attempts.on_work_done(task, fence, ending)
 
-    def describe(self, info: SessionInfo) -> None:
+    def describe(self, info: PeerDescriptor) -> None:
         """What this peer says of itself (address, threads, handlers ...); may change while it runs."""
         self.proctor.describe(info)
 
-    def hold(self, places: int) -> None:
+    def set_slots(self, places: int) -> None:
         """How many attempts this peer wants to hold now: threads and what it claims ahead of them."""
-        self.attempts.places = places
+        self.attempts.slots = places
         self.proctor.resize(places, self.now())
 
     # --- inputs from users
@@ -181,23 +186,23 @@ class Peer:
         """All or none. `Done.value`: the ids in order (of the first task where a key was used before). What only
         history knows is looked up here.
         """
-        if self.refuses_submissions(reply):
+        if self.reject_submission_if_unavailable(reply):
             return
-        foreseen = self.foresight.of(tasks, self.machine)
-        decided = self.head_starts.of(foreseen, self.machine, self.ports.clock.wall_ms())
+        foreseen = self.recovery_precomputer.annotate(tasks, self.machine)
+        decided = self.priority_offsets.annotate(foreseen, self.machine, self.ports.clock.wall_ms())
         self.submitter.submit(decided, deadline, reply)
 
-    def call(self, command: Command, deadline: float, reply: Reply) -> None:
+    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         """Any other command, in this peer's name."""
-        if not self.refuses_writes(reply):
-            foreseen = self.foresight.of_command(command, self.machine)
-            said = self.head_starts.again(foreseen, self.machine, self.ports.clock.wall_ms())
-            offer = self.proposer.offer_reserved if isinstance(said, LETTING_GO) else self.proposer.offer
+        if not self.reject_write_if_unavailable(reply):
+            foreseen = self.recovery_precomputer.annotate_command(command, self.machine)
+            said = self.priority_offsets.annotate_command(foreseen, self.machine, self.ports.clock.wall_ms())
+            offer = self.proposer.propose_reserved if isinstance(said, RELEASE_COMMANDS) else self.proposer.propose
             offer(said, deadline, reply)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
         """A fresh round of attempts for a failed task; under a key once, however often it is asked."""
-        if not self.refuses_writes(reply):
+        if not self.reject_write_if_unavailable(reply):
             self.submitter.retry(task, key, deadline, reply)
 
     def read(self, deadline: float, reply: ReadReply) -> None:
@@ -212,7 +217,7 @@ class Peer:
         live = self.machine.tasks.get(task)
         if live is not None:
             return live
-        stub = self.machine.ended.get(task)
+        stub = self.machine.tombstones.get(task)
         if stub is not None and stub.record is not None:
             return stub.record
         old = self.ports.history.find(task)
@@ -221,18 +226,18 @@ class Peer:
         floor_end, floor_ms = self.machine.history_floor()
         return old if old.end_seq > floor_end and old.ended_stamp >> 16 > floor_ms else None
 
-    def wait(self, task: TaskId, woken: Woken) -> Callable[[], None]:
+    def wait(self, task: TaskId, woken: TaskCallback) -> Callable[[], None]:
         """`woken` is called once when the task has ended, at once if it has. Returns how to stop waiting."""
         found = self.find(task)
-        if found is not None and found.state in ENDED:
+        if found is not None and found.state in TERMINAL_STATES:
             woken(found)
-            return _nothing
+            return _noop
         return self.reactor.wait(task, woken)
 
-    def subscribe(self, after: tuple[int, int] | None, sink: Sink) -> Subscription:
+    def subscribe(self, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
         return self.reactor.subscribe(after, sink)
 
-    def status(self) -> Status:
+    def status(self) -> PeerStatus:
         return status_of(self)
 
     def wall_ms(self) -> int:
@@ -245,9 +250,9 @@ class Peer:
         return self.leading.skew_ms
 
     @property
-    def behind(self) -> Mapping[PeerId, int]:
+    def replication_lag(self) -> Mapping[PeerId, int]:
         """How many entries of the leader's log each member lacks."""
-        return self.leading.behind
+        return self.leading.replication_lag
 
     @property
     def cluster(self) -> str:
@@ -255,7 +260,7 @@ class Peer:
 
     @property
     def history_complete(self) -> bool:
-        return self.gap.closed
+        return self.backfill.complete
 
     @property
     def isolated_s(self) -> float:
@@ -283,30 +288,30 @@ class Peer:
         """Everything that follows from the inputs since the last step, and from the time. Who has nothing to do is not
         asked (DESIGN.md, "Who is stepped").
         """
-        raft, leading, agenda = self.raft, self.leading, self.agenda
+        raft, leading, agenda = self.raft, self.leading, self.ticker
         if self.reads.open:
-            self.reads.anybody = raft.leader is not None
-            self.reads.ask(self.now())  # before Raft's turn, which then takes the question along
+            self.reads.has_leader = raft.leader is not None
+            self.reads.request_index(self.now())  # before Raft's turn, which then takes the question along
         rounds = 1
         while True:
             raft.step()
             now, leader, term = self.now(), raft.leader, raft.term
             if leader != leading.leader or term != leading.term:
-                leading.follow(leader, term)
-                agenda.call()
+                leading.on_leader_change(leader, term)
+                agenda.request_tick()
             if raft.leading:
-                leading.lead(now)
+                leading.step(now)
             if now >= agenda.due:
                 agenda.begin(now)
             elif self.machine.ready_count or self.attempts.busy:
                 self.attempts.step(now)
-            if self.machine.recurring.records:
-                self._occasions.step(now)
+            if self.machine.schedules.records:
+                self._cron.step(now)
             if self.reads.open:
                 self._read(leader, now)
             if self.proposer.pending and now >= self.proposer.due:
-                self._forwarding.step(leader, now)
-            if not raft.leading or not leading.propose(now) or rounds == ROUNDS:
+                self._forwarder.step(leader, now)
+            if not raft.leading or not leading.append_batch(now) or rounds == MAX_ROUNDS:
                 break
             rounds += 1
         if now >= agenda.due:
@@ -314,8 +319,8 @@ class Peer:
 
     def _read(self, leader: PeerId | None, now: float) -> None:
         """What a read may show includes what has ended: it waits until the history is whole."""
-        self.reads.anybody = leader is not None
-        self.reads.step(now, self.raft.applied_index if self.gap.closed else 0)
+        self.reads.has_leader = leader is not None
+        self.reads.step(now, self.raft.applied_index if self.backfill.complete else 0)
 
     def wake_at(self) -> float:
         wake = min(self.raft.wake_at(), self.leading.due, self.attempts.planner.due)
@@ -323,9 +328,9 @@ class Peer:
             wake = min(wake, self.reads.wake_at())
         if self.proposer.pending:
             wake = min(wake, self.proposer.wake_at())
-        if self.machine.recurring.records:
-            wake = min(wake, self._occasions.wake_at())
-        return min(wake, self.agenda.wake_at()) if self.agenda.due < wake else wake
+        if self.machine.schedules.records:
+            wake = min(wake, self._cron.wake_at())
+        return min(wake, self.ticker.wake_at()) if self.ticker.due < wake else wake
 
     # --- messages
 
@@ -340,40 +345,40 @@ class Peer:
         before, level = machine.index, machine.level
         change = machine.apply(index, term, entry)
         if machine.level != level:
-            self.agenda.call()
+            self.ticker.request_tick()
         me, incarnation = self.id, self.proposer.incarnation
         if change.ended:
-            self._reach("apply.history")
+            self._hit("apply.history")
             self.ports.history.append(index, change.ended)
-            self.gap.applied(index, machine.elapsed)
-        if change.forgotten:
-            self.gap.forget(index, change.forgotten)
-        self.attempts.follow(change.events)
-        self.turns.follow(change.events)
-        for peer, life, number, outcome in change.answers:
+            self.backfill.on_rows_appended(index, machine.elapsed)
+        if change.purged:
+            self.backfill.purge(index, change.purged)
+        self.attempts.on_events(change.events)
+        self.waiters.on_events(change.events)
+        for peer, life, number, outcome in change.results:
             if peer == me and life == incarnation:
-                self._reach("batch.answer")
-                self.proposer.applied(number, outcome, index)
+                self._hit("batch.answer")
+                self.proposer.on_applied(number, outcome, index)
         self.reactor.publish(index, change.events)
         self.ports.history.advance(index)
-        self.divergence.applied(before, index, machine)
+        self.divergence.on_applied(before, index, machine)
         if machine.pauses:
-            empty(self)
+            enforce_drain_deadline(self)
 
     def can_apply(self) -> bool:
-        return self.upgrading.understands and self.gap.may_apply()
+        return self.upgrades.supports_cluster_level and self.backfill.can_apply()
 
     # --- inside
 
-    def refuses_submissions(self, reply: Reply) -> bool:
-        if self.refuses_writes(reply):
+    def reject_submission_if_unavailable(self, reply: Reply) -> bool:
+        if self.reject_write_if_unavailable(reply):
             return True
         if self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
             reply(Refused("disk_full", "this peer's data disk is nearly full; submissions are refused first"), 0)
             return True
         return False
 
-    def refuses_writes(self, reply: Reply) -> bool:
+    def reject_write_if_unavailable(self, reply: Reply) -> bool:
         if self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
             return True
@@ -383,5 +388,5 @@ class Peer:
         return False
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """What there is to do to stop waiting for something that has ended."""

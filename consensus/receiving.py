@@ -3,27 +3,27 @@
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, get_args
 
-from quorate.consensus.frames import (
-    AskChange,
-    AskHistory,
-    AskPlaces,
-    Beat,
-    BeatReply,
-    ChangeSaid,
+from quorate.consensus.protocol.messages import (
+    AssignmentReply,
+    AssignmentRequest,
+    AssignTask,
+    ConfChangeReply,
+    ConfChangeRequest,
     Forward,
-    Hail,
-    HandingOn,
-    HandOn,
+    ForwardRejected,
     HashVerdict,
-    HistoryRows,
-    Lend,
-    NotTaken,
-    Places,
+    HistoryReply,
+    HistoryRequest,
+    IslandHeartbeat,
+    IslandResult,
+    IslandResultAck,
     RaftMessage,
-    Ran,
-    Thanks,
+    StatusReport,
+    StatusReportReply,
+    TransferLeader,
+    TransferLeaderReply,
 )
-from quorate.consensus.ports import PeerId
+from quorate.consensus.protocol.ports import PeerId
 
 if TYPE_CHECKING:
     from quorate.consensus.peer import Peer
@@ -35,21 +35,21 @@ def takers(peer: "Peer") -> Mapping[type, Taker]:
     """By the type of the message: looked up, instead of compared with one after the other."""
     leading, transfers = peer.leading, peer.transfers
     return dict.fromkeys(get_args(RaftMessage), peer.raft.receive) | {
-        Forward: leading.take_forward,
-        NotTaken: lambda _, message: peer.proposer.not_taken(message.numbers, message.why, peer.now()),
-        AskHistory: peer.gap.asked,
-        HistoryRows: peer.gap.told,
-        Beat: leading.heard_beat,
-        BeatReply: lambda _, message: leading.heard_reply(message),
-        HandOn: transfers.asked,
-        HandingOn: transfers.told,
-        AskChange: peer.membership.asked,
-        ChangeSaid: lambda _, message: peer.membership.said(message),
-        HashVerdict: lambda _, message: peer.divergence.verdict(message),
-        Hail: peer.island.exchange.on_hail,
-        AskPlaces: peer.island.exchange.on_ask,
-        Places: peer.island.exchange.on_places,
-        Lend: peer.island.exchange.on_lend,
-        Ran: peer.island.exchange.on_ran,
-        Thanks: peer.island.exchange.on_thanks,
+        Forward: leading.on_forward,
+        ForwardRejected: lambda _, message: peer.proposer.on_rejected(message.numbers, message.reason, peer.now()),
+        HistoryRequest: peer.backfill.on_request,
+        HistoryReply: peer.backfill.on_reply,
+        StatusReport: leading.on_status_report,
+        StatusReportReply: lambda _, message: leading.on_status_reply(message),
+        TransferLeader: transfers.on_request,
+        TransferLeaderReply: transfers.on_reply,
+        ConfChangeRequest: peer.membership.on_request,
+        ConfChangeReply: lambda _, message: peer.membership.on_reply(message),
+        HashVerdict: lambda _, message: peer.divergence.on_verdict(message),
+        IslandHeartbeat: peer.island.exchange.on_heartbeat,
+        AssignmentRequest: peer.island.exchange.on_assignment_request,
+        AssignmentReply: peer.island.exchange.on_assignment_reply,
+        AssignTask: peer.island.exchange.on_assign,
+        IslandResult: peer.island.exchange.on_result,
+        IslandResultAck: peer.island.exchange.on_result_ack,
     }

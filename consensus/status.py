@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from quorate.consensus.draining import duty_of
+from quorate.consensus.execution.drain import peer_state
 
 if TYPE_CHECKING:
     from quorate.consensus.peer import Peer
 
 
-class Check(msgspec.Struct, frozen=True):
+class ReadinessCheck(msgspec.Struct, frozen=True):
     ok: bool
     detail: str
 
@@ -42,7 +42,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """The lowest and highest feature level it knows, as it said when it connected last."""
 
 
-class Status(msgspec.Struct, frozen=True):
+class PeerStatus(msgspec.Struct, frozen=True):
     peer: str
     cluster: str
     role: str
@@ -62,7 +62,7 @@ class Status(msgspec.Struct, frozen=True):
     history_complete: bool
     state_hash: str
     live_tasks: int
-    checks: dict[str, Check]
+    checks: dict[str, ReadinessCheck]
     island: tuple[str, ...] = ()
     """Cut off from the majority, the peers that see each other, this one included; none: it is not."""
     level: int = 1
@@ -81,7 +81,7 @@ LAG_READY = 10_000
 """Committed entries not yet applied beyond which a peer is not ready."""
 
 
-def status_of(peer: "Peer") -> Status:
+def status_of(peer: "Peer") -> PeerStatus:
     raft, machine = peer.raft, peer.machine
     connected = set(raft.connected_peers())
     stale_s = max(0.0, peer.now() - raft.leader_contact)
@@ -103,27 +103,29 @@ def status_of(peer: "Peer") -> Status:
                 running=session.running if session else 0,
                 version=session.info.version if session else "",
                 address=raft.address_of(member),
-                behind=peer.behind.get(member),
-                duty=duty_of(machine, member, raft.leader),
-                levels=peer.upgrading.known.get(member),
+                behind=peer.replication_lag.get(member),
+                duty=peer_state(machine, member, raft.leader),
+                levels=peer.upgrades.peer_levels.get(member),
             )
         )
     lag = raft.commit_index - raft.applied_index
     session_ok = peer.proctor.trusted(peer.now())
     checks = {
-        "quorum": _quorum(raft.leader, stale_s, peer.island.members),
-        "member": _membership(
-            peer.id, removed=raft.removed, member=peer.id in config or not raft.founded, left_by=raft.left_by
+        "quorum": _check_quorum(raft.leader, stale_s, peer.island.members),
+        "member": _check_membership(
+            peer.id, removed=raft.removed, member=peer.id in config or not raft.bootstrapped, left_by=raft.abandoned_by
         ),
-        "applied": Check(lag < LAG_READY, f"{lag} committed entries to apply"),
-        "session": Check(session_ok, "trusted" if session_ok else "not open, or in doubt"),
-        "version": Check(peer.upgrading.understands, peer.upgrading.standing()),
-        "state": Check(not peer.divergence.quarantined, peer.divergence.quarantined or "equal to the majority's"),
-        "history": Check(
+        "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
+        "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open, or in doubt"),
+        "version": ReadinessCheck(peer.upgrades.supports_cluster_level, peer.upgrades.describe()),
+        "state": ReadinessCheck(
+            not peer.divergence.quarantined, peer.divergence.quarantined or "equal to the majority's"
+        ),
+        "history": ReadinessCheck(
             peer.history_complete, "complete" if peer.history_complete else "being fetched from another peer"
         ),
     }
-    return Status(
+    return PeerStatus(
         peer=peer.id,
         cluster=peer.cluster,
         role=raft.role,
@@ -144,24 +146,28 @@ def status_of(peer: "Peer") -> Status:
         checks=checks,
         island=peer.island.members,
         level=machine.level,
-        next_level=peer.upgrading.highest(),
+        next_level=peer.upgrades.highest_common_level(),
     )
 
 
-def _quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -> Check:
+def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -> ReadinessCheck:
     heard = f"leader {leader or 'unknown'}, " + ("never heard" if isinf(stale_s) else f"heard {stale_s:.1f} s ago")
     if island:
-        return Check(False, f"cut off from the majority, on an island of {', '.join(island)}; {heard}")
-    return Check(leader is not None and stale_s < STALE_READY_S, heard)
+        return ReadinessCheck(False, f"cut off from the majority, on an island of {', '.join(island)}; {heard}")
+    return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, heard)
 
 
-def _membership(me: str, *, removed: bool, member: bool, left_by: str) -> Check:
+def _check_membership(me: str, *, removed: bool, member: bool, left_by: str) -> ReadinessCheck:
     if left_by:
-        return Check(
+        return ReadinessCheck(
             False,
             f"of a cluster that was given up: {left_by} was recovered and goes on without it; empty the data folder "
             f"of {me}, and start it again",
         )
     if removed:
-        return Check(False, f"removed from this cluster; stop this peer, or take it back: quorate members add {me}")
-    return Check(member, "of this cluster" if member else f"not yet one; to make it one: quorate members add {me}")
+        return ReadinessCheck(
+            False, f"removed from this cluster; stop this peer, or take it back: quorate members add {me}"
+        )
+    return ReadinessCheck(
+        member, "of this cluster" if member else f"not yet one; to make it one: quorate members add {me}"
+    )

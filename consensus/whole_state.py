@@ -7,19 +7,19 @@ Law: events on the way to it never come by. Whoever waits here for something is 
 from collections.abc import Iterable
 from typing import Protocol
 
-from quorate.consensus.agenda import Agenda
-from quorate.consensus.attempts import Attempts
-from quorate.consensus.gap import HistoryGap
-from quorate.consensus.machine import Machine, Restore
-from quorate.consensus.proposer import Proposer
-from quorate.consensus.reactor import Reactor
-from quorate.consensus.turns import Turns
-from quorate.scheduling.task import ENDED, Task, TaskId
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.fsm import SnapshotRestore, StateMachine
+from quorate.consensus.replica.history import HistoryBackfill
+from quorate.consensus.replica.proposer import Proposer
+from quorate.consensus.replica.reactor import Reactor
+from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.waiters import CoordinationWaiters
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 
-def restored(snapshot: Iterable[bytes]) -> Machine:
+def restored(snapshot: Iterable[bytes]) -> StateMachine:
     """At the start, when nobody waits yet."""
-    restore = Restore()
+    restore = SnapshotRestore()
     for chunk in snapshot:
         restore.feed(chunk)
     return restore.finish()
@@ -28,13 +28,13 @@ def restored(snapshot: Iterable[bytes]) -> Machine:
 class Surroundings(Protocol):
     """What this needs of its peer."""
 
-    agenda: Agenda
-    machine: Machine
+    ticker: Ticker
+    machine: StateMachine
     reactor: Reactor
     proposer: Proposer
-    turns: Turns
-    attempts: Attempts
-    gap: HistoryGap
+    waiters: CoordinationWaiters
+    attempts: AttemptManager
+    backfill: HistoryBackfill
 
     def find(self, task: TaskId) -> Task | None: ...
 
@@ -42,10 +42,10 @@ class Surroundings(Protocol):
 class WholeState:
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
-        self._restore: Restore | None = None
+        self._restore: SnapshotRestore | None = None
 
     def begin(self) -> None:
-        self._restore = Restore()
+        self._restore = SnapshotRestore()
 
     def feed(self, chunk: bytes) -> None:
         assert self._restore is not None
@@ -60,12 +60,12 @@ class WholeState:
         for number in proposer.numbers():
             outcome = machine.recorded(proposer.me, proposer.incarnation, number)
             if outcome is not None:
-                proposer.applied(number, outcome, index)
-        for task in peer.reactor.waited_for():
+                proposer.on_applied(number, outcome, index)
+        for task in peer.reactor.awaited_tasks():
             found = peer.find(task)
-            if found is not None and found.state in ENDED:
+            if found is not None and found.state in TERMINAL_STATES:
                 peer.reactor.wake(found)
-        peer.turns.look_again()
-        peer.attempts.compare(machine)
-        peer.gap.refresh()
-        peer.agenda.call()
+        peer.waiters.resync()
+        peer.attempts.resync(machine)
+        peer.backfill.refresh()
+        peer.ticker.request_tick()

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from quorate.consensus.ports import Disk
+from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.raft import Raft
 from quorate.consensus.whole_state import WholeState
 
@@ -24,12 +24,12 @@ def raft_of(peer: "Peer", disk: Disk, *, found: bool) -> Raft:
         send=peer.send,
         apply=peer.apply,
         can_apply=peer.can_apply,
-        begin_walk=lambda: peer.machine.begin_walk(),  # noqa: PLW0108  # another machine may take its place
+        begin_snapshot=lambda: peer.machine.begin_snapshot(),  # noqa: PLW0108  # another machine may take its place
         install_begin=whole_state.begin,
         install_feed=whole_state.feed,
         install_finish=whole_state.finish,
         state_hash=lambda: peer.divergence.latest,
         on_hashes=lambda *hashes: peer.divergence.compare(*hashes),  # noqa: PLW0108  # it is made of Raft
-        found=found,
-        points=ports.points,
+        force_bootstrap=found,
+        failpoints=ports.failpoints,
     )

@@ -14,10 +14,10 @@ from os import PathLike
 from pathlib import Path
 from types import TracebackType
 
-from quorate.node.boot import Node
-from quorate.node.config import ClusterConfig, load, validated
-from quorate.node.logs import write_to_host
-from quorate.scheduling.handler import Declared, Handler
+from quorate.node.config import ClusterConfig, load, validate
+from quorate.node.server import Node
+from quorate.node.system.logs import configure_embedded_logging
+from quorate.scheduling.model.handler import Handler, HandlerDefinition
 
 
 class Peer:
@@ -39,14 +39,14 @@ class Peer:
         self,
         config: ClusterConfig | str | PathLike[str],
         peer_id: str,
-        handlers: Iterable[Handler | Declared] = (),
+        handlers: Iterable[Handler | HandlerDefinition] = (),
         *,
-        found: bool = False,
+        bootstrap: bool = False,
     ) -> None:
-        self.config = validated(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
+        self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id
         self._handlers = tuple(handlers)
-        self._found = found
+        self._bootstrap = bootstrap
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -62,8 +62,8 @@ class Peer:
     # --- in an asyncio program --------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        write_to_host()
-        self._node = Node(self.config, self.id, self._handlers, found=self._found)
+        configure_embedded_logging()
+        self._node = Node(self.config, self.id, self._handlers, bootstrap=self._bootstrap)
         await self._node.start()
 
     async def stop(self) -> None:
@@ -72,11 +72,11 @@ class Peer:
         if node is not None:
             await node.stop()
 
-    async def ended(self) -> BaseException:
+    async def wait_for_failure(self) -> BaseException:
         """Returns if the peer ends by itself (its disk failed, say), with the reason."""
         if self._node is None:
             raise RuntimeError("the peer does not run")
-        return await self._node.ended()
+        return await self._node.wait_for_failure()
 
     async def __aenter__(self) -> "Peer":
         await self.start()
@@ -107,9 +107,9 @@ class Peer:
             self._thread.join()
 
     def _run(self) -> None:
-        asyncio.run(self._live())
+        asyncio.run(self._serve())
 
-    async def _live(self) -> None:
+    async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._stopping = asyncio.Event()
         try:
@@ -119,7 +119,7 @@ class Peer:
             return
         finally:
             self._started.set()
-        ended = asyncio.ensure_future(self.ended())
+        ended = asyncio.ensure_future(self.wait_for_failure())
         asked = asyncio.ensure_future(self._stopping.wait())
         await asyncio.wait([ended, asked], return_when=asyncio.FIRST_COMPLETED)
         ended.cancel()

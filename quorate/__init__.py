@@ -9,43 +9,43 @@ of everything and is imported by nothing.
 from typing import TYPE_CHECKING, Any
 
 from quorate.errors import (
-    CannotConnect,
-    Conflict,
-    Lost,
-    NoQuorum,
-    NotFound,
+    ConflictError,
+    ConnectError,
+    LeaseLostError,
+    NoQuorumError,
+    NotFoundError,
+    OutcomeUnknownError,
     QuorateError,
-    Refused,
-    TaskCancelled,
-    TaskFailed,
-    Unknown,
+    RequestRejectedError,
+    TaskCancelledError,
+    TaskFailedError,
 )
-from quorate.scheduling.breaker import BreakerRule as Breaker
-from quorate.scheduling.outcomes import Fail, RetryAfter, Snooze
-from quorate.scheduling.task import Retry, State
+from quorate.scheduling.model.breaker import BreakerRule as Breaker
+from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
+from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
 
 if TYPE_CHECKING:
-    from quorate.aio import AsyncClient, AsyncHandle
-    from quorate.breaking import BreakerInfo
-    from quorate.client import Client
+    from quorate.client.aio import AsyncClient, AsyncHandle
+    from quorate.client.coordination.arrivals import GatheringInfo, RoundInfo
+    from quorate.client.coordination.ballots import VoteInfo
+    from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
+    from quorate.client.coordination.holders import PartyInfo, PrimitiveInfo
+    from quorate.client.coordination.membership import owner_of
+    from quorate.client.executor import Executor
+    from quorate.client.handle import Handle, as_completed, gather
+    from quorate.client.protocol.groups import GroupFailedError, GroupInfo, step
+    from quorate.client.protocol.responses import Event, TaskInfo
+    from quorate.client.resources.breakers import BreakerInfo
+    from quorate.client.resources.groups import AsyncGroupHandle, GroupHandle
+    from quorate.client.resources.kv import CheckpointInfo, ValueInfo
+    from quorate.client.resources.namespaces import NamespaceInfo, PauseInfo
+    from quorate.client.resources.rollouts import RolloutInfo
+    from quorate.client.resources.schedules import OccasionInfo, ScheduleInfo
+    from quorate.client.standby import standby
+    from quorate.client.sync import Client
     from quorate.context import Context, current
-    from quorate.coordination.ballots import VoteInfo
-    from quorate.coordination.gathering import GatheringInfo, RoundInfo
-    from quorate.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
-    from quorate.coordination.looking import PartyInfo, PrimitiveInfo
-    from quorate.coordination.membership import responsible
-    from quorate.executor import Executor
-    from quorate.groups import AsyncGroupHandle, GroupHandle
-    from quorate.handle import Handle, as_completed, gather
-    from quorate.kept import CheckpointInfo, ValueInfo
-    from quorate.namespaces import NamespaceInfo, PauseInfo
     from quorate.node.embedded import Peer
-    from quorate.protocol.groups import GroupFailed, GroupInfo, step
-    from quorate.protocol.told import Event, TaskInfo
-    from quorate.rollouts import RolloutInfo
-    from quorate.schedules import OccasionInfo, ScheduleInfo
-    from quorate.standbys import standby
 
 __all__ = [
     "AsyncClient",
@@ -55,32 +55,33 @@ __all__ = [
     "AsyncLeadership",
     "Breaker",
     "BreakerInfo",
-    "CannotConnect",
     "CheckpointInfo",
     "Client",
-    "Conflict",
+    "ConflictError",
+    "ConnectError",
     "Context",
     "Event",
     "Executor",
     "Fail",
     "GatheringInfo",
     "Grant",
-    "GroupFailed",
+    "GroupFailedError",
     "GroupHandle",
     "GroupInfo",
     "Handle",
     "Leadership",
-    "Lost",
+    "LeaseLostError",
     "NamespaceInfo",
-    "NoQuorum",
-    "NotFound",
+    "NoQuorumError",
+    "NotFoundError",
     "OccasionInfo",
+    "OutcomeUnknownError",
     "PartyInfo",
     "PauseInfo",
     "Peer",
     "PrimitiveInfo",
     "QuorateError",
-    "Refused",
+    "RequestRejectedError",
     "Retry",
     "RetryAfter",
     "RolloutInfo",
@@ -88,68 +89,67 @@ __all__ = [
     "ScheduleInfo",
     "Snooze",
     "State",
-    "TaskCancelled",
-    "TaskFailed",
+    "TaskCancelledError",
+    "TaskFailedError",
     "TaskFunction",
     "TaskInfo",
-    "Unknown",
     "ValueInfo",
     "VoteInfo",
     "as_completed",
     "current",
     "gather",
-    "responsible",
+    "owner_of",
     "standby",
     "step",
     "task",
 ]
 
-_LOADED_WHEN_ASKED_FOR = {
-    "AsyncClient": "quorate.aio",
-    "AsyncGrant": "quorate.coordination.grants",
-    "AsyncGroupHandle": "quorate.groups",
-    "AsyncHandle": "quorate.aio",
-    "AsyncLeadership": "quorate.coordination.grants",
-    "BreakerInfo": "quorate.breaking",
-    "CheckpointInfo": "quorate.kept",
-    "Client": "quorate.client",
+_LAZY_EXPORTS = {
+    "AsyncClient": "quorate.client.aio",
+    "AsyncGrant": "quorate.client.coordination.grants",
+    "AsyncGroupHandle": "quorate.client.resources.groups",
+    "AsyncHandle": "quorate.client.aio",
+    "AsyncLeadership": "quorate.client.coordination.grants",
+    "BreakerInfo": "quorate.client.resources.breakers",
+    "CheckpointInfo": "quorate.client.resources.kv",
+    "Client": "quorate.client.sync",
     "Context": "quorate.context",
-    "Event": "quorate.protocol.told",
-    "Executor": "quorate.executor",
-    "GatheringInfo": "quorate.coordination.gathering",
-    "Grant": "quorate.coordination.grants",
-    "GroupFailed": "quorate.protocol.groups",
-    "GroupHandle": "quorate.groups",
-    "GroupInfo": "quorate.protocol.groups",
-    "Handle": "quorate.handle",
-    "Leadership": "quorate.coordination.grants",
-    "OccasionInfo": "quorate.schedules",
-    "PartyInfo": "quorate.coordination.looking",
+    "Event": "quorate.client.protocol.responses",
+    "Executor": "quorate.client.executor",
+    "GatheringInfo": "quorate.client.coordination.arrivals",
+    "Grant": "quorate.client.coordination.grants",
+    "GroupFailedError": "quorate.client.protocol.groups",
+    "GroupHandle": "quorate.client.resources.groups",
+    "GroupInfo": "quorate.client.protocol.groups",
+    "Handle": "quorate.client.handle",
+    "Leadership": "quorate.client.coordination.grants",
+    "OccasionInfo": "quorate.client.resources.schedules",
+    "PartyInfo": "quorate.client.coordination.holders",
     "Peer": "quorate.node.embedded",
-    "PrimitiveInfo": "quorate.coordination.looking",
-    "RolloutInfo": "quorate.rollouts",
-    "RoundInfo": "quorate.coordination.gathering",
-    "ScheduleInfo": "quorate.schedules",
-    "TaskInfo": "quorate.protocol.told",
-    "NamespaceInfo": "quorate.namespaces",
-    "PauseInfo": "quorate.namespaces",
-    "ValueInfo": "quorate.kept",
-    "VoteInfo": "quorate.coordination.ballots",
-    "as_completed": "quorate.handle",
+    "PrimitiveInfo": "quorate.client.coordination.holders",
+    "RolloutInfo": "quorate.client.resources.rollouts",
+    "RoundInfo": "quorate.client.coordination.arrivals",
+    "ScheduleInfo": "quorate.client.resources.schedules",
+    "TaskInfo": "quorate.client.protocol.responses",
+    "NamespaceInfo": "quorate.client.resources.namespaces",
+    "PauseInfo": "quorate.client.resources.namespaces",
+    "ValueInfo": "quorate.client.resources.kv",
+    "VoteInfo": "quorate.client.coordination.ballots",
+    "as_completed": "quorate.client.handle",
     "current": "quorate.context",
-    "gather": "quorate.handle",
-    "responsible": "quorate.coordination.membership",
-    "standby": "quorate.standbys",
-    "step": "quorate.protocol.groups",
+    "gather": "quorate.client.handle",
+    "owner_of": "quorate.client.coordination.membership",
+    "standby": "quorate.client.standby",
+    "step": "quorate.client.protocol.groups",
 }
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _LOADED_WHEN_ASKED_FOR:
+    if name not in _LAZY_EXPORTS:
         raise AttributeError(f"module 'quorate' has no attribute {name!r}")
     import importlib
 
-    value = getattr(importlib.import_module(_LOADED_WHEN_ASKED_FOR[name]), name)
+    value = getattr(importlib.import_module(_LAZY_EXPORTS[name]), name)
     globals()[name] = value
     return value
 

@@ -4,23 +4,21 @@ Law: `quorate.current()` works wherever a handler's code runs, in a thread, in `
 nowhere else.
 """
 
-from quorate.node.context import Context, KeptValue, NoContext, current
-from quorate.node.deadline import Deadline
-from quorate.node.line import NoAnswer, NotDone, StaleFence
-from quorate.node.notices import Notice
-from quorate.node.staged_handle import StagedHandle
-from quorate.node.staging import StagingRefused
+from quorate.node.handlers.context import Context, NoContextError, VersionedValue, current
+from quorate.node.handlers.effects import InvalidEffectError, StagedHandle
+from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, StaleFenceError
+from quorate.node.handlers.signals import CancellationSignal, Deadline
 
 __all__ = [
+    "CancellationSignal",
     "Context",
     "Deadline",
-    "KeptValue",
-    "NoAnswer",
-    "NoContext",
-    "NotDone",
-    "Notice",
+    "InvalidEffectError",
+    "NoContextError",
+    "OperationFailedError",
+    "OperationTimeoutError",
     "StagedHandle",
-    "StagingRefused",
-    "StaleFence",
+    "StaleFenceError",
+    "VersionedValue",
     "current",
 ]

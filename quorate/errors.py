@@ -13,7 +13,7 @@ class QuorateError(Exception):
     """Base of all errors of this package."""
 
 
-class Refused(QuorateError):
+class RequestRejectedError(QuorateError):
     """Surely not done.
 
     `status`: of HTTP. `kind`: the reason as one word. `field`: where in the request, "" if nowhere in particular.
@@ -30,32 +30,32 @@ class Refused(QuorateError):
         super().__init__(f"{self.field}: {self.detail}" if self.field else self.detail)
 
 
-class NotFound(Refused):
+class NotFoundError(RequestRejectedError):
     """There is no such task (404)."""
 
 
-class Conflict(Refused):
+class ConflictError(RequestRejectedError):
     """The state of things forbids it: the task has ended, or is in another state (409), or a value has another version
     (412)."""
 
 
-class NoQuorum(Refused):
+class NoQuorumError(RequestRejectedError):
     """No peer that answered reaches a majority, or none takes requests now (503)."""
 
 
-class Lost(QuorateError):
+class LeaseLostError(QuorateError):
     """What was held (a lock, an election) could not be trusted until the end: another may have had it meanwhile."""
 
 
-class Unknown(QuorateError):
+class OutcomeUnknownError(QuorateError):
     """It may have been done or not: no answer came within the deadline. Repeating it under the same key is safe."""
 
 
-class CannotConnect(QuorateError):
+class ConnectError(QuorateError):
     """No peer could be reached, or none answered a question that changes nothing."""
 
 
-class TaskFailed(QuorateError):
+class TaskFailedError(QuorateError):
     """The awaited task failed.
 
     `type`, `message`, `code`, `traceback`: of its last attempt's error, as the handler's peer told them.
@@ -70,7 +70,7 @@ class TaskFailed(QuorateError):
         super().__init__(f"task {task} failed: {self.type}: {self.message}")
 
 
-class TaskCancelled(QuorateError):
+class TaskCancelledError(QuorateError):
     """The awaited task was cancelled."""
 
     def __init__(self, task: str, reason: str) -> None:
@@ -79,9 +79,14 @@ class TaskCancelled(QuorateError):
         super().__init__(f"task {task} was cancelled" + (f": {reason}" if reason else ""))
 
 
-def refusal(status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> Refused:
+def make_rejection_error(status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> RequestRejectedError:
     """The exception for an answer that surely did nothing."""
-    return _BY_STATUS.get(status, Refused)(status, problem, retry_after_s)
+    return _BY_STATUS.get(status, RequestRejectedError)(status, problem, retry_after_s)
 
 
-_BY_STATUS: dict[int, type[Refused]] = {404: NotFound, 409: Conflict, 412: Conflict, 503: NoQuorum}
+_BY_STATUS: dict[int, type[RequestRejectedError]] = {
+    404: NotFoundError,
+    409: ConflictError,
+    412: ConflictError,
+    503: NoQuorumError,
+}

@@ -9,25 +9,25 @@ import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, Unpack
 
-from quorate.protocol.asked import TaskOptions
-from quorate.scheduling.breaker import BreakerRule as Breaker
-from quorate.scheduling.handler import BadArguments, Declared, Handler, Isolation
-from quorate.scheduling.islands import IslandRule
-from quorate.scheduling.retry import resolved, split_errors
-from quorate.scheduling.rollout import FIRST_VERSION
-from quorate.scheduling.task import Retry
-from quorate.scheduling.terms import OnConflict, OnPartition
+from quorate.client.protocol.tasks import TaskOptions
+from quorate.scheduling.model.breaker import BreakerRule as Breaker
+from quorate.scheduling.model.handler import BadArguments, Handler, HandlerDefinition, Isolation
+from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.options import OnConflict, OnPartition
+from quorate.scheduling.model.rollout import FIRST_VERSION
+from quorate.scheduling.model.task import Retry
+from quorate.scheduling.policy.retry import resolve_retry, split_errors
 
 if TYPE_CHECKING:
-    from quorate.node.staged_handle import StagedHandle
+    from quorate.node.handlers.effects import StagedHandle
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 
-OWN_PREFIX = "builtin."
+RESERVED_PREFIX = "builtin."
 
 
-class Request(Generic[P]):
+class ConfiguredTask(Generic[P]):
     """A handler with options for the tasks that will name it: `charge.options(priority=5)`."""
 
     def __init__(self, handler: Handler, options: TaskOptions) -> None:
@@ -45,7 +45,7 @@ class Request(Generic[P]):
         return _declared_fields(self._handler) | dict(self._options)
 
 
-class TaskFunction(Declared, Generic[P, R_co]):
+class TaskFunction(HandlerDefinition, Generic[P, R_co]):
     """What `@quorate.task` leaves: the function, with a name and ways to ask for it."""
 
     __name__: str
@@ -65,15 +65,15 @@ class TaskFunction(Declared, Generic[P, R_co]):
 
     def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """The task object that asks for this call, as `POST /v1/tasks` takes it. Raises BadArguments (a TypeError)."""
-        return Request[P](self.handler, {}).request(*args, **kwargs)
+        return ConfiguredTask[P](self.handler, {}).request(*args, **kwargs)
 
     def template(self) -> dict[str, Any]:
         """The task object without arguments: those come with each item of a group."""
-        return Request[P](self.handler, {}).template()
+        return ConfiguredTask[P](self.handler, {}).template()
 
-    def options(self, **options: Unpack[TaskOptions]) -> Request[P]:
+    def options(self, **options: Unpack[TaskOptions]) -> ConfiguredTask[P]:
         """The same handler asked for with other fields than declared."""
-        return Request(self.handler, options)
+        return ConfiguredTask(self.handler, options)
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
         """Inside a handler: submit together with the success of the running attempt.
@@ -85,7 +85,7 @@ class TaskFunction(Declared, Generic[P, R_co]):
         return current().submit(self, *args, **kwargs)
 
     def __repr__(self) -> str:
-        return f"<task {self.name} of {self.handler.place}>"
+        return f"<task {self.name} of {self.handler.source_location}>"
 
 
 def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an author may say
@@ -119,14 +119,14 @@ def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an autho
     which, a rollout says (`docs/guide/rollouts.md`). Raises ValueError naming what is wrong; two handlers under one
     name and version are refused when a peer loads them.
     """
-    if name.startswith(OWN_PREFIX):
-        raise ValueError(f"handler name {name!r}: names beginning with {OWN_PREFIX!r} are Quorate's own")
+    if name.startswith(RESERVED_PREFIX):
+        raise ValueError(f"handler name {name!r}: names beginning with {RESERVED_PREFIX!r} are Quorate's own")
 
     def declare(function: Callable[P, R_co]) -> TaskFunction[P, R_co]:
         declared = Handler(
             name,
             function,
-            _as_tuples(retry),
+            _freeze_retry(retry),
             timeout,
             isolation,
             queue,
@@ -143,13 +143,13 @@ def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an autho
     return declare
 
 
-def _as_tuples(retry: Retry | None) -> Retry | None:
+def _freeze_retry(retry: Retry | None) -> Retry | None:
     """People write lists; the value must not change after it was declared."""
     if retry is None:
         return None
     on: Any = retry.on
     errors = split_errors(on) if isinstance(on, str) else tuple(on)
-    return resolved(Retry(max=retry.max, schedule=tuple(retry.schedule), on=errors, preset=retry.preset))
+    return resolve_retry(Retry(max=retry.max, schedule=tuple(retry.schedule), on=errors, preset=retry.preset))
 
 
 def _declared_fields(handler: Handler) -> dict[str, Any]:
@@ -180,13 +180,13 @@ def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any])
         if kind is inspect.Parameter.VAR_KEYWORD:
             named.update(value)
         elif kind in {inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.VAR_POSITIONAL}:
-            return _positions(handler, bound)
+            return _positional_args(handler, bound)
         else:
             named[name] = value
     return named
 
 
-def _positions(handler: Handler, bound: inspect.BoundArguments) -> list[Any]:
+def _positional_args(handler: Handler, bound: inspect.BoundArguments) -> list[Any]:
     if bound.kwargs:
         names = ", ".join(bound.kwargs)
         raise BadArguments(

@@ -29,7 +29,7 @@ LONG_FILES: dict[str, str] = {}
 
 # path -> why code that is made from text or bytes is safe there
 DYNAMIC_CODE: dict[str, str] = {
-    "consensus/raft/audited.py": "the audited source of an installed package, known by its SHA-256",
+    "consensus/raft/core/pysyncobj_adapter.py": "the audited source of an installed package, known by its SHA-256",
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
     "tests/netsim/stock/files.py": "its journal's own source, over simulated files",
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
@@ -41,7 +41,7 @@ DYNAMIC_CALLS = {"eval", "exec"}
 # path -> why what sleeps there passes no real time
 VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
-    "tests/quorate/testing/test_outside.py": "handlers of a simulated cluster",
+    "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
 }
 
@@ -56,7 +56,7 @@ UNBOUNDED_QUEUES = {"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"}
 
 # path -> what bounds the queues there before anything is put in
 BOUNDED_BEFORE: dict[str, str] = {
-    "node/disk.py": "MAX_WAITING_BYTES, checked in `submit`",
+    "node/disk/directory.py": "MAX_WAITING_BYTES, checked in `submit`",
     "node/history/store.py": "one batch in flight, the rest counted by `backlog()`; a reader per thread",
 }
 
@@ -174,7 +174,7 @@ def test_the_state_holds_no_repr() -> None:
     """What it escapes depends on the version of Python."""
     found = [
         f"{relative(path)}:{node.lineno}"
-        for path in code_files("consensus/machine")
+        for path in code_files("consensus/fsm")
         for node in nodes(path)
         if (isinstance(node, ast.FormattedValue) and node.conversion == ord("r"))
         or (isinstance(node, ast.Name) and node.id == "repr")
@@ -251,13 +251,17 @@ def test_every_command_has_a_feature_level() -> None:
     """Otherwise a peer of the version before would be sent what it does not understand."""
     union = next(
         node.value
-        for node in tree(ROOT / "consensus/commands/__init__.py").body
+        for node in tree(ROOT / "consensus/protocol/commands/__init__.py").body
         if isinstance(node, ast.Assign) and dotted_name(node.targets[0]) == "Command"
     )
     commands = {node.id for node in ast.walk(union) if isinstance(node, ast.Name)}
-    listed = {dotted_name(node) for node in ast.walk(tree(ROOT / "consensus/levels.py")) if isinstance(node, ast.expr)}
+    listed = {
+        dotted_name(node)
+        for node in ast.walk(tree(ROOT / "consensus/protocol/levels.py"))
+        if isinstance(node, ast.expr)
+    }
     missing = sorted(name for name in commands if f"c.{name}" not in listed)
-    assert not missing, f"list these at the newest level of consensus/levels.py: {', '.join(missing)}"
+    assert not missing, f"list these at the newest level of consensus/protocol/levels.py: {', '.join(missing)}"
 
 
 def test_nothing_is_left_unwritten() -> None:
@@ -324,7 +328,7 @@ def test_each_layer_has_one_name_in_a_checkout(layer: str) -> None:
 
 def test_importing_the_client_loads_no_engine() -> None:
     """Whoever only submits tasks pays for a client: `Peer` is loaded when it is first asked for."""
-    program = "import quorate, quorate.client, quorate.aio, sys; print(*sorted(sys.modules))"
+    program = "import quorate, quorate.client.sync, quorate.client.aio, sys; print(*sorted(sys.modules))"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
     assert ran.returncode == 0, ran.stderr
     engine = ("pysyncobj", "quorate.consensus", "quorate.node", "quorate.netsim", "quorate.cli")

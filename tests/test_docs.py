@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.scheduling.lifecycle import TRANSITIONS
+from quorate.scheduling.model.lifecycle import TRANSITIONS
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("*/DESIGN.md")])

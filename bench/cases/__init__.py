@@ -5,17 +5,17 @@ from pathlib import Path
 
 import msgspec
 
-from bench.figure import Figure
+from bench.measurement import Measurement
 
 
-class Run(msgspec.Struct, frozen=True):
+class BenchOptions(msgspec.Struct, frozen=True):
     """`folder`: on the disk that is measured. `quick`: shorter, for a look; the floors stay."""
 
-    folder: Path
+    directory: Path
     quick: bool
 
-    def of(self, full: int, quick: int) -> int:
+    def choose(self, full: int, quick: int) -> int:
         return quick if self.quick else full
 
 
-Case = Callable[[Run], Iterator[Figure]]
+Case = Callable[[BenchOptions], Iterator[Measurement]]

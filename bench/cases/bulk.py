@@ -4,25 +4,27 @@ import time
 from collections.abc import Iterator
 
 import quorate
-from bench.cases import Run
-from bench.cluster import Cluster
-from bench.figure import Figure
-from bench.probes import meanwhile
+from bench.cases import BenchOptions
+from bench.cluster import BenchCluster
+from bench.measurement import Measurement
+from bench.probes import monitor_host
 
 NOOP = {"handler": "builtin.noop"}
 WARM_UP = 2_000
 
 
-def bulk(run: Run) -> Iterator[Figure]:
-    count = run.of(40_000, 10_000)
-    with Cluster(run.folder) as cluster, quorate.Client(cluster.urls) as client:
+def bulk(run: BenchOptions) -> Iterator[Measurement]:
+    count = run.choose(40_000, 10_000)
+    with BenchCluster(run.directory) as cluster, quorate.Client(cluster.urls) as client:
         _submit_and_await(client, WARM_UP)
-        with meanwhile(run.folder) as watching:
+        with monitor_host(run.directory) as watching:
             submitted, ended = _submit_and_await(client, count)
-        machine = watching.machine
-        yield Figure("bulk", f"{count:,} no-ops, submitted and awaited", count / ended, "/s", machine, 4_000, "rate")
-        yield Figure("bulk", "  of these accepted", count / submitted, "/s", machine)
-        yield Figure(
+        machine = watching.host
+        yield Measurement(
+            "bulk", f"{count:,} no-ops, submitted and awaited", count / ended, "/s", machine, 4_000, "rate"
+        )
+        yield Measurement("bulk", "  of these accepted", count / submitted, "/s", machine)
+        yield Measurement(
             "bulk", "  CPU of client and three peers", watching.own_cores * ended / count * 1e3, "ms/task", machine
         )
 

@@ -4,19 +4,19 @@ import http.client
 import time
 from collections.abc import Iterator
 
-from bench.cases import Run
-from bench.cluster import IDS, Cluster
-from bench.figure import Figure
-from bench.probes import meanwhile
+from bench.cases import BenchOptions
+from bench.cluster import IDS, BenchCluster
+from bench.measurement import Measurement
+from bench.probes import monitor_host
 
 NOOP = {"handler": "builtin.noop"}
-PATIENCE = {"Quorate-Timeout": "10"}
+TIMEOUT_HEADER = {"Quorate-Timeout": "10"}
 
 
-def failover(run: Run) -> Iterator[Figure]:
+def failover(run: BenchOptions) -> Iterator[Measurement]:
     took = []
-    with Cluster(run.folder) as cluster, meanwhile(run.folder) as watching:
-        for _ in range(run.of(10, 3)):
+    with BenchCluster(run.directory) as cluster, monitor_host(run.directory) as watching:
+        for _ in range(run.choose(10, 3)):
             leader = cluster.leader()
             survivor = next(name for name in IDS if name != leader)
             _write(cluster, survivor)
@@ -26,15 +26,17 @@ def failover(run: Run) -> Iterator[Figure]:
                 pass
             took.append(time.perf_counter() - killed)
             cluster.start(leader)
-            cluster.until_ready()
+            cluster.wait_until_ready()
     took.sort()
-    yield Figure("failover", "kill -9 of the leader to the next 201, p50", took[len(took) // 2], "s", watching.machine)
-    yield Figure("failover", f"  longest of {len(took)}", took[-1], "s", watching.machine, 2.0)
+    yield Measurement(
+        "failover", "kill -9 of the leader to the next 201, p50", took[len(took) // 2], "s", watching.host
+    )
+    yield Measurement("failover", f"  longest of {len(took)}", took[-1], "s", watching.host, 2.0)
 
 
-def _write(cluster: Cluster, name: str) -> bool:
+def _write(cluster: BenchCluster, name: str) -> bool:
     """The request waits inside the peer until there is a leader, so its answer is the first possible one."""
     try:
-        return cluster.ask(name, "POST", "/v1/tasks", NOOP, PATIENCE)[0] == 201
+        return cluster.request(name, "POST", "/v1/tasks", NOOP, TIMEOUT_HEADER)[0] == 201
     except (OSError, http.client.HTTPException):
         return False

@@ -6,51 +6,57 @@ from collections.abc import Iterator
 
 import msgspec
 
-from bench.cases import Run
-from bench.cluster import Cluster
-from bench.figure import Figure
-from bench.probes import meanwhile
+from bench.cases import BenchOptions
+from bench.cluster import BenchCluster
+from bench.measurement import Measurement
+from bench.probes import monitor_host
 
 NOOP = b'{"handler":"builtin.noop"}'
 HEADERS = {"Content-Type": "application/json", "Prefer": "wait=30"}
 WARM_UP = 100
-LINKS = 100
+CHAIN_LENGTH = 100
 
 
-def latency(run: Run) -> Iterator[Figure]:
-    count = run.of(2_000, 500)
-    with Cluster(run.folder) as cluster:
+def latency(run: BenchOptions) -> Iterator[Measurement]:
+    count = run.choose(2_000, 500)
+    with BenchCluster(run.directory) as cluster:
         for where, name in (("the leader", cluster.leader()), ("a follower", cluster.follower())):
             connection = http.client.HTTPConnection("127.0.0.1", cluster.ports[name])
             for _ in range(WARM_UP):
-                _one(connection)
-            with meanwhile(run.folder) as watching:
-                took = sorted(_one(connection) for _ in range(count))
+                _time_task_ms(connection)
+            with monitor_host(run.directory) as watching:
+                took = sorted(_time_task_ms(connection) for _ in range(count))
             connection.close()
-            yield Figure(
-                "latency", f"submit to result through {where}, p50", took[count // 2], "ms", watching.machine, 4, "time"
+            yield Measurement(
+                "latency", f"submit to result through {where}, p50", took[count // 2], "ms", watching.host, 4, "time"
             )
-            yield Figure(
-                "latency", f"submit to result through {where}, p99", took[count * 99 // 100], "ms", watching.machine
+            yield Measurement(
+                "latency", f"submit to result through {where}, p99", took[count * 99 // 100], "ms", watching.host
             )
 
 
-def chain(run: Run) -> Iterator[Figure]:
+def chain(run: BenchOptions) -> Iterator[Measurement]:
     tasks = [{"handler": "builtin.noop", "ref": "t0"}]
-    tasks += [{"handler": "builtin.noop", "ref": f"t{n}", "after": [f"t{n - 1}"]} for n in range(1, LINKS)]  # type: ignore[dict-item]  # JSON
+    tasks += [{"handler": "builtin.noop", "ref": f"t{n}", "after": [f"t{n - 1}"]} for n in range(1, CHAIN_LENGTH)]  # type: ignore[dict-item]  # JSON
     body = msgspec.json.encode({"tasks": tasks})
-    with Cluster(run.folder) as cluster:
+    with BenchCluster(run.directory) as cluster:
         connection = http.client.HTTPConnection("127.0.0.1", cluster.ports["a"])
-        _chain(connection, body)
-        with meanwhile(run.folder) as watching:
-            took = [_chain(connection, body) for _ in range(run.of(10, 3))]
-        yield Figure(
-            "chain", f"{LINKS} tasks, each after the last, median", _median(took), "s", watching.machine, 0.5, "time"
+        _time_chain_s(connection, body)
+        with monitor_host(run.directory) as watching:
+            took = [_time_chain_s(connection, body) for _ in range(run.choose(10, 3))]
+        yield Measurement(
+            "chain",
+            f"{CHAIN_LENGTH} tasks, each after the last, median",
+            _median(took),
+            "s",
+            watching.host,
+            0.5,
+            "time",
         )
-        yield Figure("chain", "  slowest", max(took), "s", watching.machine)
+        yield Measurement("chain", "  slowest", max(took), "s", watching.host)
 
 
-def _one(connection: http.client.HTTPConnection) -> float:
+def _time_task_ms(connection: http.client.HTTPConnection) -> float:
     """Milliseconds."""
     began = time.perf_counter()
     connection.request("POST", "/v1/tasks", NOOP, HEADERS)
@@ -61,12 +67,12 @@ def _one(connection: http.client.HTTPConnection) -> float:
     return took
 
 
-def _chain(connection: http.client.HTTPConnection, body: bytes) -> float:
+def _time_chain_s(connection: http.client.HTTPConnection, body: bytes) -> float:
     began = time.perf_counter()
     connection.request("POST", "/v1/tasks", body, HEADERS)
     told = connection.getresponse().read()
     took = time.perf_counter() - began
-    if told.count(b'"succeeded"') != LINKS:
+    if told.count(b'"succeeded"') != CHAIN_LENGTH:
         raise RuntimeError(f"a chain did not succeed: {told[:300]!r}")
     return took
 

@@ -15,31 +15,31 @@ import time
 from collections.abc import Iterator
 from types import TracebackType
 
-from bench.cases import Run
-from bench.cluster import IDS, Cluster, until
-from bench.figure import Figure
-from bench.probes import meanwhile
+from bench.cases import BenchOptions
+from bench.cluster import IDS, BenchCluster, wait_until
+from bench.measurement import Measurement
+from bench.probes import monitor_host
 
 INTERVAL_S = 2
 LIMIT_S = INTERVAL_S + 1.0
-SAYS_WHEN = ["sh", "-c", "date +%s.%N; exec sleep 3600"]
-SOON_S = 60.0
+PRINT_START_TIME = ["sh", "-c", "date +%s.%N; exec sleep 3600"]
+TIMEOUT_S = 60.0
 
 
 class Candidates:
     """One for each peer, which it asks first."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: BenchCluster) -> None:
         self._cluster = cluster
         self._processes: dict[str, subprocess.Popen[str]] = {}
-        self._began: queue.Queue[tuple[str, float]] = queue.Queue()
-        self.bearer = ""
+        self._activations: queue.Queue[tuple[str, float]] = queue.Queue()
+        self.active = ""
 
     def __enter__(self) -> "Candidates":
         try:
             for name in IDS:
                 self.start(name)
-            self.until_one_works()
+            self.wait_for_active()
         except BaseException:
             self.close()
             raise
@@ -59,7 +59,7 @@ class Candidates:
         endpoints = ",".join(self._cluster.url(peer) for peer in IDS[first:] + IDS[:first])
         command = [sys.executable, "-m", "quorate.cli", "standby", "bench", "takeover", "--endpoints", endpoints]
         process = subprocess.Popen(
-            [*command, "--liveness-check-interval", str(INTERVAL_S), "--", *SAYS_WHEN],
+            [*command, "--liveness-check-interval", str(INTERVAL_S), "--", *PRINT_START_TIME],
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             text=True,
@@ -71,52 +71,52 @@ class Candidates:
         assert process.stdout is not None
         with process.stdout as lines:
             for line in lines:
-                self._began.put((name, float(line)))
+                self._activations.put((name, float(line)))
 
     def kill(self, name: str) -> None:
         self._processes[name].kill()
         self._processes.pop(name).wait()
 
-    def until_one_works(self) -> float:
+    def wait_for_active(self) -> float:
         """When its command began, by the wall clock."""
-        self.bearer, began = self._began.get(timeout=SOON_S)
+        self.active, began = self._activations.get(timeout=TIMEOUT_S)
         return began
 
-    def until_all_stand(self) -> None:
+    def wait_for_standbys(self) -> None:
         def all_stand() -> bool:
-            status, body = self._cluster.ask(IDS[0], "GET", "/v1/elections/bench%2Ftakeover")
+            status, body = self._cluster.request(IDS[0], "GET", "/v1/elections/bench%2Ftakeover")
             return status == 200 and json.loads(body)["waiting"] == len(IDS) - 1
 
-        until(all_stand, SOON_S, "the others in line")
+        wait_until(all_stand, TIMEOUT_S, "the others in line")
 
 
-def takeover(run: Run) -> Iterator[Figure]:
-    with Cluster(run.folder) as cluster, Candidates(cluster) as candidates:
+def takeover(run: BenchOptions) -> Iterator[Measurement]:
+    with BenchCluster(run.directory) as cluster, Candidates(cluster) as candidates:
         for what, number, is_leader in (
             ("kill -9 of the bearer and a follower", signal.SIGKILL, False),
             ("kill -9 of the bearer and the leader", signal.SIGKILL, True),
             ("the bearer and the leader fall silent", signal.SIGSTOP, True),
         ):
-            with meanwhile(run.folder) as watching:
-                took = sorted(_once(cluster, candidates, number, is_leader) for _ in range(run.of(7, 2)))
-            yield Figure("takeover", f"{what}, p50", took[len(took) // 2], "s", watching.machine)
-            yield Figure("takeover", f"  longest of {len(took)}", took[-1], "s", watching.machine, LIMIT_S)
+            with monitor_host(run.directory) as watching:
+                took = sorted(_time_takeover(cluster, candidates, number, is_leader) for _ in range(run.choose(7, 2)))
+            yield Measurement("takeover", f"{what}, p50", took[len(took) // 2], "s", watching.host)
+            yield Measurement("takeover", f"  longest of {len(took)}", took[-1], "s", watching.host, LIMIT_S)
 
 
-def _once(cluster: Cluster, candidates: Candidates, number: signal.Signals, is_leader: bool) -> float:
-    candidates.until_all_stand()
+def _time_takeover(cluster: BenchCluster, candidates: Candidates, number: signal.Signals, is_leader: bool) -> float:
+    candidates.wait_for_standbys()
     peer = cluster.leader() if is_leader else cluster.follower()
-    bearer = candidates.bearer
+    bearer = candidates.active
     gone_at = time.time()
     os.kill(cluster.processes[peer].pid, number)
     candidates.kill(bearer)
-    took_s = candidates.until_one_works() - gone_at
+    took_s = candidates.wait_for_active() - gone_at
     # A frozen peer comes back by itself when it is woken; one that was killed is started again.
     if number == signal.SIGKILL:
         cluster.kill(peer)
         cluster.start(peer)
     else:
         os.kill(cluster.processes[peer].pid, signal.SIGCONT)
-    cluster.until_ready()
+    cluster.wait_until_ready()
     candidates.start(bearer)
     return took_s

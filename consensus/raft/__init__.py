@@ -1,21 +1,21 @@
 """Raft for one peer: PySyncObj 0.3.17 as the engine, its holes closed (the table in ../DESIGN.md says where)."""
 
-from quorate.consensus.journal_recovery import DamagedJournal, ForeignJournal
-from quorate.consensus.raft.audited import UnauditedEngine
-from quorate.consensus.raft.compaction import Walk
-from quorate.consensus.raft.identity import ForeignFolder
+from quorate.consensus.raft.compaction import SnapshotSource
+from quorate.consensus.raft.core.identity import ForeignDataDirError
+from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError
+from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.raft import Raft
-from quorate.consensus.raft.recovery import MissingSnapshot, Recovery
-from quorate.consensus.raft.settings import RaftSettings
+from quorate.consensus.raft.recovery import MissingSnapshotError, StartupRecovery
+from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
 
 __all__ = [
-    "DamagedJournal",
-    "ForeignFolder",
-    "ForeignJournal",
-    "MissingSnapshot",
+    "CorruptWalError",
+    "ForeignDataDirError",
+    "ForeignWalError",
+    "MissingSnapshotError",
     "Raft",
     "RaftSettings",
-    "Recovery",
-    "UnauditedEngine",
-    "Walk",
+    "SnapshotSource",
+    "StartupRecovery",
+    "UnauditedEngineError",
 ]

@@ -7,23 +7,23 @@ Laws:
 - A higher term is always honoured.
 """
 
-from quorate.consensus.frames import PreVote, PreVoteReply, RequestVote, TimeoutNow, Vote
-from quorate.consensus.ports import PeerId
-from quorate.consensus.raft.core import Core
+from quorate.consensus.protocol.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.context import RaftContext
 
 
-class Elections:
-    def __init__(self, core: Core) -> None:
+class ElectionManager:
+    def __init__(self, core: RaftContext) -> None:
         self._settings = core.settings
         self._clock = core.clock
         self._engine = core.engine
         self._state = core.state
         self._log = core.log
-        self._standing = core.standing
+        self._voters = core.voters
         self._gate = core.gate
         self._wire = core.wire
         self._roster = core.roster
-        self._points = core.points
+        self._failpoints = core.failpoints
         self._round: set[PeerId] = set()
         self._round_term = 0
         self._retry_at = float("-inf")
@@ -37,21 +37,21 @@ class Elections:
 
     def may_campaign(self) -> bool:
         """Asked by the engine when its election timer has run out."""
-        return self._won_term == self._state.term + 1 and self._standing.campaigns and not self.withdrawn
+        return self._won_term == self._state.term + 1 and self._voters.can_campaign and not self.withdrawn
 
-    def won(self, now: float) -> bool:
+    def run_pre_vote(self, now: float) -> bool:
         """The election timer has run out: whether a majority would vote for us. Asks them, time and again."""
-        self._ask(now)
+        self._start_pre_vote(now)
         return self.may_campaign()
 
-    def _ask(self, now: float) -> None:
+    def _start_pre_vote(self, now: float) -> None:
         """Begin a round of pre-votes, once the last one is over."""
         state = self._state
-        if now < self._retry_at or not self._standing.campaigns or self.withdrawn:
+        if now < self._retry_at or not self._voters.can_campaign or self.withdrawn:
             return
         self._retry_at = now + self._engine.random_timeout()
         self._round_term = state.term + 1
-        self._round = {self._standing.me} if self._standing.voter else set()
+        self._round = {self._voters.me} if self._voters.voter else set()
         last, voters = (self._state.last_index, self._log.last_term), self._roster.config.voters
         for peer in self._roster.others:
             self._wire.send(peer, PreVote(self._round_term, *last, voters[peer]))
@@ -59,7 +59,7 @@ class Elections:
 
     def wake_at(self) -> float:
         """While another leads, or nobody."""
-        if self.withdrawn or not self._standing.campaigns:
+        if self.withdrawn or not self._voters.can_campaign:
             return float("inf")
         election_at = self._state.election_at
         return election_at if election_at > self._retry_at else self._retry_at
@@ -80,7 +80,7 @@ class Elections:
         state = self._state
         lately = self._clock.monotonic() - self.heard_leader_at < self._settings.election_min_s
         granted = (
-            self._standing.is_asked(message.disk, frm)
+            self._voters.should_answer(message.disk, frm)
             and not state.leading
             and not lately
             and message.term > state.term
@@ -89,17 +89,17 @@ class Elections:
         self._wire.send(frm, PreVoteReply(message.term, granted, state.term))
 
     def on_pre_vote_reply(self, frm: PeerId, message: PreVoteReply) -> None:
-        if self.honour(message.term):
+        if self.adopt_higher_term(message.term):
             return
-        if message.granted and message.asked == self._round_term and frm in self._standing.counting:
+        if message.granted and message.proposed_term == self._round_term and frm in self._voters.eligible:
             self._round.add(frm)
             self._count_round()
 
     def on_request_vote(self, frm: PeerId, message: RequestVote) -> None:
-        if not self._standing.is_asked(message.disk, frm):
-            self._wire.send(frm, Vote(self._state.term, granted=False))
+        if not self._voters.should_answer(message.disk, frm):
+            self._wire.send(frm, RequestVoteReply(self._state.term, granted=False))
             return
-        self.honour(message.term)
+        self.adopt_higher_term(message.term)
         state = self._state
         granted = (
             message.term == state.term
@@ -108,39 +108,39 @@ class Elections:
             and self._is_up_to_date(message)
         )
         if granted:
-            self._points.reach("vote.grant")
+            self._failpoints.hit("vote.grant")
             self._engine.vote_for(frm)
             state.election_at = self._clock.monotonic() + self._engine.random_timeout()
-            self._gate.send(frm, Vote(message.term, granted=True))
+            self._gate.send(frm, RequestVoteReply(message.term, granted=True))
         else:
-            self._wire.send(frm, Vote(state.term, granted=False))
+            self._wire.send(frm, RequestVoteReply(state.term, granted=False))
 
-    def on_vote(self, frm: PeerId, message: Vote) -> None:
+    def on_vote(self, frm: PeerId, message: RequestVoteReply) -> None:
         state = self._state
-        if self.honour(message.term) or not message.granted or message.term != state.term:
+        if self.adopt_higher_term(message.term) or not message.granted or message.term != state.term:
             return
-        if self._engine.role != "candidate" or frm not in self._standing.counting:
+        if self._engine.role != "candidate" or frm not in self._voters.eligible:
             return
         if self._votes[0] != state.term:
             self._votes = (state.term, set())
         if frm not in self._votes[1]:
             self._votes[1].add(frm)
-            self._points.reach("vote.count")
+            self._failpoints.hit("vote.count")
             self._engine.count_vote()
 
     def on_timeout_now(self, frm: PeerId, message: TimeoutNow) -> None:
         """The leader hands on: campaign at once; a pre-vote would only meet the stickiness it is there for."""
         state = self._state
-        if message.term == state.term and frm == state.leader and self._standing.voter:
-            self._points.reach("handover.take")
+        if message.term == state.term and frm == state.leader and self._voters.voter:
+            self._failpoints.hit("handover.take")
             self._won_term = state.term + 1
             self._engine.call_election()
 
-    def honour(self, term: int) -> bool:
+    def adopt_higher_term(self, term: int) -> bool:
         """Adopt a higher term. True if it was one."""
         if term <= self._state.term:
             return False
-        self._points.reach("term.adopt")
+        self._failpoints.hit("term.adopt")
         self._engine.adopt_term(term)
         return True
 

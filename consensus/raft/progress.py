@@ -3,7 +3,7 @@
 from collections import deque
 
 
-class Progress:
+class FollowerProgress:
     """`match`: verified and flushed there. `next`: what goes out next.
 
     `epoch` counts this leader's flights to it: a correction of `next`, or a new connection, begins a new one, and
@@ -14,18 +14,18 @@ class Progress:
 
     __slots__ = (
         "applied",
-        "commit_told",
+        "commit_sent",
         "confirmed",
         "connected",
         "epoch",
         "floor",
         "inflight",
         "inflight_bytes",
-        "life",
+        "identity",
         "match",
         "next",
         "probe_echoed",
-        "probe_told",
+        "probe_sent",
         "transfer",
         "voter",
     )
@@ -40,27 +40,27 @@ class Progress:
         self.inflight: deque[tuple[int, int]] = deque()
         """(last index, bytes) of each append that is not acknowledged."""
         self.inflight_bytes = 0
-        self.commit_told = -1
-        self.probe_told = 0
+        self.commit_sent = -1
+        self.probe_sent = 0
         self.probe_echoed = 0
         self.applied = 0
-        self.life: tuple[str, int] | None = None
+        self.identity: tuple[str, int] | None = None
         """Disk id and incarnation of the process these figures are about."""
-        self.transfer: Transfer | None = None
+        self.transfer: SnapshotTransfer | None = None
 
-    def new_flight(self, next_index: int) -> None:
+    def new_epoch(self, next_index: int) -> None:
         self.epoch += 1
         self.next = next_index
         self.confirmed = False
         self.inflight.clear()
         self.inflight_bytes = 0
-        self.commit_told = -1
-        self.probe_told = 0
+        self.commit_sent = -1
+        self.probe_sent = 0
 
     def restart(self, last_index: int) -> None:
         """A new connection or a new term: nothing is on its way."""
         self.transfer = None
-        self.new_flight(max(self.match, last_index) + 1)
+        self.new_epoch(max(self.match, last_index) + 1)
         self.floor = self.epoch
 
     def sent(self, last_index: int, size: int) -> None:
@@ -75,7 +75,7 @@ class Progress:
         self.next = max(self.next, self.match + 1)
 
 
-class Transfer:
+class SnapshotTransfer:
     """A snapshot on its way to the follower."""
 
     __slots__ = ("acknowledged", "index", "moved_at", "name", "progressed_at", "sent", "size", "term")

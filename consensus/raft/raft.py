@@ -8,18 +8,18 @@ Laws:
 
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.consensus.frames import Heard, Hello, RaftMessage, RequestVote
-from quorate.consensus.members import Change, Objection
-from quorate.consensus.points import UNWATCHED, Points
-from quorate.consensus.ports import MAX_FRAME_BYTES, Clock, Disk, DiskOp, Entropy, PeerId
-from quorate.consensus.raft.compaction import Walk
-from quorate.consensus.raft.core import Core
-from quorate.consensus.raft.installing import Installer
-from quorate.consensus.raft.parts import Parts, Takers, assemble, takers
-from quorate.consensus.raft.reading import IndexReply
-from quorate.consensus.raft.recovery import Recovery
-from quorate.consensus.raft.settings import RaftSettings
-from quorate.consensus.raft.view import View
+from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
+from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
+from quorate.consensus.protocol.messages import BootstrapStatus, Hello, RaftMessage, RequestVote
+from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, Clock, Disk, DiskOp, Entropy, PeerId
+from quorate.consensus.raft.compaction import SnapshotSource
+from quorate.consensus.raft.components import MessageHandlers, RaftComponents, assemble, message_handlers
+from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.settings import RaftSettings
+from quorate.consensus.raft.read_index import IndexReply
+from quorate.consensus.raft.recovery import StartupRecovery
+from quorate.consensus.raft.snapshot_install import SnapshotSink
+from quorate.consensus.raft.view import RaftView
 
 PROTOCOL = 1
 MAX_ENTRY_BYTES = MAX_FRAME_BYTES - 64 * 1024
@@ -27,7 +27,7 @@ MAX_ENTRY_BYTES = MAX_FRAME_BYTES - 64 * 1024
 NEVER = float("inf")
 
 
-class Raft(View):
+class Raft(RaftView):
     """`open()` once, then inputs and `step()`; `wake_at()` says when the next step is due though nothing happens.
 
     `apply(index, term, entry)`: each committed entry once, in order. `can_apply()`: False stops applying for now.
@@ -49,14 +49,14 @@ class Raft(View):
         send: Callable[[PeerId, RaftMessage], object],
         apply: Callable[[int, int, bytes], None],
         can_apply: Callable[[], bool],
-        begin_walk: Callable[[], Walk],
+        begin_snapshot: Callable[[], SnapshotSource],
         install_begin: Callable[[], None],
         install_feed: Callable[[bytes], None],
         install_finish: Callable[[int, int], None],
         state_hash: Callable[[], tuple[int, bytes]],
         on_hashes: Callable[[int, Mapping[PeerId, bytes]], None],
-        found: bool,
-        points: Points = UNWATCHED,
+        force_bootstrap: bool,
+        failpoints: Failpoints = NO_FAILPOINTS,
         address: str = "",
     ) -> None:
         super().__init__()
@@ -71,62 +71,62 @@ class Raft(View):
         self.entropy = entropy
         self.disk = disk
         self.send = send
-        self.begin_walk = begin_walk
-        self.installer = Installer(install_begin, install_feed, install_finish)
+        self.begin_snapshot = begin_snapshot
+        self.snapshot_sink = SnapshotSink(install_begin, install_feed, install_finish)
         self.state_hash = state_hash
         self.on_hashes = on_hashes
-        self.found = found
-        self.points = points
+        self.force_bootstrap = force_bootstrap
+        self.failpoints = failpoints
         self.apply = apply
         self.can_apply = can_apply
-        self._awake = False
-        self._founded = False
+        self._identity_durable = False
+        self._bootstrapped = False
         self._leads = False
         self._commit_seen = 0
-        self._takers: Takers = {}
+        self._handlers: MessageHandlers = {}
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
-    def open(self) -> Recovery:
+    def open(self) -> StartupRecovery:
         """Read the folder. Raises ForeignFolder, ForeignJournal, DamagedJournal, MissingSnapshot, UnauditedEngine,
         OSError.
         """
         parts, recovery = assemble(given=self, host=self, state=self)
         self._p, self._core = parts, parts.core
-        self._core.standing.addresses[self.me] = self.address
-        self._takers = takers(parts)
+        self._core.voters.addresses[self.me] = self.address
+        self._handlers = message_handlers(parts)
         roster = parts.core.roster
-        if not roster.others and (roster.votes or self.listed == (self.me,)):
+        if not roster.others and (roster.is_voter or self.listed == (self.me,)):
             parts.core.engine.call_election()
-        parts.core.gate.when_durable(self._wake)
+        parts.core.gate.when_durable(self._on_identity_durable)
         parts.core.gate.flush()
         return recovery
 
-    def _wake(self) -> None:
-        self._awake = True
+    def _on_identity_durable(self) -> None:
+        self._identity_durable = True
 
     @property
-    def can_greet(self) -> bool:
+    def can_send_hello(self) -> bool:
         """This life's incarnation is durable: nothing, not even a hello, may be sent before."""
-        return self._awake
+        return self._identity_durable
 
-    def skip_to(self, incarnation: int, durable: Callable[[], object]) -> None:
+    def advance_incarnation(self, incarnation: int, durable: Callable[[], object]) -> None:
         """Later lives of this folder are numbered from there on."""
-        self._core.standing.update(incarnation=incarnation)
+        self._core.voters.update(incarnation=incarnation)
         self._core.gate.when_durable(durable)
 
     # --- greetings and connections ------------------------------------------------------------------------------------
 
     def hello(self) -> Hello:
-        identity = self._p.core.standing.identity
+        identity = self._p.core.voters.identity
         return Hello(
             version=PROTOCOL,
             cluster=self.cluster,
-            founding=identity.founding,
+            bootstrap_id=identity.founding,
             peer=self.me,
             disk=identity.disk,
-            incarnation=self._core.standing.began_as,
-            map=self._p.founding.map(),
+            incarnation=self._core.voters.startup_incarnation,
+            disks=self._p.bootstrap.disks(),
             wall_ms=self.clock.wall_ms(),
             config=self.config.index,
             member=self.me in self.config.members,
@@ -141,32 +141,32 @@ class Raft(View):
             return f"{hello.peer} belongs to cluster {hello.cluster!r}, this peer to {self.cluster!r}"
         core = self._core
         refusal = (
-            core.contacts.refuses(hello, self.commit_index)
-            or core.standing.greeted(hello)
-            or self._p.founding.on_hello(hello)
+            core.contacts.check_hello(hello, self.commit_index)
+            or core.voters.on_hello(hello)
+            or self._p.bootstrap.on_hello(hello)
         )
-        if refusal is None and core.standing.moved(hello):
-            core.contacts.edition += 1
+        if refusal is None and core.voters.update_address(hello):
+            core.contacts.version += 1
         return refusal
 
     def connected(self, peer: PeerId) -> None:
         """The outgoing connection to `peer` is usable; its hello has been accepted."""
         self._p.core.wire.connected.add(peer)
         self._p.replication.connected(peer)
-        self._p.founding.connected(peer)
+        self._p.bootstrap.connected(peer)
 
     def disconnected(self, peer: PeerId) -> None:
         self._p.core.wire.connected.discard(peer)
         self._p.replication.disconnected(peer)
-        self._p.reading.disconnected(peer)
-        self._p.founding.disconnected(peer)
+        self._p.read_index.disconnected(peer)
+        self._p.bootstrap.disconnected(peer)
 
     def when_members_change(self, tell: Callable[[], object]) -> None:
         """Or anybody else with whom this peer wants to be connected."""
         self._core.roster.when_changed(tell)
         self._core.contacts.when_changed(tell)
 
-    def reaches(self, peer: PeerId) -> bool:
+    def is_reachable(self, peer: PeerId) -> bool:
         """It is this one, or the connection to it is up."""
         return peer == self.me or peer in self._core.wire.connected
 
@@ -179,15 +179,17 @@ class Raft(View):
         """A message of a peer whose hello was accepted."""
         if frm not in self._core.contacts.peers:
             self._core.counters.strangers += 1
-        elif self._founded or (self._awake and (self._p.founding.done or type(message) is Heard)):
-            self._takers[type(message)](frm, message)
+        elif self._bootstrapped or (
+            self._identity_durable and (self._p.bootstrap.done or type(message) is BootstrapStatus)
+        ):
+            self._handlers[type(message)](frm, message)
 
     def flushed(self, ticket: int) -> None:
         """The batch of that ticket is durable."""
         if self._p.core.gate.flushed(ticket):
             self._p.core.counters.flushes += 1
-            if self._p.following.owed:
-                self._p.following.settle(self.clock.monotonic())
+            if self._p.follower.ack_pending:
+                self._p.follower.send_ack(self.clock.monotonic())
 
     def propose(self, entry: bytes) -> bool:
         """Put an entry into the log; its index is then `last_index`. False: not leader, or handing over. Raises
@@ -205,30 +207,30 @@ class Raft(View):
     @property
     def accepting(self) -> bool:
         """It leads, and is not handing over: `propose` takes entries."""
-        return self.leading and not self._p.handover.under_way and not self._p.elections.withdrawn
+        return self.leading and not self._p.transfer.in_progress and not self._p.elections.withdrawn
 
     def read_index(self, reply: IndexReply) -> None:
         """`reply(index)`: a state that has applied `index` answers linearizably. `reply(None)`: not confirmed, ask
         again.
         """
-        self._p.reading.read_index(reply)
+        self._p.read_index.read_index(reply)
 
-    def extra_disk(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
+    def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
         """Writes of others, in the same order of flushes."""
         self._p.core.gate.write(ops)
         self._p.core.gate.when_durable(done)
 
-    def change(self, change: Change) -> int | Objection | None:
+    def change(self, change: ConfChange) -> int | ConfChangeRejection | None:
         """At the leader: index of the entry with which it is so, once that is committed; None: not now, ask again."""
         if not self.accepting:
             return None
-        return self._p.changing.ask(change, self.commit_index, self.clock.monotonic())
+        return self._p.confchange.request(change, self.commit_index, self.clock.monotonic())
 
     def transfer(self, to: PeerId | None) -> bool:
         """Hand leadership on, to the follower that holds most if `to` is None. False: not leader, or nobody can take
         over.
         """
-        return self._p.handover.begin(to, self.clock.monotonic())
+        return self._p.transfer.begin(to, self.clock.monotonic())
 
     def stand_down(self) -> None:
         """Lead no more in this life, and do not campaign."""
@@ -237,7 +239,7 @@ class Raft(View):
             self._p.core.engine.step_down()
 
     def snapshot_now(self) -> None:
-        self._p.compaction.now()
+        self._p.compaction.request_snapshot()
 
     def hold_snapshot(self, index: int) -> Callable[[], None]:
         """The file stays until what this returns is called."""
@@ -248,85 +250,85 @@ class Raft(View):
     def step(self) -> None:
         """Everything that follows from the inputs since the last step, and from the time."""
         parts = self._p
-        if parts.applying.running is not None:
-            raise RuntimeError(f"entry {parts.applying.running} could not be applied; this peer has stopped")
-        if self._founded:
-            self._turn(parts, self.clock.monotonic())
-        elif self._awake:
-            self._join(parts, self.clock.monotonic())
+        if parts.applier.running is not None:
+            raise RuntimeError(f"entry {parts.applier.running} could not be applied; this peer has stopped")
+        if self._bootstrapped:
+            self._step_member(parts, self.clock.monotonic())
+        elif self._identity_durable:
+            self._step_bootstrap(parts, self.clock.monotonic())
         self._core.gate.flush()
 
-    def _join(self, parts: Parts, now: float) -> None:
+    def _step_bootstrap(self, parts: RaftComponents, now: float) -> None:
         """Until there is a cluster."""
-        if parts.founding.done:
-            self._founded = True
-            self._turn(parts, now)
+        if parts.bootstrap.done:
+            self._bootstrapped = True
+            self._step_member(parts, now)
         else:
-            parts.founding.step(now)
+            parts.bootstrap.step(now)
 
-    def _turn(self, parts: Parts, now: float) -> None:
+    def _step_member(self, parts: RaftComponents, now: float) -> None:
         """Who has nothing to do says so in an attribute, and is not called: mostly that is nearly everybody."""
         if self.leading:
-            decides = self._leader_decides(parts, now)
+            decides = self._leader_needs_tick(parts, now)
         else:
-            decides = now > self.election_at and parts.elections.won(now)
+            decides = now > self.election_at and parts.elections.run_pre_vote(now)
         if decides:
             self._core.engine.tick()  # which applies and replicates as well
         else:
             if self.applied_index < self.commit_index:
-                parts.applying.go_on()
+                parts.applier.apply_committed()
             if self.leading:
                 parts.replication.send(now, self.commit_index)
         if self.commit_index != self._commit_seen:
-            self._notice_commit(self._core, now)
+            self._on_commit(self._core, now)
         if self.busy:
             self._core.contacts.step(now)
-            parts.handover.step(now)
+            parts.transfer.step(now)
         if self.leading:
-            self._lead(parts, now)
-        elif parts.reading.busy:
-            parts.reading.step(now)
+            self._step_leader(parts, now)
+        elif parts.read_index.busy:
+            parts.read_index.step(now)
         if self.busy:
-            parts.installing.step()
-            self.busy = parts.are_busy
+            parts.snapshot_receiver.step()
+            self.busy = parts.busy
         parts.compaction.step()
-        if parts.following.owed:
-            parts.following.settle(now)
+        if parts.follower.ack_pending:
+            parts.follower.send_ack(now)
 
-    def _leader_decides(self, parts: Parts, now: float) -> bool:
+    def _leader_needs_tick(self, parts: RaftComponents, now: float) -> bool:
         """Check-quorum or the commit rule has something to decide."""
         engine = self._core.engine
-        deposed = now >= engine.heard_until and engine.hears_too_few(now)
+        deposed = now >= engine.quorum_valid_until and engine.check_quorum_failed(now)
         if not deposed and not (self.committed < self.flushed_index and parts.replication.has_more_to_commit()):
             return False
-        parts.replication.show_matches()
+        parts.replication.publish_match_indexes()
         return True
 
-    def _notice_commit(self, core: Core, now: float) -> None:
-        self.points.reach("commit.advance")
+    def _on_commit(self, core: RaftContext, now: float) -> None:
+        self.failpoints.hit("commit.advance")
         self._commit_seen = self.commit_index
-        core.standing.notice_commit(self.commit_index)
-        core.contacts.committed(self.commit_index, now)
+        core.voters.on_commit(self.commit_index)
+        core.contacts.on_commit(self.commit_index, now)
 
-    def _lead(self, parts: Parts, now: float) -> None:
+    def _step_leader(self, parts: RaftComponents, now: float) -> None:
         replication, commit_index = parts.replication, self.commit_index
         last_index, probe = self.last_index, replication.probe
-        parts.changing.step(now, commit_index)
-        if parts.reading.busy:
-            parts.reading.step(now)
+        parts.confchange.step(now, commit_index)
+        if parts.read_index.busy:
+            parts.read_index.step(now)
         if self.last_index != last_index or replication.probe != probe:
             replication.send(now, commit_index)  # what came since; all else has left with the tick
 
     def wake_at(self) -> float:
         """By when the next step is due though nothing more happens."""
-        if not self._awake:
+        if not self._identity_durable:
             return NEVER
         parts = self._p
-        if self._core.gate.waits or (self.applied_index < self.commit_index and self.can_apply()):
+        if self._core.gate.ready_to_flush or (self.applied_index < self.commit_index and self.can_apply()):
             return self.clock.monotonic()
-        wake = parts.replication.beat_at if self.leading else parts.elections.wake_at()
-        if parts.reading.busy:
-            wake = min(wake, parts.reading.wake_at())
+        wake = parts.replication.heartbeat_at if self.leading else parts.elections.wake_at()
+        if parts.read_index.busy:
+            wake = min(wake, parts.read_index.wake_at())
         return min(wake, parts.wake_at()) if self.busy else wake
 
     # --- what the engine calls (raft/audited.py: Host) ----------------------------------------------------------------
@@ -336,27 +338,27 @@ class Raft(View):
 
     def apply_committed(self) -> None:
         if self.applied_index < self.commit_index:
-            self._p.applying.go_on()
+            self._p.applier.apply_committed()
 
     def may_campaign(self) -> bool:
         return self._p.elections.may_campaign()
 
-    def ask_votes(self, to: PeerId, message: RequestVote) -> None:
-        self.points.reach("vote.ask")
+    def request_vote(self, to: PeerId, message: RequestVote) -> None:
+        self.failpoints.hit("vote.ask")
         disk = self._core.roster.config.voters[to]
         self._core.gate.send(to, RequestVote(message.term, message.last_index, message.last_term, disk))
 
     def role_changed(self, role: str) -> None:
-        self._p.handover.cancel()
+        self._p.transfer.cancel()
         if self._leads:
-            self.points.reach("lead.end")
+            self.failpoints.hit("lead.end")
             self._led_until = self._p.replication.majority_heard_at(self.clock.monotonic())
         self._leads = role == "leader"
         if role == "candidate":
-            self._asked_votes_at = self.clock.monotonic()
+            self._campaigned_at = self.clock.monotonic()
         if self._leads:
-            self.points.reach("lead.begin")
+            self.failpoints.hit("lead.begin")
             self._p.core.counters.elections += 1
             self._p.replication.begin_term()
-            self._p.changing.begin_term(self.clock.monotonic())
-            self._p.hashes.forget()
+            self._p.confchange.begin_term(self.clock.monotonic())
+            self._p.hashes.clear()

@@ -10,26 +10,26 @@ from collections.abc import Iterator
 
 import msgspec
 
-from quorate.consensus.journal_recovery import WAY_OUT, DamagedJournal, RecoveredLog, recover
-from quorate.consensus.members import Config, founding
-from quorate.consensus.ports import Disk, DiskOp, Remove
-from quorate.consensus.raft.identity import Identity
-from quorate.consensus.snapshot import (
+from quorate.consensus.protocol.members import RaftConfig, initial_config
+from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
+from quorate.consensus.raft.core.identity import DiskIdentity
+from quorate.consensus.storage.snapshot import (
     INCOMING,
-    BadSnapshot,
+    InvalidSnapshotError,
     SnapshotHeader,
     check_snapshot,
     read_snapshot,
     snapshot_index,
     snapshot_name,
 )
+from quorate.consensus.storage.wal_recovery import RECOVERY_ADVICE, CorruptWalError, RecoveredLog, recover
 
 
-class MissingSnapshot(Exception):
+class MissingSnapshotError(Exception):
     """The log begins after entries that no whole snapshot covers."""
 
 
-class Recovery(msgspec.Struct, frozen=True):
+class StartupRecovery(msgspec.Struct, frozen=True):
     """`kind`: "fresh" (not founded yet), "restarted" (its log goes on), "learner" (its disk does not vote yet) or
     "removed" (it is no member any more, and knows it).
     """
@@ -42,52 +42,52 @@ class Recovery(msgspec.Struct, frozen=True):
     incarnation: int
     dropped_tail_bytes: int
     """Of a torn tail, which nobody was told of."""
-    noticed: str
+    warning: str
     """Damage that the rest of the folder makes good; "" if there is none."""
 
 
-class Folder(msgspec.Struct):
+class DataDirContents(msgspec.Struct):
     log: RecoveredLog
     snapshot: SnapshotHeader | None
     snapshot_bytes: int
-    config: Config
+    config: RaftConfig
     reset: bool
     """The journal does not continue the snapshot: the log begins anew after it."""
-    litter: list[DiskOp]
-    noticed: str
+    cleanup: list[DiskOp]
+    warning: str
 
 
-def read_folder(disk: Disk, identity: Identity, *, fresh: bool) -> Folder:
+def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDirContents:
     """Raises DamagedJournal, ForeignJournal, MissingSnapshot, OSError."""
     names = disk.names()
     litter: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
-    snapshot, size, bad = _newest_whole(disk, names)
+    snapshot, size, bad = _newest_valid_snapshot(disk, names)
     log = recover(disk, identity.cluster, identity.disk, snapshot.index if snapshot else 1, identity.flushed)
     if identity.founding and not fresh and not log.tail.segments:
-        raise DamagedJournal("journal", 0, "the folder was in use and has no journal any more")
+        raise CorruptWalError("journal", 0, "the folder was in use and has no journal any more")
     if log.base_index > (snapshot.index if snapshot else 1):
         found = f"; {bad}" if bad else ""
-        raise MissingSnapshot(
+        raise MissingSnapshotError(
             f"the log begins after entry {log.base_index} and the newest whole snapshot covers "
-            f"{snapshot.index if snapshot else 'nothing'}{found}. {WAY_OUT}"
+            f"{snapshot.index if snapshot else 'nothing'}{found}. {RECOVERY_ADVICE}"
         )
     if snapshot is None:
-        return Folder(log, None, 0, founding(identity.disks), reset=False, litter=litter, noticed=bad)
+        return DataDirContents(log, None, 0, initial_config(identity.disks), reset=False, cleanup=litter, warning=bad)
     covered = {snapshot_name(snapshot.index)}
     litter += [Remove(name) for name in names if snapshot_index(name) is not None and name not in covered]
     if _continues(log, snapshot):
-        return Folder(log, snapshot, size, snapshot.config, reset=False, litter=litter, noticed=bad)
+        return DataDirContents(log, snapshot, size, snapshot.config, reset=False, cleanup=litter, warning=bad)
     log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
-    return Folder(log, snapshot, size, snapshot.config, reset=True, litter=litter, noticed=bad)
+    return DataDirContents(log, snapshot, size, snapshot.config, reset=True, cleanup=litter, warning=bad)
 
 
-def _newest_whole(disk: Disk, names: list[str]) -> tuple[SnapshotHeader | None, int, str]:
+def _newest_valid_snapshot(disk: Disk, names: list[str]) -> tuple[SnapshotHeader | None, int, str]:
     """And what was wrong with a newer one."""
     bad = ""
     for name in sorted((name for name in names if snapshot_index(name) is not None), reverse=True):
         try:
             header, size = check_snapshot(disk, name)
-        except BadSnapshot as error:
+        except InvalidSnapshotError as error:
             bad = bad or f"{name} is damaged: {error}"
             continue
         return header, size, bad
@@ -102,5 +102,5 @@ def _continues(log: RecoveredLog, snapshot: SnapshotHeader) -> bool:
     return place < len(log.entries) and log.entries[place][2] == snapshot.term
 
 
-def snapshot_chunks(disk: Disk, folder: Folder) -> Iterator[bytes]:
+def snapshot_chunks(disk: Disk, folder: DataDirContents) -> Iterator[bytes]:
     return read_snapshot(disk, snapshot_name(folder.snapshot.index)) if folder.snapshot else iter(())

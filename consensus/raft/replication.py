@@ -10,50 +10,50 @@ Laws:
 
 from typing import TypeVar
 
-from quorate.consensus.frames import Append, AppendReply, SnapshotReply
-from quorate.consensus.ports import PeerId
-from quorate.consensus.raft.core import Core
-from quorate.consensus.raft.election import Elections
-from quorate.consensus.raft.progress import Progress
-from quorate.consensus.raft.sending import SnapshotSending
+from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotReply
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.election import ElectionManager
+from quorate.consensus.raft.progress import FollowerProgress
+from quorate.consensus.raft.snapshot_send import SnapshotSender
 
 T = TypeVar("T", int, float)
 
 
 class Replication:
-    def __init__(self, core: Core, elections: Elections, snapshots: SnapshotSending) -> None:
+    def __init__(self, core: RaftContext, elections: ElectionManager, snapshots: SnapshotSender) -> None:
         self._settings = core.settings
         self._clock = core.clock
         self._engine = core.engine
         self._state = core.state
         self._log = core.log
-        self._standing = core.standing
+        self._voters = core.voters
         self._elections = elections
         self._wire = core.wire
         self._roster = core.roster
         self._contacts = core.contacts
         self._snapshots = snapshots
         self._counters = core.counters
-        self._points = core.points
-        self.progress: dict[PeerId, Progress] = {}
+        self._failpoints = core.failpoints
+        self.progress: dict[PeerId, FollowerProgress] = {}
         """Of all members, and of whoever is about to hear that it is none any more."""
-        self.beat_at = float("-inf")
+        self.heartbeat_at = float("-inf")
         """When everybody hears from a leader again, whatever there is to say."""
         self.probe = 0
         """Number of the newest read index asked for; followers echo it."""
         self.learners = False
         """Somebody who has no vote has answered in this term."""
-        self._told: tuple[int, int, int] | None = None
+        self._last_broadcast: tuple[int, int, int] | None = None
         """Last index, commit index and probe that everybody knows who is connected; None: not everybody."""
-        self._follow_contacts()
-        core.contacts.when_changed(self._follow_contacts)
+        self._sync_contacts()
+        core.contacts.when_changed(self._sync_contacts)
 
-    def _follow_contacts(self) -> None:
+    def _sync_contacts(self) -> None:
         """In the order of names, as everything that is sent to all."""
-        self._told = None
+        self._last_broadcast = None
         before, self.progress = self.progress, {}
         for peer in sorted(self._contacts.peers):
-            self.progress[peer] = before.get(peer) or Progress()
+            self.progress[peer] = before.get(peer) or FollowerProgress()
             if peer not in before and peer in self._wire.connected:
                 self.connected(peer)
 
@@ -63,11 +63,11 @@ class Replication:
         progress = self.progress.get(peer)
         if progress is None:
             return
-        life = self._standing.life_of(peer)
-        if progress.life != life:
-            progress.life = life
+        life = self._voters.identity_of(peer)
+        if progress.identity != life:
+            progress.identity = life
             progress.match = 0
-        self._told = None
+        self._last_broadcast = None
         progress.connected = True
         progress.restart(self._state.last_index)
 
@@ -83,26 +83,26 @@ class Replication:
             progress.voter = False
             progress.probe_echoed = 0
             progress.restart(self._state.last_index)
-        self.beat_at = float("-inf")
+        self.heartbeat_at = float("-inf")
         self.learners = False
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def send(self, now: float, commit_index: int) -> None:
         """Everything that may leave now."""
-        news, beat = (self._state.last_index, commit_index, self.probe), now >= self.beat_at
-        if news == self._told and not beat:
+        news, beat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
+        if news == self._last_broadcast and not beat:
             return
         if beat:
-            self.beat_at = now + self._settings.heartbeat_s
-        self._told = news
+            self.heartbeat_at = now + self._settings.heartbeat_s
+        self._last_broadcast = news
         for peer, progress in self.progress.items():
             if progress.connected:
                 self._send_to(peer, progress, now, commit_index, beat=beat)
                 if progress.next <= news[0] or progress.transfer is not None:
-                    self._told = None
+                    self._last_broadcast = None
 
-    def _send_to(self, peer: PeerId, progress: Progress, now: float, commit_index: int, *, beat: bool) -> None:
+    def _send_to(self, peer: PeerId, progress: FollowerProgress, now: float, commit_index: int, *, beat: bool) -> None:
         log = self._log
         if progress.transfer is None and progress.next <= log.base_index:
             progress.transfer = self._snapshots.begin(now)
@@ -111,27 +111,27 @@ class Replication:
             return
         told = False
         last_index = self._state.last_index
-        while progress.next <= last_index and self._has_room(progress):
+        while progress.next <= last_index and self._window_is_open(progress):
             entries, size = log.batch(progress.next, self._settings.append_bytes)
-            self._points.reach("send.append")
+            self._failpoints.hit("send.append")
             self._append(peer, progress, entries, commit_index)
             progress.sent(entries[-1][1], size)
             told = True
-        news = progress.commit_told < commit_index or progress.probe_told < self.probe
+        news = progress.commit_sent < commit_index or progress.probe_sent < self.probe
         if not told and (beat or news):
             self._append(peer, progress, [], commit_index)
 
-    def _has_room(self, progress: Progress) -> bool:
+    def _window_is_open(self, progress: FollowerProgress) -> bool:
         if not progress.confirmed:
             return not progress.inflight
         settings = self._settings
         return len(progress.inflight) < settings.inflight_messages and progress.inflight_bytes < settings.inflight_bytes
 
     def _append(
-        self, peer: PeerId, progress: Progress, entries: list[tuple[bytes, int, int]], commit_index: int
+        self, peer: PeerId, progress: FollowerProgress, entries: list[tuple[bytes, int, int]], commit_index: int
     ) -> None:
         previous = progress.next - 1
-        message = Append(
+        message = AppendEntries(
             term=self._state.term,
             prev_index=previous,
             prev_term=self._log.term_at(previous),
@@ -140,15 +140,15 @@ class Replication:
             probe=self.probe,
             entries=entries,
         )
-        progress.commit_told = commit_index
-        progress.probe_told = self.probe
+        progress.commit_sent = commit_index
+        progress.probe_sent = self.probe
         self._wire.send(peer, message)
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
-    def on_append_reply(self, frm: PeerId, message: AppendReply) -> bool:
+    def on_append_reply(self, frm: PeerId, message: AppendEntriesReply) -> bool:
         """True if it counts."""
-        if not self._belongs(frm, message.term):
+        if not self._is_current(frm, message.term):
             return False
         progress = self.progress[frm]
         current = message.epoch == progress.epoch
@@ -156,8 +156,8 @@ class Replication:
             self._counters.stale_epochs += 1
             return False
         if not message.ok:
-            self._correct(progress, message.match)
-            self._heard(frm, progress, voter=message.voter, probe=message.probe)
+            self._rewind(progress, message.match)
+            self._record_response(frm, progress, voter=message.voter, probe=message.probe)
             return True
         if message.match > self._state.last_index:
             self._counters.malformed += 1
@@ -165,48 +165,48 @@ class Replication:
         progress.confirmed = progress.confirmed or current
         progress.applied = message.applied
         progress.acknowledged(message.match)
-        self._heard(frm, progress, voter=message.voter, probe=message.probe)
+        self._record_response(frm, progress, voter=message.voter, probe=message.probe)
         return True
 
     def on_snapshot_reply(self, frm: PeerId, message: SnapshotReply) -> bool:
-        if not self._belongs(frm, message.term):
+        if not self._is_current(frm, message.term):
             return False
         progress = self.progress[frm]
         if message.epoch != progress.epoch:
             self._counters.stale_epochs += 1
             return False
-        self._heard(frm, progress, voter=message.voter, probe=message.probe)
+        self._record_response(frm, progress, voter=message.voter, probe=message.probe)
         if message.received >= 0:
-            self._snapshots.answered(progress, message, self._clock.monotonic())
+            self._snapshots.on_reply(progress, message, self._clock.monotonic())
         elif message.index <= self._state.last_index:
             progress.transfer = None
             progress.acknowledged(message.index)
-            progress.new_flight(progress.match + 1)
-            self._told = None
+            progress.new_epoch(progress.match + 1)
+            self._last_broadcast = None
         return True
 
-    def _belongs(self, frm: PeerId, term: int) -> bool:
+    def _is_current(self, frm: PeerId, term: int) -> bool:
         if term != self._state.term or not self._state.leading:
-            if not self._elections.honour(term):
+            if not self._elections.adopt_higher_term(term):
                 self._counters.stale_terms += 1
             return False
         progress = self.progress.get(frm)
-        return progress is not None and progress.life == self._standing.life_of(frm)
+        return progress is not None and progress.identity == self._voters.identity_of(frm)
 
-    def _heard(self, frm: PeerId, progress: Progress, *, voter: bool, probe: int) -> None:
+    def _record_response(self, frm: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
         progress.voter = voter
         if not voter:
             self.learners = True
         progress.probe_echoed = max(progress.probe_echoed, probe)
-        if voter and frm in self._standing.counting:
-            self._engine.answered(frm)
+        if voter and frm in self._voters.eligible:
+            self._engine.record_response(frm)
 
-    def _correct(self, progress: Progress, go_on_after: int) -> None:
+    def _rewind(self, progress: FollowerProgress, go_on_after: int) -> None:
         self._counters.corrections += 1
-        self._told = None
-        progress.new_flight(max(progress.match, min(go_on_after, self._state.last_index), 1) + 1)
+        self._last_broadcast = None
+        progress.new_epoch(max(progress.match, min(go_on_after, self._state.last_index), 1) + 1)
 
-    def sending(self) -> list[int]:
+    def snapshots_in_transfer(self) -> list[int]:
         """Indexes of the snapshots on their way to followers."""
         return [progress.transfer.index for progress in self.progress.values() if progress.transfer is not None]
 
@@ -215,35 +215,35 @@ class Replication:
     def counts(self, peer: PeerId) -> bool:
         """Its acknowledgements are votes for a commit."""
         progress = self.progress.get(peer)
-        return progress is not None and progress.voter and peer in self._standing.counting
+        return progress is not None and progress.voter and peer in self._voters.eligible
 
     def has_more_to_commit(self) -> bool:
         """A majority holds more than is committed, us included if we vote. Asked when we have flushed more."""
         roster, committed = self._roster, self._state.committed
-        holding = int(roster.votes)
+        holding = int(roster.is_voter)
         for peer in roster.others:
             if self.progress[peer].match > committed and self.counts(peer):
                 holding += 1
         return holding >= roster.majority
 
-    def show_matches(self) -> None:
+    def publish_match_indexes(self) -> None:
         """To the engine's commit rule: what a counting follower and our own disk both hold."""
         own = self._state.flushed_index
         for peer in self._roster.others:
             match = self.progress[peer].match
-            self._engine.show_match(peer, (match if match < own else own) if self.counts(peer) else 0)
+            self._engine.set_match_index(peer, (match if match < own else own) if self.counts(peer) else 0)
 
     def echoed_by_majority(self) -> int:
         """The newest probe that a majority has echoed, us included if we vote."""
         echoes = [self.progress[peer].probe_echoed if self.counts(peer) else 0 for peer in self._roster.others]
-        return self._of_majority([*echoes, self.probe if self._roster.votes else 0])
+        return self._quorum_value([*echoes, self.probe if self._roster.is_voter else 0])
 
     def majority_heard_at(self, now: float) -> float:
         """When a majority had last answered, us included if we vote."""
         never = float("-inf")
-        heard = [self._engine.last_answer(peer) if self.counts(peer) else never for peer in self._roster.others]
-        return self._of_majority([*heard, now if self._roster.votes else never])
+        heard = [self._engine.last_response_at(peer) if self.counts(peer) else never for peer in self._roster.others]
+        return self._quorum_value([*heard, now if self._roster.is_voter else never])
 
-    def _of_majority(self, figures: list[T]) -> T:
+    def _quorum_value(self, figures: list[T]) -> T:
         """The greatest that a majority of the voters has reached."""
         return sorted(figures, reverse=True)[self._roster.majority - 1]

@@ -2,24 +2,24 @@
 
 from typing import NoReturn
 
-from quorate.consensus.ports import Clock, PeerId
-from quorate.consensus.raft.core import Core
-from quorate.consensus.raft.parts import Parts
-from quorate.consensus.raft.state import State
+from quorate.consensus.protocol.ports import Clock, PeerId
+from quorate.consensus.raft.components import RaftComponents
+from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.state import RaftState
 
 
-class View(State):
+class RaftView(RaftState):
     me: PeerId
     clock: Clock
 
     def __init__(self) -> None:
         super().__init__()
-        self._p: Parts
-        self._core: Core
+        self._p: RaftComponents
+        self._core: RaftContext
         """Set by `open()`."""
         self._led_until = float("-inf")
         """When a majority was heard last by this peer as leader, once it no longer leads."""
-        self._asked_votes_at = float("-inf")
+        self._campaigned_at = float("-inf")
         """Who was elected has heard a majority since."""
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -52,10 +52,10 @@ class View(State):
         """Monotonic second at which a leader was heard last or, leading, a majority."""
         parts = self._p
         if self.leading:
-            return max(parts.replication.majority_heard_at(self.clock.monotonic()), self._asked_votes_at)
+            return max(parts.replication.majority_heard_at(self.clock.monotonic()), self._campaigned_at)
         return max(parts.elections.heard_leader_at, self._led_until)
 
-    def behind(self) -> dict[PeerId, int]:
+    def replication_lag(self) -> dict[PeerId, int]:
         """At the leader: how many entries of its log each member lacks, as far as it has heard."""
         last, progress = self.last_index, self._p.replication.progress
         return {
@@ -63,15 +63,15 @@ class View(State):
         }
 
     @property
-    def fetching(self) -> tuple[int, int] | None:
+    def snapshot_download(self) -> tuple[int, int] | None:
         """Of the snapshot that the leader sends: (bytes received, bytes in all); None: none is coming."""
-        incoming = self._p.installing.incoming
+        incoming = self._p.snapshot_receiver.incoming
         return None if incoming is None else (incoming.received, incoming.key[2])
 
     @property
     def removed(self) -> bool:
         """It was a member, and knows that it is none any more."""
-        return self._core.standing.identity.role == "removed"
+        return self._core.voters.identity.role == "removed"
 
     @property
     def voters(self) -> dict[PeerId, str]:
@@ -84,38 +84,38 @@ class View(State):
         return self._core.contacts.peers
 
     @property
-    def contacts_edition(self) -> int:
+    def contacts_version(self) -> int:
         """Rises when one of them comes, goes or moves."""
-        return self._core.contacts.edition
+        return self._core.contacts.version
 
     def address_of(self, peer: PeerId) -> str:
         """Where it said that it is, else what the log says; "" if neither does."""
         member = self.config.members.get(peer)
-        return self._core.standing.addresses.get(peer) or (member.address if member is not None else "")
+        return self._core.voters.addresses.get(peer) or (member.address if member is not None else "")
 
     @property
     def disk_id(self) -> str:
-        return self._core.standing.identity.disk
+        return self._core.voters.identity.disk
 
     @property
-    def founding(self) -> str:
+    def bootstrap_id(self) -> str:
         """Of which cluster it is; "" while of none."""
-        return self._core.standing.identity.founding
+        return self._core.voters.identity.founding
 
     @property
-    def left_by(self) -> PeerId:
+    def abandoned_by(self) -> PeerId:
         """Who has gone on without this cluster, by `quorate recover`; "": nobody that was heard."""
-        return self._p.founding.left_by
+        return self._p.bootstrap.abandoned_by
 
     @property
-    def founded(self) -> bool:
-        return self._p.founding.done
+    def bootstrapped(self) -> bool:
+        return self._p.bootstrap.done
 
     def is_voter(self, peer: PeerId) -> bool:
         """Its disk, as far as heard, is the one that counts."""
-        return self._core.standing.voter if peer == self.me else peer in self._core.standing.counting
+        return self._core.voters.voter if peer == self.me else peer in self._core.voters.eligible
 
-    def held_by(self, peer: PeerId) -> int:
+    def match_index(self, peer: PeerId) -> int:
         """At a leader: the last entry that this follower has surely flushed."""
         return self._p.replication.progress[peer].match
 
@@ -126,7 +126,7 @@ class View(State):
 
     @property
     def taking_snapshot(self) -> bool:
-        return self._p.compaction.taking is not None
+        return self._p.compaction.in_progress is not None
 
     @property
     def counters(self) -> dict[str, int]:

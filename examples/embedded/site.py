@@ -13,7 +13,7 @@ def evaluate(site: str, celsius: float) -> dict[str, object]:
     return {"site": site, "alarm": celsius > 80.0, "evaluated_by_attempt": quorate.current().attempt}
 
 
-async def live(cluster_file: str, site: str) -> None:
+async def run_site(cluster_file: str, site: str) -> None:
     async with (
         quorate.Peer(cluster_file, site, handlers=[evaluate]) as peer,
         quorate.AsyncClient([peer.url]) as client,
@@ -30,6 +30,6 @@ async def live(cluster_file: str, site: str) -> None:
 
 if __name__ == "__main__":
     try:
-        asyncio.run(live(sys.argv[1], sys.argv[2]))
+        asyncio.run(run_site(sys.argv[1], sys.argv[2]))
     except KeyboardInterrupt:
         print(f"{sys.argv[2]}: stopped")

@@ -23,13 +23,13 @@ def load(shard: str) -> str:
 HANDLERS = (load,)
 
 
-def loaded(client: quorate.Client) -> bool:
+def wait_for_shards(client: quorate.Client) -> bool:
     for shard in ("a", "b"):
         client.submit(load, shard)
     return client.latch("loaded", 2).wait(timeout=30)
 
 
-def in_step(client: quorate.Client) -> list[str]:
+def run_in_lockstep(client: quorate.Client) -> list[str]:
     """Nobody begins the second step before all have done the first."""
     done: list[str] = []
 
@@ -44,7 +44,7 @@ def in_step(client: quorate.Client) -> list[str]:
     return done
 
 
-def opened(client: quorate.Client) -> bool:
+def wait_until_ready(client: quorate.Client) -> bool:
     """One waits until two have said that they are ready."""
     latch = client.latch("ready", 2)
     for party in ("db", "cache", "cache"):  # said again, it counts once
@@ -52,7 +52,7 @@ def opened(client: quorate.Client) -> bool:
     return latch.wait(timeout=30)
 
 
-def decided(client: quorate.Client) -> str:
+def hold_vote(client: quorate.Client) -> str:
     vote = client.vote("release 7")
     vote.propose({"version": 7}, WORKERS, veto=["cem"])
     vote.cast("ann", "yes")
@@ -60,7 +60,7 @@ def decided(client: quorate.Client) -> str:
     return vote.result(timeout=30).state
 
 
-def turns(client: quorate.Client) -> list[str]:
+def pass_token(client: quorate.Client) -> list[str]:
     """The token goes round in the order of the ring, whoever asked first."""
     seen: list[str] = []
 
@@ -77,20 +77,20 @@ def turns(client: quorate.Client) -> list[str]:
     return seen
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     return {
-        "steps": in_step(client),
-        "ready": opened(client),
-        "loaded": loaded(client),
-        "release 7": decided(client),
-        "turns": turns(client),
+        "steps": run_in_lockstep(client),
+        "ready": wait_until_ready(client),
+        "loaded": wait_for_shards(client),
+        "release 7": hold_vote(client),
+        "turns": pass_token(client),
     }
 
 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

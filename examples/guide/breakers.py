@@ -22,7 +22,7 @@ def gateway(order: str) -> str:
 HANDLERS = (gateway,)
 
 
-def play(client: quorate.Client) -> list[str | None]:
+def run(client: quorate.Client) -> list[str | None]:
     """What is seen, step by step."""
     GATEWAY_WORKS.clear()
     for n in range(3):
@@ -36,7 +36,7 @@ def play(client: quorate.Client) -> list[str | None]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for line in play(client):
+        for line in run(client):
             print(line)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import quorate
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     """Submits tasks of two teams, cancels those of one, and forgets both."""
     teams = {"red": 5, "blue": 3}
     for team, count in teams.items():
@@ -20,7 +20,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
     cancelled = client.bulk.cancel("the red team went home", queue="guide", labels={"team": "red"})
     left = [task.priority for task in client.tasks(queue="guide", state=quorate.State.HELD)]
     client.bulk.cancel(queue="guide")
-    forgotten = client.bulk.forget(queue="guide")
+    forgotten = client.bulk.purge(queue="guide")
     return {
         "matched": seen.matched,
         "reprioritized": urgent.done,
@@ -33,5 +33,5 @@ def play(client: quorate.Client) -> dict[str, Any]:
 
 if __name__ == "__main__":
     with quorate.Client() as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")

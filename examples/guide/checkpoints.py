@@ -9,13 +9,13 @@ from typing import Any
 import quorate
 
 
-def is_sound(state: dict[str, Any]) -> bool:
+def is_valid_checkpoint(state: dict[str, Any]) -> bool:
     """Only what we could have saved ourselves."""
     done: int = state["done"]
     return 0 <= done <= 10
 
 
-@quorate.task("guide.import", retry=quorate.Retry(max=3, schedule=(0.05,)), check=is_sound)
+@quorate.task("guide.import", retry=quorate.Retry(max=3, schedule=(0.05,)), check=is_valid_checkpoint)
 def import_rows(rows: int, fail_at: int) -> dict[str, int]:
     """Imports row after row and saves how far it has come; fails once on its way."""
     context = quorate.current()
@@ -32,7 +32,7 @@ def import_rows(rows: int, fail_at: int) -> dict[str, int]:
 HANDLERS = (import_rows,)
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     """One import that fails half-way and goes on; and one that is sent back to an earlier checkpoint."""
     first = client.submit(import_rows, 10, 6).result(timeout=30)
     once = client.options(retry=quorate.Retry()).submit(import_rows, 10, 6)
@@ -50,7 +50,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

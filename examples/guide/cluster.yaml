@@ -1,6 +1,6 @@
 # One peer, for the programs of the guide that bring their own handlers (docs/guide/README.md):
 #
-#   python -m examples.guide.failing examples/guide/cluster.yaml a
+#   python -m examples.guide.failures examples/guide/cluster.yaml a
 #
 # A real cluster has three peers: cluster.example.yaml.
 cluster: guide

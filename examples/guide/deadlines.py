@@ -26,7 +26,7 @@ def attentive() -> str:
 HANDLERS = (patient, attentive)
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     soon = datetime.now(UTC) + timedelta(seconds=1)
     late = client.options(deadline=soon, at_deadline="cancel").submit(attentive)
     urgent = client.options(deadline=soon, at_deadline="raise", held=True).submit("builtin.noop")
@@ -42,7 +42,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

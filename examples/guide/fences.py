@@ -13,16 +13,16 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import quorate
-from quorate.guards import Stale, files, http, sql
+from quorate.guards import FenceRejectedError, files, http, sql
 
 Environ = dict[str, Any]
 
 
 # --- a database -------------------------------------------------------------------------------------------------------
-def book(database: sqlite3.Connection, text: str, fence: int | None) -> None:
+def write_entry(database: sqlite3.Connection, text: str, fence: int | None) -> None:
     """Raises Stale, and then nothing is booked."""
     with database:  # one transaction: the guard first, then whatever it guards
-        sql.admit(database, "ledger", fence)
+        sql.check_fence(database, "ledger", fence)
         database.execute("INSERT INTO ledger VALUES (?)", (text,))
 
 
@@ -32,9 +32,9 @@ def service(database: sqlite3.Connection) -> Callable[[Environ, Callable[..., An
 
     def serve(environ: Environ, start_response: Callable[..., Any]) -> Iterable[bytes]:
         try:
-            book(database, environ["PATH_INFO"], http.fence_of(environ.get("HTTP_QUORATE_FENCE")))
-        except Stale as stale:
-            status, problem = http.refusal(stale)
+            write_entry(database, environ["PATH_INFO"], http.parse_header(environ.get("HTTP_QUORATE_FENCE")))
+        except FenceRejectedError as stale:
+            status, problem = http.error_response(stale)
             start_response(f"{status} Refused", [("Content-Type", "application/problem+json")])
             return [json.dumps(problem).encode()]
         start_response("201 Created", [])
@@ -44,15 +44,15 @@ def service(database: sqlite3.Connection) -> Callable[[Environ, Callable[..., An
 
 
 # --- the program ------------------------------------------------------------------------------------------------------
-def is_taken(write: Callable[..., object], *arguments: object) -> bool:
+def is_accepted(write: Callable[..., object], *arguments: object) -> bool:
     try:
         write(*arguments)
-    except Stale:
+    except FenceRejectedError:
         return False
     return True
 
 
-def play(client: quorate.Client, folder: Path) -> dict[str, Any]:
+def run(client: quorate.Client, folder: Path) -> dict[str, Any]:
     """What is taken from who holds the lock now, from who held it before, and from somebody who never did."""
     with client.lock("ledger") as grant:
         old = grant.fence
@@ -63,12 +63,12 @@ def play(client: quorate.Client, folder: Path) -> dict[str, Any]:
     with closing(sqlite3.connect(folder / "ledger.db")) as database:
         database.execute(sql.TABLE)
         database.execute("CREATE TABLE ledger (text TEXT)")
-        by_database = [is_taken(book, database, "rent", fence) for fence in (new, old, None)]
+        by_database = [is_accepted(write_entry, database, "rent", fence) for fence in (new, old, None)]
         for header in ({"HTTP_QUORATE_FENCE": str(new)}, {"HTTP_QUORATE_FENCE": str(old)}, {}):
             service(database)({"PATH_INFO": "/rent", **header}, lambda status, _: answers.append(status))
     return {
         "database": by_database,
-        "file": [is_taken(files.replace, report, b"all is well", fence) for fence in (new, old, None)],
+        "file": [is_accepted(files.replace, report, b"all is well", fence) for fence in (new, old, None)],
         "service": answers,
     }
 
@@ -80,7 +80,7 @@ def main() -> None:
         quorate.Client([peer.url]) as client,
         TemporaryDirectory() as folder,
     ):
-        for what, value in play(client, Path(folder)).items():
+        for what, value in run(client, Path(folder)).items():
             print(f"{what}: {value}")
 
 

@@ -52,7 +52,7 @@ def split(count: int) -> int:
 @quorate.task("groups.worker")
 def worker() -> int:
     """Lives as long as there may be items; what it holds when it dies is given to another."""
-    return sum(item for item in quorate.current().bag())
+    return sum(item for item in quorate.current().work_items())
 
 
 def pool_of_workers(client: quorate.Client) -> int:
@@ -73,7 +73,7 @@ def map_and_reduce(client: quorate.Client) -> int:
     return sales
 
 
-def steps_in_turn(client: quorate.Client) -> int:
+def sequential_steps(client: quorate.Client) -> int:
     steps: list[dict[str, Any]] = [
         {"handler": "groups.fetch", "args": ["friday"]},
         {"handler": "groups.total", "args": [{"$result": "previous"}]},
@@ -88,7 +88,7 @@ def order_saga(client: quorate.Client, order: str) -> quorate.GroupInfo:
     steps = [
         quorate.step(
             charge.request(order, 999),
-            undo={"handler": "groups.refund", "args": {"order": order, "payment": payment}},
+            compensate={"handler": "groups.refund", "args": {"order": order, "payment": payment}},
             ref="charge",
         ),
         quorate.step(ship.request(order)),
@@ -96,7 +96,7 @@ def order_saga(client: quorate.Client, order: str) -> quorate.GroupInfo:
     return client.groups.saga(steps, name=f"order {order}").wait(timeout=30)
 
 
-def growing(client: quorate.Client) -> quorate.GroupInfo:
+def open_group(client: quorate.Client) -> quorate.GroupInfo:
     """A group may grow: by what its members submit, and from outside until it is closed."""
     handle = client.groups.parallel([split.request(3)], open=True, max_parallel=2)
     handle.add([total.request([1, 2])])
@@ -110,12 +110,12 @@ HANDLERS: list[TaskFunction[..., Any]] = [fetch, total, sum_up, charge, refund, 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        print("in turn:", steps_in_turn(client))
+        print("in turn:", sequential_steps(client))
         print("pipeline:", pipeline(client))
         print("map and reduce:", map_and_reduce(client))
         print("worker pool:", pool_of_workers(client))
         print("saga:", order_saga(client, "o-1").outcome)
-        print("grown to:", growing(client).members)
+        print("grown to:", open_group(client).members)
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ def unbook(room: str) -> str:
 HANDLERS = (count, book, unbook)
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     """With the peer beside you. On an island each letter waits for the cluster, and `done` tells what was run."""
     counted = client.outbox.put(count.request("A-12"))
     undo = {"handler": "guide.unbook"}
@@ -41,7 +41,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
         told[what] = (letter.state, info.on_partition, info.island, info.on_conflict)
     try:
         client.outbox.put(book.options(island="run").request("12"))
-    except quorate.Refused as refused:
+    except quorate.RequestRejectedError as refused:
         told["refused"] = refused.field
     return {**told, "cut off together with": client.island}
 
@@ -49,7 +49,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

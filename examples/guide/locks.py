@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import quorate
-from quorate.context import NotDone
+from quorate.context import OperationFailedError
 
 
 # --- a resource that refuses whoever comes late -----------------------------------------------------------------------
@@ -45,7 +45,7 @@ def close_books(day: str) -> str:
     context = quorate.current()
     try:
         held = context.lock("books", wait=0).acquire()
-    except NotDone as refused:
+    except OperationFailedError as refused:
         return refused.reason
     context.put(f"closed.{day}", held.fence)
     context.release(held)
@@ -56,7 +56,7 @@ HANDLERS = (close_books,)
 
 
 # --- the program ------------------------------------------------------------------------------------------------------
-def play(client: quorate.Client, ledger: Path) -> dict[str, Any]:
+def run(client: quorate.Client, ledger: Path) -> dict[str, Any]:
     create(ledger)
 
     def deposit(cents: int) -> int:
@@ -69,29 +69,29 @@ def play(client: quorate.Client, ledger: Path) -> dict[str, Any]:
     return {
         "balance": balance(ledger),
         "with the first fence again": add(ledger, 100, min(fences)),
-        "while somebody holds the books": held_by(client, lambda: client.run(close_books, "monday")),
+        "while somebody holds the books": while_locked(client, lambda: client.run(close_books, "monday")),
         "later": client.run(close_books, "monday"),
-        "a third of two permits": third_of_two(client),
-        "leader": elected(client),
+        "a third of two permits": exceed_permits(client),
+        "leader": elect_leader(client),
     }
 
 
-def held_by(client: quorate.Client, meanwhile: Callable[[], Any]) -> Any:
+def while_locked(client: quorate.Client, meanwhile: Callable[[], Any]) -> Any:
     with client.lock("books", "archive"):  # both, or none
         return meanwhile()
 
 
-def third_of_two(client: quorate.Client) -> str:
+def exceed_permits(client: quorate.Client) -> str:
     gateway = client.semaphore("gateway", 2, wait=0)
     with gateway, gateway:
         try:
             gateway.acquire()
-        except quorate.Conflict as refused:
+        except quorate.ConflictError as refused:
             return refused.kind
     return "granted"
 
 
-def elected(client: quorate.Client) -> Any:
+def elect_leader(client: quorate.Client) -> Any:
     """What everybody sees of the leader."""
     with client.election("head", "10.0.0.7:80"):
         leader = client.election("head").leader()
@@ -105,7 +105,7 @@ def main() -> None:
         quorate.Peer(file, peer_id, HANDLERS) as peer,
         quorate.Client([peer.url]) as client,
     ):
-        for what, value in play(client, Path(folder) / "ledger.db").items():
+        for what, value in run(client, Path(folder) / "ledger.db").items():
             print(f"{what}: {value}")
 
 

@@ -12,14 +12,14 @@ import quorate
 SHARDS = [f"shard-{number}" for number in range(12)]
 
 
-def shares(client: quorate.Client, names: Sequence[str]) -> dict[str, list[str]]:
+def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, list[str]]:
     """What each of these members takes care of."""
     workers = client.membership("workers")
     joined = [client.membership("workers", member=name).join() for name in names]
     members = workers.members()
     found: dict[str, list[str]] = {name: [] for name in names}
     for shard in SHARDS:
-        member = quorate.responsible(shard, members)
+        member = quorate.owner_of(shard, members)
         assert member is not None, "somebody is there"
         found[member.owner].append(shard)
     for grant in joined:
@@ -27,25 +27,29 @@ def shares(client: quorate.Client, names: Sequence[str]) -> dict[str, list[str]]
     return found
 
 
-def taking_turns(client: quorate.Client, times: int) -> float:
+def time_rate_limited_calls(client: quorate.Client, times: int) -> float:
     """Seconds for so many deeds, fifty a second and five of them at once."""
     gateway = client.limiter("gateway", 50, burst=5)
     begun = time.monotonic()
     for _ in range(times):
-        gateway.take()
+        gateway.acquire()
     return time.monotonic() - begun
 
 
-def play(client: quorate.Client) -> dict[str, float]:
-    two, three = shares(client, ["w1", "w2"]), shares(client, ["w1", "w2", "w3"])
+def run(client: quorate.Client) -> dict[str, float]:
+    two, three = assign_shards(client, ["w1", "w2"]), assign_shards(client, ["w1", "w2", "w3"])
     stayed = sum(len(set(three[name]) & set(two[name])) for name in two)
-    return {"stayed": stayed, "moved to the third": len(three["w3"]), "seconds for 15 deeds": taking_turns(client, 15)}
+    return {
+        "stayed": stayed,
+        "moved to the third": len(three["w3"]),
+        "seconds for 15 deeds": time_rate_limited_calls(client, 15),
+    }
 
 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, []) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value:.3g}")
 
 

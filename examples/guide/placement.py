@@ -8,7 +8,7 @@ from typing import Any
 import quorate
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     """Tasks that may run in one region only, that hold what a peer has few of, and one that nobody can run."""
     only = [client.options(where={"region": "eu-west"}).submit("builtin.echo", order=number) for number in range(10)]
     licensed = [client.options(requires={"licences": 1}).submit("builtin.sleep", seconds=0.05) for _ in range(6)]
@@ -32,5 +32,5 @@ def region_of(client: quorate.Client, peer: str | None) -> str:
 
 if __name__ == "__main__":
     with quorate.Client() as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")

@@ -8,13 +8,13 @@ Offered by a package so, in its pyproject.toml:
 
 from collections.abc import Iterable, Sequence
 
-from quorate.scheduling.candidate import Candidate, Wanted
-from quorate.scheduling.score import Weights, scores
+from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
+from quorate.scheduling.placement.score import Weights, score_candidates
 
 
-def warm_cache(wanted: Wanted, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
+def warm_cache(wanted: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
     """Peers whose label `cache` names the task's queue first; among these, and among the others, the best score."""
-    found = scores(wanted, candidates, weights)
+    found = score_candidates(wanted, candidates, weights)
 
     def place(candidate: Candidate) -> tuple[bool, float, str]:
         is_warm = wanted.queue in candidate.labels.get("cache", "").split(",")

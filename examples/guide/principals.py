@@ -22,20 +22,20 @@ def reach(namespace: str) -> str:
 HANDLERS = (reach,)
 
 
-def play(shop: quorate.Client, reader: quorate.Client) -> list[str]:
+def run(shop: quorate.Client, reader: quorate.Client) -> list[str]:
     """What `shop` (bounded to its namespace) and `reader` (who only reads) are told."""
     mine = shop.options(namespace="shop")
     told = [mine.submit(reach, namespace).result(timeout=30) for namespace in ("shop", "default")]
     for ask in (
         lambda: shop.submit("builtin.noop"),
         lambda: reader.submit("builtin.noop"),
-        lambda: reader.values.put("note", "bye", namespace="shop"),
+        lambda: reader.kv.put("note", "bye", namespace="shop"),
     ):
         try:
             ask()
-        except quorate.Refused as refused:
+        except quorate.RequestRejectedError as refused:
             told.append(f"{refused.status} {refused}")
-    told.append(str(reader.values.get("note", namespace="shop").value))
+    told.append(str(reader.kv.get("note", namespace="shop").value))
     return told
 
 
@@ -45,7 +45,7 @@ def main() -> None:
         quorate.Client(url, token=os.environ["QUORATE_SHOP_TOKEN"]) as shop,
         quorate.Client(url, token=os.environ["QUORATE_READER_TOKEN"]) as reader,
     ):
-        for line in play(shop, reader):
+        for line in run(shop, reader):
             print(line)
 
 

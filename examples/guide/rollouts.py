@@ -34,7 +34,7 @@ def prices(client: quorate.Client, count: int = 40) -> dict[str, int]:
     return dict(Counter("failed" if handle.exception(timeout=30) else handle.result()[8:] for handle in handles))
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     seen: dict[str, Any] = {"before": prices(client)}
     client.rollouts.start("guide.price", "2", percent=30)
     seen["canary"] = prices(client)
@@ -57,7 +57,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

@@ -26,14 +26,14 @@ def deposit(account: str, cents: int) -> int:
 HANDLERS = (deposit,)
 
 
-def play(client: quorate.Client) -> dict[str, Any]:
+def run(client: quorate.Client) -> dict[str, Any]:
     """Many deposits at once on one account, and one that fails."""
     deposits = [client.submit(deposit, "ann", cents) for cents in (1, 2, 3, 4)]
     failed = client.submit(deposit, "ann", -5)
     for handle in deposits:
         handle.result(timeout=30)
     failed.exception(timeout=30)
-    kept = client.values.get("balance.ann")
+    kept = client.kv.get("balance.ann")
     events = [moment for moment in client.timeline(deposits[0].id) if moment["kind"] == "event"]
     return {
         "balance": kept.value,
@@ -46,7 +46,7 @@ def play(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in play(client).items():
+        for what, value in run(client).items():
             print(f"{what}: {value}")
 
 

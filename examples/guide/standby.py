@@ -21,30 +21,35 @@ class Candidate:
 
     def __init__(self, name: str, endpoints: tuple[str, ...], book: Path) -> None:
         self.name = name
-        self.writes = threading.Event()
-        self.shall_end = threading.Event()
+        self.has_written = threading.Event()
+        self.stop = threading.Event()
         self._endpoints = endpoints
-        self._book = book
+        self._database_path = book
 
     def run(self) -> int:
         """Until it is told to end. How many invoices it wrote."""
-        with quorate.Client(self._endpoints) as client, closing(sqlite3.connect(self._book, timeout=30)) as book:
+        with (
+            quorate.Client(self._endpoints) as client,
+            closing(sqlite3.connect(self._database_path, timeout=30)) as book,
+        ):
 
             @quorate.standby(group="billing", task="invoices", client=client)
             def write_invoices(token: quorate.Leadership) -> int:
                 written = 0
-                while not token.lost and not self.shall_end.wait(0.01):
+                while not token.lost and not self.stop.wait(0.01):
                     with book:
-                        sql.admit(book, "invoices", token.fence)  # refuses whoever lost the token and does not know it
+                        sql.check_fence(
+                            book, "invoices", token.fence
+                        )  # refuses whoever lost the token and does not know it
                         book.execute("INSERT INTO invoices (writer) VALUES (?)", (self.name,))
                     written += 1
-                    self.writes.set()
+                    self.has_written.set()
                 return written
 
             return write_invoices()
 
 
-def play(client: quorate.Client, folder: Path) -> dict[str, Any]:
+def run(client: quorate.Client, folder: Path) -> dict[str, Any]:
     book = folder / "invoices.db"
     with closing(sqlite3.connect(book)) as database, database:
         database.execute(sql.TABLE)
@@ -53,12 +58,12 @@ def play(client: quorate.Client, folder: Path) -> dict[str, Any]:
     first, second = (Candidate(name, client.endpoints, book) for name in ("first", "second"))
     with ThreadPoolExecutor(2) as machines:
         works = machines.submit(first.run)
-        first.writes.wait(30)
+        first.has_written.wait(30)
         waits = machines.submit(second.run)
-        worked_meanwhile = second.writes.wait(0.5)
-        first.shall_end.set()
-        second.writes.wait(30)
-        second.shall_end.set()
+        worked_meanwhile = second.has_written.wait(0.5)
+        first.stop.set()
+        second.has_written.wait(30)
+        second.stop.set()
         written = works.result(), waits.result()
 
     with closing(sqlite3.connect(book)) as database:
@@ -77,7 +82,7 @@ def main() -> None:
         quorate.Client([peer.url]) as client,
         TemporaryDirectory() as folder,
     ):
-        for what, value in play(client, Path(folder)).items():
+        for what, value in run(client, Path(folder)).items():
             print(f"{what}: {value}")
 
 

@@ -12,7 +12,7 @@ import quorate
 GROUP = b"conductors"
 
 
-def joined(url: str, name: bytes, zone: str, elected: list[LeaderElected]) -> CoordinationDriver:
+def join(url: str, name: bytes, zone: str, elected: list[LeaderElected]) -> CoordinationDriver:
     def leads(event: LeaderElected) -> None:
         elected.append(event)
 
@@ -24,9 +24,9 @@ def joined(url: str, name: bytes, zone: str, elected: list[LeaderElected]) -> Co
     return coordinator
 
 
-def play(url: str) -> dict[str, object]:
+def run(url: str) -> dict[str, object]:
     elected: list[LeaderElected] = []
-    one, two = joined(url, b"host-1", "a", elected), joined(url, b"host-2", "b", elected)
+    one, two = join(url, b"host-1", "a", elected), join(url, b"host-2", "b", elected)
     told: dict[str, object] = {"members": one.get_members_with_capabilities(GROUP).get()}
     told["leader"] = two.get_leader(GROUP).get()
     with one.get_lock(b"migration"):
@@ -41,7 +41,7 @@ def play(url: str) -> dict[str, object]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, []) as peer:
-        for what, value in play(peer.url.replace("http://", "quorate://")).items():
+        for what, value in run(peer.url.replace("http://", "quorate://")).items():
             print(f"{what}: {value}")
 
 

@@ -6,7 +6,7 @@ python -m examples.guide.why     (while `quorate up cluster.example.yaml` runs)
 import quorate
 
 
-def play(client: quorate.Client) -> list[str]:
+def run(client: quorate.Client) -> list[str]:
     """What is said of a task that is held, of one that waits for it, and of one that nobody can run."""
     held = client.options(held=True).submit("builtin.noop")
     waits = client.options(after=[held]).submit("builtin.noop")
@@ -18,5 +18,5 @@ def play(client: quorate.Client) -> list[str]:
 
 if __name__ == "__main__":
     with quorate.Client() as client:
-        for line in play(client):
+        for line in run(client):
             print(line)

@@ -10,16 +10,16 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from examples.orders.api import DemoFailed
-from examples.orders.course import course_of, obstacle_of
+from examples.orders.demo.api import DemoError
+from examples.orders.demo.progress import open_display
+from examples.orders.demo.report import print_anomalies, print_results
+from examples.orders.demo.run import DemoResult, run
+from examples.orders.expectations import expectation_of, obstacle_of
 from examples.orders.generator import generate
 from examples.orders.order import Order, read_ndjson, write_ndjson
-from examples.orders.progress import open_display
-from examples.orders.report import print_findings, print_oddities
 from examples.orders.retail import read_retail
-from examples.orders.run import Figures, run
 
-ORDERS_LEAST = 300
+MIN_ORDERS = 300
 """Fewer are done before a mishap can hit any."""
 
 
@@ -29,7 +29,7 @@ ORDERS_LEAST = 300
 @click.option(
     "--orders",
     "count",
-    type=click.IntRange(ORDERS_LEAST, 1_000_000),
+    type=click.IntRange(MIN_ORDERS, 1_000_000),
     default=5_000,
     show_default=True,
     envvar="ORDERS",
@@ -61,21 +61,21 @@ def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_fo
     # Stopped politely, it stops its children first, as with Ctrl-C.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     console = Console()
-    folder = _folder(data_folder)
+    folder = _prepare_directory(data_folder)
     try:
-        submissions = _orders(console, source, count, seed)
+        submissions = _load_orders(console, source, count, seed)
         (folder / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
-        figures = _play(console, submissions, folder, seed, key_check=not no_key_check)
+        figures = _run_demo(console, submissions, folder, seed, key_check=not no_key_check)
     except KeyboardInterrupt:
         console.print(f"\nStopped before the end, and with it every peer. What was written is in {folder}")
         sys.exit(130)
-    except (DemoFailed, ValueError, OSError) as error:
+    except (DemoError, ValueError, OSError) as error:
         console.print(f"[bold red]The demo failed:[/] {error}", highlight=False)
         console.print(f"Everything that was written is in {folder}", highlight=False)
         sys.exit(1)
-    print_findings(console, figures.findings)
+    print_results(console, figures.findings)
     ok = all(finding.ok for finding in figures.findings)
-    console.print(_last_words(figures), highlight=False)
+    console.print(_summary(figures), highlight=False)
     if keep or not ok:
         console.print(f"Ledger, shelves, parcels, attempts and logs are in {folder}", highlight=False)
     else:
@@ -83,7 +83,7 @@ def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_fo
     sys.exit(0 if ok else 1)
 
 
-def _folder(asked: Path | None) -> Path:
+def _prepare_directory(asked: Path | None) -> Path:
     if asked is None:
         return Path(tempfile.mkdtemp(prefix="quorate-orders-"))
     asked.mkdir(parents=True, exist_ok=True)
@@ -92,22 +92,22 @@ def _folder(asked: Path | None) -> Path:
     return asked.resolve()
 
 
-def _orders(console: Console, source: Path | None, count: int, seed: int) -> list[Order]:
+def _load_orders(console: Console, source: Path | None, count: int, seed: int) -> list[Order]:
     if source is None:
         return list(generate(count, seed))
     if source.suffix.lower() != ".csv":
         with source.open("rb") as lines:
             return list(read_ndjson(lines))
     submissions, oddities = read_retail(source)
-    print_oddities(console, oddities)
+    print_anomalies(console, oddities)
     if not submissions:
         raise ValueError(f"{source}: no orders in it")
     return submissions
 
 
-def _play(console: Console, submissions: list[Order], folder: Path, seed: int, *, key_check: bool) -> Figures:
+def _run_demo(console: Console, submissions: list[Order], folder: Path, seed: int, *, key_check: bool) -> DemoResult:
     orders = {order.number: order for order in submissions}
-    steps = sum(course_of(order, obstacle_of(seed, order)).attempted for order in orders.values())
+    steps = sum(expectation_of(order, obstacle_of(seed, order)).attempted for order in orders.values())
     vips = sum(order.vip for order in orders.values())
     console.print(
         f"{len(orders):,} orders ({vips:,} of VIPs, {len(submissions) - len(orders):,} submitted again), "
@@ -125,12 +125,12 @@ def _play(console: Console, submissions: list[Order], folder: Path, seed: int, *
     try:
         return asyncio.run(run(submissions, folder, seed, display, key_check=key_check))
     except BaseExceptionGroup as group:
-        raise _first(group) from group
+        raise _first_error(group) from group
     finally:
         display.close()
 
 
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """What went wrong first; the rest of the group was only told to stop."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
@@ -138,7 +138,7 @@ def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return error
 
 
-def _last_words(figures: Figures) -> str:
+def _summary(figures: DemoResult) -> str:
     failed = [finding.name for finding in figures.findings if not finding.ok]
     rate = figures.steps / figures.seconds
     return f"{figures.steps:,} steps in {figures.seconds:.1f} s ({rate:,.0f} a second). " + _verdict(failed)

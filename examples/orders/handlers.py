@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import quorate
-from examples.orders.fenced import RefusedForGood
-from examples.orders.gateway_client import fetch_statement, request_payment
+from examples.orders.gateway.client import fetch_statement, request_payment
+from examples.orders.gateway.statement import Sales, add
 from examples.orders.order import Step
-from examples.orders.shop import open_shop
-from examples.orders.statement import Sales, add
+from examples.orders.shop.fenced_store import PermanentError
+from examples.orders.shop.services import open_shop
 
 # The warehouse's robot and the label printer take their time, as they do everywhere.
 PICKING_S = 0.1
@@ -106,7 +106,7 @@ def report() -> dict[str, int]:
     """The recurring one: how many parcels are out."""
     context, shop = quorate.current(), open_shop()
     parcels = shop.shipping.count()
-    shop.reports.file(context.task, parcels, context.grant)
+    shop.reports.file(context.task, parcels, context.raw_fence)
     return {"parcels": parcels}
 
 
@@ -139,7 +139,7 @@ def _attempt(step: Step, order: str) -> Iterator[int]:
     """Log the attempt; gives its fence. What is refused for good is not tried again."""
     context = quorate.current()
     try:
-        with open_shop().attempts.attempt(step, order, context.attempt, context.grant):
-            yield context.grant
-    except RefusedForGood as refused:
+        with open_shop().attempts.attempt(step, order, context.attempt, context.raw_fence):
+            yield context.raw_fence
+    except PermanentError as refused:
         raise quorate.Fail(str(refused), code="REFUSED") from refused

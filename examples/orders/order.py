@@ -11,7 +11,7 @@ from enum import StrEnum
 import msgspec
 
 # What a number may be made of, since it goes into names of tasks.
-NUMBER_FORM = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+NUMBER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 class Kind(StrEnum):
@@ -42,7 +42,7 @@ class Step(StrEnum):
     """Of no order: the recurring one."""
 
 
-SIGNED_FOR_FROM_CENTS = 250_000
+SIGNATURE_THRESHOLD_CENTS = 250_000
 
 
 class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -62,7 +62,7 @@ class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     vip: bool = False
 
     def __post_init__(self) -> None:
-        if not NUMBER_FORM.fullmatch(self.number):
+        if not NUMBER_PATTERN.fullmatch(self.number):
             raise ValueError(f"order number {self.number!r}: expected 1 to 64 letters, digits, `.`, `_` and `-`")
         if self.quantity <= 0:
             raise ValueError(
@@ -82,7 +82,7 @@ def steps_of(order: Order) -> tuple[Step, ...]:
     free = order.amount_cents == 0
     match order.kind:
         case Kind.SALE:
-            signed = (Step.SIGN,) if order.amount_cents >= SIGNED_FOR_FROM_CENTS else ()
+            signed = (Step.SIGN,) if order.amount_cents >= SIGNATURE_THRESHOLD_CENTS else ()
             return (*(() if free else (Step.PAY,)), Step.RESERVE, Step.SHIP, *signed)
         case Kind.CANCELLATION:
             return (Step.COLLECT, Step.RESTOCK) if free else (Step.COLLECT, Step.RESTOCK, Step.REFUND)

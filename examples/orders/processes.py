@@ -13,7 +13,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-STOP_PATIENCE_S = 10.0
+STOP_TIMEOUT_S = 10.0
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -37,7 +37,7 @@ class Processes:
                 child.terminate()
         for child in self._children.values():
             try:
-                child.wait(STOP_PATIENCE_S)
+                child.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 child.kill()
                 child.wait()
@@ -99,7 +99,7 @@ def gateway_command(port: int, ledger: Path, seed: int, *, key_check: bool) -> l
     command = [
         sys.executable,
         "-m",
-        "examples.orders.gateway",
+        "examples.orders.gateway.server",
         "--port",
         str(port),
         "--ledger",

@@ -13,9 +13,9 @@ from decimal import ROUND_HALF_UP, Decimal, InvalidOperation
 from pathlib import Path
 from typing import Any
 
-from examples.orders.order import NUMBER_FORM, Kind, Order
+from examples.orders.order import NUMBER_PATTERN, Kind, Order
 
-NEEDED = ("InvoiceNo", "InvoiceDate", "CustomerID", "Country", "Quantity", "UnitPrice")
+REQUIRED_COLUMNS = ("InvoiceNo", "InvoiceDate", "CustomerID", "Country", "Quantity", "UnitPrice")
 PER_ITEM_COLUMN = "StockCode"
 BLANK = frozenset({"", "(blank)", "nan", "null", "none"})
 # The best fiftieth of the named customers, by what they spent over the file, goes first.
@@ -23,7 +23,7 @@ VIP_SHARE = 50
 
 
 @dataclass(slots=True)
-class Oddities:
+class Anomalies:
     """What was not plain, how often, and (in the words of `explained`) what was done about it."""
 
     rows: int = 0
@@ -43,7 +43,7 @@ class Oddities:
     unreadable: int = 0
     unreadable_examples: list[str] = field(default_factory=list)
 
-    def explained(self) -> list[tuple[str, int, str]]:
+    def describe(self) -> list[tuple[str, int, str]]:
         """(what, how many, what was done), in the order of a report."""
         return [
             ("rows read", self.rows, "as the file has them"),
@@ -114,7 +114,7 @@ class _Invoice:
         self.minutes.add(row.at)
 
 
-def read_retail(path: Path) -> tuple[list[Order], Oddities]:
+def read_retail(path: Path) -> tuple[list[Order], Anomalies]:
     """Submissions in the order of the file's invoices (an order submitted twice stands in it twice), and what was odd.
 
     Raises:
@@ -124,19 +124,19 @@ def read_retail(path: Path) -> tuple[list[Order], Oddities]:
     # Only the unused Description ever holds bytes that are not UTF-8 (a Latin-1 pound sign), hence `replace`.
     with path.open(encoding="utf-8-sig", errors="replace", newline="") as file:
         table = csv.DictReader(file)
-        missing = [name for name in NEEDED if name not in (table.fieldnames or ())]
+        missing = [name for name in REQUIRED_COLUMNS if name not in (table.fieldnames or ())]
         if missing:
             raise ValueError(
                 f"{path}: got the columns {', '.join(table.fieldnames or ['(none)'])}, without {', '.join(missing)}; "
                 'expected the "Online Retail" CSV, a row per item or per invoice'
             )
-        oddities = Oddities()
+        oddities = Anomalies()
         per_item = PER_ITEM_COLUMN in (table.fieldnames or ())
         invoices = _by_invoice(_rows(table, oddities), oddities, per_item=per_item)
     return list(_submissions(invoices, oddities)), oddities
 
 
-def _rows(table: "csv.DictReader[str]", oddities: Oddities) -> Iterator[_Row]:
+def _rows(table: "csv.DictReader[str]", oddities: Anomalies) -> Iterator[_Row]:
     for record in table:
         oddities.rows += 1
         try:
@@ -152,13 +152,13 @@ def _reason(error: Exception) -> str:
     return "UnitPrice is no number" if isinstance(error, InvalidOperation) else str(error)
 
 
-def _row(record: dict[str, Any], oddities: Oddities) -> _Row:
+def _row(record: dict[str, Any], oddities: Anomalies) -> _Row:
     # A row that is too short has None in its last columns: `.strip` on it would hide the line behind an AttributeError.
-    if any(record[name] is None for name in NEEDED):
+    if any(record[name] is None for name in REQUIRED_COLUMNS):
         raise ValueError("fewer columns than the heading")
-    text = {name: record[name].strip() for name in NEEDED}
+    text = {name: record[name].strip() for name in REQUIRED_COLUMNS}
     invoice = text["InvoiceNo"].upper()
-    if not NUMBER_FORM.fullmatch(invoice):
+    if not NUMBER_PATTERN.fullmatch(invoice):
         raise ValueError(f"InvoiceNo is {invoice[:64]!r}, expected letters and digits")
     quantity = int(text["Quantity"])
     price = Decimal(text["UnitPrice"])
@@ -196,7 +196,7 @@ def _customer(text: str) -> str | None:
     return text.removesuffix(".0")
 
 
-def _by_invoice(rows: Iterable[_Row], oddities: Oddities, *, per_item: bool) -> list[_Invoice]:
+def _by_invoice(rows: Iterable[_Row], oddities: Anomalies, *, per_item: bool) -> list[_Invoice]:
     invoices: dict[str, _Invoice] = {}
     for row in rows:
         invoice = invoices.get(row.invoice)
@@ -216,7 +216,7 @@ def _by_invoice(rows: Iterable[_Row], oddities: Oddities, *, per_item: bool) -> 
     return list(invoices.values())
 
 
-def _submissions(invoices: list[_Invoice], oddities: Oddities) -> Iterator[Order]:
+def _submissions(invoices: list[_Invoice], oddities: Anomalies) -> Iterator[Order]:
     best = _best_customers(invoices)
     for invoice in invoices:
         kind = _kind(invoice, oddities)
@@ -240,7 +240,7 @@ def _submissions(invoices: list[_Invoice], oddities: Oddities) -> Iterator[Order
             yield order
 
 
-def _kind(invoice: _Invoice, oddities: Oddities) -> Kind | None:
+def _kind(invoice: _Invoice, oddities: Anomalies) -> Kind | None:
     """What the invoice is, or None where it is set aside (and counted)."""
     first = invoice.first.invoice[0]
     if first == "A":

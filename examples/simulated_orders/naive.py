@@ -6,19 +6,19 @@ from examples.simulated_orders.partners import partners
 
 @quorate.task("naive.charge")
 def charge(order: str, cents: int) -> None:
-    if not partners.bank.look(order):
+    if not partners.bank.read(order):
         partners.bank.add(order, cents=cents)
 
 
 @quorate.task("naive.reserve")
 def reserve(order: str) -> None:
-    if not partners.warehouse.look(order):
+    if not partners.warehouse.read(order):
         partners.warehouse.add(order, pieces=1)
 
 
 @quorate.task("naive.ship")
 def ship(order: str) -> None:
-    if not partners.carrier.look(order):
+    if not partners.carrier.read(order):
         partners.carrier.add(order, parcel=order)
 
 

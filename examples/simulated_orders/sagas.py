@@ -18,7 +18,7 @@ SOLD_OUT, NO_ADDRESS = 3, 5
 @quorate.task("sagas.charge")
 def charge(order: str, cents: int) -> None:
     fence = quorate.current().fence
-    if not partners.bank.look(order, fence=fence):
+    if not partners.bank.read(order, fence=fence):
         partners.bank.add(order, fence=fence, cents=cents)
 
 
@@ -27,7 +27,7 @@ def reserve(order: str, number: int) -> None:
     fence = quorate.current().fence
     if number % SOLD_OUT == 0:
         raise quorate.Fail(f"{order} asks for what is sold out", code="SOLD_OUT")
-    if not partners.warehouse.look(order, fence=fence):
+    if not partners.warehouse.read(order, fence=fence):
         partners.warehouse.add(order, fence=fence, pieces=-1)
 
 
@@ -36,7 +36,7 @@ def ship(order: str, number: int) -> None:
     fence = quorate.current().fence
     if number % NO_ADDRESS == 0:
         raise quorate.Fail(f"{order} has an address that there is not", code="ADDRESS")
-    if not partners.carrier.look(order, fence=fence):
+    if not partners.carrier.read(order, fence=fence):
         partners.carrier.add(order, fence=fence, parcel=order)
 
 
@@ -44,7 +44,7 @@ def ship(order: str, number: int) -> None:
 def careful_refund(order: str) -> None:
     """Whatever was charged goes back. With its fence shown, no charge that is still on its way is made any more."""
     fence = quorate.current().fence
-    paid = sum(entry["cents"] for entry in partners.bank.look(order, fence=fence))
+    paid = sum(entry["cents"] for entry in partners.bank.read(order, fence=fence))
     if paid:
         partners.bank.add(order, fence=fence, cents=-paid)
 
@@ -52,21 +52,21 @@ def careful_refund(order: str) -> None:
 @quorate.task("careful.restock")
 def careful_restock(order: str) -> None:
     fence = quorate.current().fence
-    taken = sum(entry["pieces"] for entry in partners.warehouse.look(order, fence=fence))
+    taken = sum(entry["pieces"] for entry in partners.warehouse.read(order, fence=fence))
     if taken:
         partners.warehouse.add(order, fence=fence, pieces=-taken)
 
 
 @quorate.task("hasty.refund")
 def hasty_refund(order: str) -> None:
-    paid = sum(entry["cents"] for entry in partners.bank.look(order))
+    paid = sum(entry["cents"] for entry in partners.bank.read(order))
     if paid:
         partners.bank.add(order, cents=-paid)
 
 
 @quorate.task("hasty.restock")
 def hasty_restock(order: str) -> None:
-    taken = sum(entry["pieces"] for entry in partners.warehouse.look(order))
+    taken = sum(entry["pieces"] for entry in partners.warehouse.read(order))
     if taken:
         partners.warehouse.add(order, pieces=-taken)
 
@@ -74,8 +74,8 @@ def hasty_restock(order: str) -> None:
 def steps(order: str, number: int, cents: int, manner: str) -> list[Mapping[str, Any]]:
     """manner: `careful` or `hasty`, in which it is undone. Nothing comes after the parcel, so nothing recalls it."""
     return [
-        quorate.step(charge.request(order, cents), undo={"handler": f"{manner}.refund", "args": [order]}),
-        quorate.step(reserve.request(order, number), undo={"handler": f"{manner}.restock", "args": [order]}),
+        quorate.step(charge.request(order, cents), compensate={"handler": f"{manner}.refund", "args": [order]}),
+        quorate.step(reserve.request(order, number), compensate={"handler": f"{manner}.restock", "args": [order]}),
         quorate.step(ship.request(order, number)),
     ]
 

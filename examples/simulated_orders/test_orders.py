@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from examples.simulated_orders import mended, naive
+from examples.simulated_orders import fenced, naive
 from examples.simulated_orders.partners import partners
 from quorate.testing import Cluster
 
@@ -16,7 +16,7 @@ ORDERS = [f"o-{n}" for n in range(1, 13)]
 PARTNERS = ("bank", "warehouse", "carrier")
 
 
-@pytest.fixture(params=[naive, mended], ids=["naive", "mended"])
+@pytest.fixture(params=[naive, fenced], ids=["naive", "mended"])
 def orders(request: pytest.FixtureRequest, cluster: Cluster) -> ModuleType:
     """The workflow under test, its partners replaced by ledgers of the simulated cluster."""
     for name in PARTNERS:

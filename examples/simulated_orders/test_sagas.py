@@ -25,8 +25,8 @@ def books(cluster: Cluster) -> Books:
     cluster.register(sagas)
 
     def of(order: str) -> tuple[int, int, int]:
-        paid = sum(effect.facts["cents"] for effect in cluster.effects("bank.add", key=order))
-        taken = sum(effect.facts["pieces"] for effect in cluster.effects("warehouse.add", key=order))
+        paid = sum(effect.data["cents"] for effect in cluster.effects("bank.add", key=order))
+        taken = sum(effect.data["pieces"] for effect in cluster.effects("warehouse.add", key=order))
         return paid, taken, len(cluster.effects("carrier.add", key=order))
 
     return of

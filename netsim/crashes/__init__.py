@@ -4,6 +4,6 @@ Law: whatever a crash leaves of un-synced operations, what was flushed is there 
 flushed bytes is noticed, or touches nothing that counts.
 """
 
-from quorate.netsim.crashes.campaign import Table, campaign
+from quorate.netsim.crashes.campaign import CrashReport, campaign
 
-__all__ = ["Table", "campaign"]
+__all__ = ["CrashReport", "campaign"]

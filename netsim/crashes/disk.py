@@ -5,26 +5,28 @@ Law: what a crash leaves here follows the rules of `Folder`; the peer on it live
 
 from collections.abc import Callable, Sequence
 
-from quorate.consensus.journal import segment_number
-from quorate.consensus.ports import DiskOp
-from quorate.netsim.clock import SeededEntropy
-from quorate.netsim.crashes.folder import Folder
-from quorate.netsim.crashes.promises import Log, Promise, promises_in
-from quorate.netsim.disk import Schedule, SimDisk
+from quorate.consensus.protocol.ports import DiskOp
+from quorate.consensus.storage.wal import segment_number
+from quorate.netsim.crashes.directory import CrashDirectory
+from quorate.netsim.crashes.wal_model import WalModel, WrittenRecord, records_written_by
+from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.disk import CallLater, SimDisk
 
 
-class Moment:
+class RecordedBatch:
     """A batch about to be executed: the folder, the log whose flush is acknowledged, and what was promised since."""
 
-    def __init__(self, folder: Folder, ops: Sequence[DiskOp], log: Log, open_promises: tuple[Promise, ...]) -> None:
-        self.folder = folder
+    def __init__(
+        self, folder: CrashDirectory, ops: Sequence[DiskOp], log: WalModel, open_promises: tuple[WrittenRecord, ...]
+    ) -> None:
+        self.directory = folder
         self.ops = ops
         self.log = log
-        self.open_promises = open_promises
+        self.unacked_records = open_promises
         """Not acknowledged: what a killed process had written, then what `ops` write."""
 
 
-Examining = Callable[["CrashDisk"], tuple[Promise, ...]]
+OpenHook = Callable[["CrashDisk"], tuple[WrittenRecord, ...]]
 
 
 class CrashDisk(SimDisk):
@@ -32,27 +34,27 @@ class CrashDisk(SimDisk):
     promises are there.
     """
 
-    def __init__(self, schedule: Schedule, entropy: SeededEntropy, examining: "Examining") -> None:
+    def __init__(self, schedule: CallLater, entropy: SeededEntropy, examining: "OpenHook") -> None:
         super().__init__(schedule, entropy)
-        self.examining = examining
-        self.folder = Folder()
-        self.moments: list[Moment] = []
-        self.log = Log()
+        self.on_open = examining
+        self.directory = CrashDirectory()
+        self.recorded_batches: list[RecordedBatch] = []
+        self.log = WalModel()
         """What is acknowledged."""
-        self.open_promises: tuple[Promise, ...] = ()
-        self._chance = entropy
+        self.unacked_records: tuple[WrittenRecord, ...] = ()
+        self._crash_rng = entropy
         self._after = schedule
         self._batches: list[tuple[int, Sequence[DiskOp]]] = []
-        self._lives = 0
-        self._old: frozenset[int] = frozenset()
+        self._crash_epoch = 0
+        self._old_segments: frozenset[int] = frozenset()
 
     def attach(self, *callbacks: object) -> None:
         super().attach(*callbacks)  # type: ignore[arg-type]  # as they are, to whom they belong
-        self._lives += 1
+        self._crash_epoch += 1
         self._batches.clear()
-        numbers = (segment_number(name) for name in self.folder.names())
-        self._old = frozenset(number for number in numbers if number is not None)
-        self.open_promises = self.examining(self)
+        numbers = (segment_number(name) for name in self.directory.names())
+        self._old_segments = frozenset(number for number in numbers if number is not None)
+        self.unacked_records = self.on_open(self)
 
     @property
     def busy(self) -> bool:
@@ -62,13 +64,13 @@ class CrashDisk(SimDisk):
     # --- ports.Disk
 
     def names(self) -> list[str]:
-        return self.folder.names()
+        return self.directory.names()
 
     def read(self, name: str) -> bytes:
-        return self.folder.read(name)
+        return self.directory.read(name)
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
-        return self.folder.read(name)[offset : offset + size]
+        return self.directory.read(name)[offset : offset + size]
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         self._batches.append((ticket, ops))
@@ -79,20 +81,20 @@ class CrashDisk(SimDisk):
 
     def _begin(self) -> None:
         _, ops = self._batches[0]
-        self.open_promises += tuple(promises_in(ops, self._old))
-        self.moments.append(Moment(self.folder.copy(), ops, self.log.copy(), self.open_promises))
+        self.unacked_records += tuple(records_written_by(ops, self._old_segments))
+        self.recorded_batches.append(RecordedBatch(self.directory.copy(), ops, self.log.copy(), self.unacked_records))
         low, high = self.flush_s
-        self._after(low + (high - low) * self._chance.random(), self._complete, self._lives)
+        self._after(low + (high - low) * self._crash_rng.random(), self._complete, self._crash_epoch)
 
     def _complete(self, life: int) -> None:
-        if life != self._lives or not self._batches:
+        if life != self._crash_epoch or not self._batches:
             return
         ticket, ops = self._batches.pop(0)
-        self.folder.execute(ops)
-        self.folder.finish_batch()
-        for promise in self.open_promises:
-            self.log.keep(promise)
-        self.open_promises = ()
+        self.directory.execute(ops)
+        self.directory.finish_batch()
+        for promise in self.unacked_records:
+            self.log.apply(promise)
+        self.unacked_records = ()
         if self._batches:
             self._begin()
         self._done(ticket)
@@ -100,37 +102,37 @@ class CrashDisk(SimDisk):
     # --- faults
 
     def kill(self) -> None:
-        self._lives += 1
+        self._crash_epoch += 1
         if self._batches:
-            crash(self.folder, self._batches[0][1], self._chance)
+            crash(self.directory, self._batches[0][1], self._crash_rng)
         self._batches.clear()
-        self.folder.reopen()
+        self.directory.reopen()
 
     def lose_power(self) -> None:
         self.kill()
-        keep, keep_names = shares(self._chance)
-        self.become(self.folder.lose_power(self._chance, keep, keep_names))
+        keep, keep_names = pick_survival_rates(self._crash_rng)
+        self.replace_files(self.directory.lose_power(self._crash_rng, keep, keep_names))
 
     def wipe(self) -> None:
         self.kill()
-        self.become({})
-        self.log, self.open_promises = Log(), ()
+        self.replace_files({})
+        self.log, self.unacked_records = WalModel(), ()
         self.wipes += 1
 
-    def become(self, files: dict[str, bytes]) -> None:
+    def replace_files(self, files: dict[str, bytes]) -> None:
         """These files, all durable, instead of what is there."""
-        self.folder = Folder.holding(files)
+        self.directory = CrashDirectory.from_files(files)
 
 
-def crash(folder: Folder, ops: Sequence[DiskOp], chance: SeededEntropy) -> None:
+def crash(folder: CrashDirectory, ops: Sequence[DiskOp], chance: SeededEntropy) -> None:
     """A process dies while it executes `ops`: some of them happened, and perhaps a part of the next."""
     done = chance.below(len(ops) + 1)
     folder.execute(ops[:done])
     if done < len(ops):
-        folder.begin(ops[done], chance.random())
+        folder.execute_partially(ops[done], chance.random())
 
 
-def shares(chance: SeededEntropy) -> tuple[float, float]:
+def pick_survival_rates(chance: SeededEntropy) -> tuple[float, float]:
     """How much of un-synced sectors and of un-synced names a power loss leaves: all, nothing, or something between."""
     levels = (0.0, 0.1, 0.5, 0.9, 1.0)
     return levels[chance.below(len(levels))], levels[chance.below(len(levels))]

@@ -16,25 +16,32 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live import found, settle
-from quorate.netsim.live.asking import Access, Asking
-from quorate.netsim.live.clients import DEADLINE_S, Clients
-from quorate.netsim.live.evidence import Evidence, Incident
-from quorate.netsim.live.running import Outcome, Say, judged, outcome_of, run_to_the_end, strike
-from quorate.netsim.live.tally import Tally
-from quorate.netsim.live.watch import Watch
-from quorate.netsim.scenario import Fault
+from quorate.netsim.live.checks.evidence import Evidence, Incident
+from quorate.netsim.live.cluster import convergence, external
+from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
+from quorate.netsim.live.cluster.monitor import ClusterMonitor
+from quorate.netsim.live.lifecycle import (
+    LiveRunResult,
+    Reporter,
+    build_result,
+    run_common_checks,
+    run_interruptibly,
+    run_with_faults,
+)
+from quorate.netsim.live.run_log import RunLog
+from quorate.netsim.live.workload import DEADLINE_S, TaskWorkload
+from quorate.netsim.scenario.scenario import Fault
 
 FAMILIES = ("freeze", "kill")
 NAMESPACE = "drill"
 CLIENTS = 4
 PRIORITY = -100
 """Whatever else the cluster has to do goes first."""
-CALM_S = (2.0, 5.0)
+FAULT_GAP_S = (2.0, 5.0)
 FROZEN_S = (0.5, 6.0)
-BACK_WITHIN_S = 60.0
-LOOK_EVERY_S = 0.25
-LEAST_PEERS = 3
+RECOVERY_TIMEOUT_S = 60.0
+POLL_INTERVAL_S = 0.25
+MIN_PEERS = 3
 """With fewer, one peer that is away stops the cluster."""
 
 
@@ -44,81 +51,89 @@ class DrillPeer(msgspec.Struct, frozen=True):
     data: Path
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
+class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
     """families: of `FAMILIES`. The cluster's file has been looked at: it allows drills, and `kill` is only among the
     families if it says that ended peers are started again."""
 
     cluster: str
     peers: tuple[DrillPeer, ...]
-    access: Access
+    credentials: PeerCredentials
     seconds: float
     families: tuple[str, ...]
     seed: int
     rate: float
 
 
-class CannotDrill(Exception):
+class DrillPreconditionError(Exception):
     """The cluster is not in a state, or not the one, to be drilled. Nothing was done to it."""
 
 
-def drill(settings: Settings, say: Say) -> Outcome:
+def drill(settings: DrillSettings, say: Reporter) -> LiveRunResult:
     """Raises CannotDrill, settle.CannotTell, KeyboardInterrupt."""
-    if len(settings.peers) < LEAST_PEERS:
+    if len(settings.peers) < MIN_PEERS:
         count = len(settings.peers)
-        raise CannotDrill(f"the cluster has {count} peers; with fewer than {LEAST_PEERS}, any fault stops it")
-    return run_to_the_end(_drill(settings, Tally(say)))
+        raise DrillPreconditionError(f"the cluster has {count} peers; with fewer than {MIN_PEERS}, any fault stops it")
+    return run_interruptibly(_drill(settings, RunLog(say)))
 
 
-async def _drill(settings: Settings, tally: Tally) -> Outcome:
+async def _drill(settings: DrillSettings, tally: RunLog) -> LiveRunResult:
     peers = tuple(peer.id for peer in settings.peers)
-    async with Asking({peer.id: peer.url for peer in settings.peers}, settings.access) as asking:
-        await _is_the_one_and_well(asking, settings)
-        here = _found(settings.peers, tally)
-        tally.begin()
+    async with PeerHttpClient({peer.id: peer.url for peer in settings.peers}, settings.credentials) as asking:
+        await _verify_cluster(asking, settings)
+        here = _find_local_peers(settings.peers, tally)
+        tally.start_clock()
         for peer in peers:
-            tally.note("start", peer)
-        tally.say(f"drilling {settings.cluster} for {settings.seconds:g} s, seed {settings.seed}")
-        watch = Watch(asking, tally.trace, tally.now)
+            tally.record_event("start", peer)
+        tally.report(f"drilling {settings.cluster} for {settings.seconds:g} s, seed {settings.seed}")
+        watch = ClusterMonitor(asking, tally.trace, tally.now)
         prefix = f"drill-{time.time_ns():x}-"
-        clients = Clients(asking, settings.seed, CLIENTS, settings.rate, prefix, task_of)
-        faults = _Faults(asking, watch, tally, here)
+        clients = TaskWorkload(asking, settings.seed, CLIENTS, settings.rate, prefix, generate_task)
+        faults = _DrillInjector(asking, watch, tally, here)
         watching = asyncio.ensure_future(watch.run())
         try:
             drawn = plan(settings.seed, sorted(here), settings.seconds, settings.families)
-            await strike(settings.seconds, clients, faults.run(drawn))
-            tally.note("heal", "")
-            evidence = await _settled(asking, watch, tally, clients.asked, prefix)
+            await run_with_faults(settings.seconds, clients, faults.run(drawn))
+            tally.record_event("heal", "")
+            evidence = await _collect_evidence(asking, watch, tally, clients.requests, prefix)
         finally:
             watching.cancel()
             await asyncio.gather(watching, return_exceptions=True)
-        return outcome_of(settings.seed, peers, _means(here), settings.families, evidence, judged(evidence), tally)
+        return build_result(
+            settings.seed,
+            peers,
+            _describe_mechanisms(here),
+            settings.families,
+            evidence,
+            run_common_checks(evidence),
+            tally,
+        )
 
 
-async def _is_the_one_and_well(asking: Asking, settings: Settings) -> None:
+async def _verify_cluster(asking: PeerHttpClient, settings: DrillSettings) -> None:
     for peer in asking.peers:
-        answer = await asking.ask(peer, "GET", "/v1/cluster", within_s=5.0)
+        answer = await asking.request(peer, "GET", "/v1/cluster", timeout_s=5.0)
         if answer.status != 200 or not isinstance(answer.body, dict):
-            raise CannotDrill(f"peer {peer} was asked how it stands and answered {answer.words}")
+            raise DrillPreconditionError(f"peer {peer} was asked how it stands and answered {answer.error_text}")
         said = (answer.body.get("cluster"), answer.body.get("peer"))
         if said != (settings.cluster, peer):
-            raise CannotDrill(f"at the address of peer {peer} answers peer {said[1]} of cluster {said[0]}")
+            raise DrillPreconditionError(f"at the address of peer {peer} answers peer {said[1]} of cluster {said[0]}")
         if not answer.body.get("ready"):
-            raise CannotDrill(f"peer {peer} is not ready; a drill begins with a cluster that is well")
+            raise DrillPreconditionError(f"peer {peer} is not ready; a drill begins with a cluster that is well")
 
 
-def _found(peers: Sequence[DrillPeer], tally: Tally) -> dict[str, Path]:
+def _find_local_peers(peers: Sequence[DrillPeer], tally: RunLog) -> dict[str, Path]:
     here: dict[str, Path] = {}
     for peer in peers:
         try:
-            found.process_of(peer.data)
-        except found.NotHere as why:
-            tally.say(f"nothing will be done to {peer.id}: {why}")
+            external.find_peer_pid(peer.data)
+        except external.PeerNotLocalError as why:
+            tally.report(f"nothing will be done to {peer.id}: {why}")
         else:
             here[peer.id] = peer.data
     return here
 
 
-def _means(here: Mapping[str, Path]) -> str:
+def _describe_mechanisms(here: Mapping[str, Path]) -> str:
     return f"signals to {', '.join(here)}" if here else "load only: no peer of this cluster runs on this machine"
 
 
@@ -128,7 +143,7 @@ def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str
     drawn: list[Fault] = []
     at = 0.0
     while peers and families:
-        at += chance.uniform(*CALM_S)
+        at += chance.uniform(*FAULT_GAP_S)
         for_s = round(chance.uniform(*FROZEN_S), 3)
         if at + for_s > seconds:
             break
@@ -138,7 +153,7 @@ def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str
     return tuple(drawn)
 
 
-def task_of(chance: random.Random, key: str) -> dict[str, Any]:
+def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
     """A task that every peer can run and that does nothing to anybody."""
     return {
         "handler": "builtin.sleep",
@@ -149,73 +164,77 @@ def task_of(chance: random.Random, key: str) -> dict[str, Any]:
     }
 
 
-class _Faults:
-    def __init__(self, asking: Asking, watch: Watch, tally: Tally, here: Mapping[str, Path]) -> None:
-        self._asking = asking
-        self._watch = watch
-        self._tally = tally
-        self._here = here
+class _DrillInjector:
+    def __init__(self, asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog, here: Mapping[str, Path]) -> None:
+        self._http = asking
+        self._monitor = watch
+        self._run_log = tally
+        self._local_peers = here
 
     async def run(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
-            await asyncio.sleep(max(0.0, fault.at - self._tally.now()))
-            peer = self._watch.leader() if fault.on == ("leader",) else fault.on[0]
-            if peer not in self._here:
-                self._tally.skipped(fault.do, "the leader is not on this machine")
+            await asyncio.sleep(max(0.0, fault.at - self._run_log.now()))
+            peer = self._monitor.leader() if fault.on == ("leader",) else fault.on[0]
+            if peer not in self._local_peers:
+                self._run_log.record_skip(fault.do, "the leader is not on this machine")
                 continue
             if away := await self._not_ready():
-                self._tally.skipped(fault.do, f"{', '.join(away)} not ready")
+                self._run_log.record_skip(fault.do, f"{', '.join(away)} not ready")
                 continue
             try:
                 await (self._freeze if fault.do == "freeze" else self._kill)(fault, str(peer))
-            except found.NotHere as why:
-                self._tally.skipped(fault.do, str(why))
+            except external.PeerNotLocalError as why:
+                self._run_log.record_skip(fault.do, str(why))
                 continue
-            if not await self._all_back():
+            if not await self._wait_until_ready():
                 return
 
     async def _freeze(self, fault: Fault, peer: str) -> None:
         for_s = fault.for_s or 0.0
-        frozen = found.Frozen(self._here[peer], for_s)
+        frozen = external.FrozenPeer(self._local_peers[peer], for_s)
         with frozen:
-            struck = self._tally.struck(fault, f"{peer} frozen for {for_s:.1f} s", [peer])
-            self._tally.note("freeze", peer)
+            struck = self._run_log.record_fault(fault, f"{peer} frozen for {for_s:.1f} s", [peer])
+            self._run_log.record_event("freeze", peer)
             await asyncio.sleep(for_s)
-        self._tally.note("thaw", peer)
-        self._tally.over(struck)
+        self._run_log.record_event("thaw", peer)
+        self._run_log.record_fault_end(struck)
 
     async def _kill(self, fault: Fault, peer: str) -> None:
-        pid = found.kill(self._here[peer])
-        self._tally.note("kill", peer)
-        struck = self._tally.struck(fault, f"kill -9 of {peer} (process {pid})", [peer])
+        pid = external.kill(self._local_peers[peer])
+        self._run_log.record_event("kill", peer)
+        struck = self._run_log.record_fault(fault, f"kill -9 of {peer} (process {pid})", [peer])
         await asyncio.sleep(1.0)
-        if await self._all_back():
-            self._tally.note("start", peer)
-        self._tally.over(struck)
+        if await self._wait_until_ready():
+            self._run_log.record_event("start", peer)
+        self._run_log.record_fault_end(struck)
 
-    async def _all_back(self) -> bool:
+    async def _wait_until_ready(self) -> bool:
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + BACK_WITHIN_S
+        deadline = loop.time() + RECOVERY_TIMEOUT_S
         away = await self._not_ready()
         while away and loop.time() < deadline:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             away = await self._not_ready()
         for peer in away:
-            words = f"not ready {BACK_WITHIN_S:g} s after its fault was over; no more faults"
-            self._tally.incident(Incident(self._tally.now(), peer, "peers_stay_up", words))
+            words = f"not ready {RECOVERY_TIMEOUT_S:g} s after its fault was over; no more faults"
+            self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
         return not away
 
     async def _not_ready(self) -> list[str]:
-        peers = self._asking.peers
-        answers = await asyncio.gather(*(self._asking.ask(peer, "GET", "/readyz", within_s=2.0) for peer in peers))
+        peers = self._http.peers
+        answers = await asyncio.gather(*(self._http.request(peer, "GET", "/readyz", timeout_s=2.0) for peer in peers))
         return [peer for peer, answer in zip(peers, answers, strict=True) if answer.status != 200]
 
 
-async def _settled(asking: Asking, watch: Watch, tally: Tally, asked: list[Any], prefix: str) -> Evidence:
+async def _collect_evidence(
+    asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog, asked: list[Any], prefix: str
+) -> Evidence:
     ours = {"namespace": NAMESPACE}
     await asyncio.sleep(DEADLINE_S)  # what was asked last may come about until its deadline
-    await settle.until_idle(asking, prefix, ours)
-    await watch.all()
-    tasks = {peer: await settle.tasks_of(asking, peer, prefix, ours) for peer in asking.peers}
-    tally.note("settled", "")
-    return Evidence(asked=asked, tasks=tasks, views=watch.views, incidents=tally.incidents, struck=tally.struck_times)
+    await convergence.wait_until_idle(asking, prefix, ours)
+    await watch.poll_all()
+    tasks = {peer: await convergence.fetch_tasks(asking, peer, prefix, ours) for peer in asking.peers}
+    tally.record_event("settled", "")
+    return Evidence(
+        asked=asked, tasks=tasks, views=watch.samples, incidents=tally.incidents, struck=tally.injected_counts
+    )

@@ -10,45 +10,49 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.live.clients import Clients
-from quorate.netsim.live.evidence import Evidence, history_lines
-from quorate.netsim.live.own import OwnCluster
+from quorate.netsim.live.checks.evidence import Evidence, history_lines
+from quorate.netsim.live.cluster.managed import ManagedCluster
+from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
+from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_common_checks, run_interruptibly
 from quorate.netsim.live.plan import FAMILIES, plan
-from quorate.netsim.live.running import Outcome, Say, judged, outcome_of, run_to_the_end
-from quorate.netsim.live.stage import Settings, placed, raised
-from quorate.netsim.live.tally import Tally
-from quorate.netsim.scenario import Fault
+from quorate.netsim.live.run_log import RunLog
+from quorate.netsim.live.workload import TaskWorkload
+from quorate.netsim.scenario.scenario import Fault
 
 CLIENTS = 8
 KEY_PREFIX = "live-"
 RUN_S = (0.0, 0.6)
-SHARE_THAT_FAILS = 0.15
+FAILURE_PROBABILITY = 0.15
 
 
-def run(settings: Settings, application: str, families: Sequence[str], say: Say) -> Outcome:
+def run(settings: LiveRunSettings, application: str, families: Sequence[str], say: Reporter) -> LiveRunResult:
     """application: the module the peers serve. families: of faults, of those that its means have.
 
     Raises own.PeerWillNotStart, namespaces.NoNamespaces, OSError, KeyboardInterrupt.
     """
-    with placed(settings, application, {}) as cluster:
-        return run_to_the_end(_run(settings, families, cluster, Tally(say)))
+    with prepare_cluster(settings, application, {}) as cluster:
+        return run_interruptibly(_run(settings, families, cluster, RunLog(say)))
 
 
-async def _run(settings: Settings, families: Sequence[str], cluster: OwnCluster, tally: Tally) -> Outcome:
-    async with raised(cluster, tally) as stage:
-        tally.say(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
-        clients = Clients(stage.asking, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, task_of)
+async def _run(
+    settings: LiveRunSettings, families: Sequence[str], cluster: ManagedCluster, tally: RunLog
+) -> LiveRunResult:
+    async with start_cluster(cluster, tally) as stage:
+        tally.report(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
+        clients = TaskWorkload(stage.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
         drawn = plan(settings.seed, cluster.peers, settings.seconds, families)
-        await stage.strike(settings.seconds, clients, drawn)
-        evidence = await stage.evidence(clients.asked, KEY_PREFIX)
-    _keep(cluster.folder, evidence, settings, drawn)
+        await stage.run_and_heal(settings.seconds, clients, drawn)
+        evidence = await stage.collect_evidence(clients.requests, KEY_PREFIX)
+    _save_evidence(cluster.directory, evidence, settings, drawn)
     kinds = [kind for family in FAMILIES if family in families for kind in FAMILIES[family]]
-    return outcome_of(settings.seed, cluster.peers, cluster.net.means, kinds, evidence, judged(evidence), tally)
+    return build_result(
+        settings.seed, cluster.peers, cluster.network.mechanisms, kinds, evidence, run_common_checks(evidence), tally
+    )
 
 
-def task_of(chance: random.Random, key: str) -> dict[str, Any]:
+def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
     """A task of the application: most take a moment, some fail once or twice before they succeed."""
-    failures = chance.randint(1, 2) if chance.random() < SHARE_THAT_FAILS else 0
+    failures = chance.randint(1, 2) if chance.random() < FAILURE_PROBABILITY else 0
     seconds = round(chance.uniform(*RUN_S), 3)
     return {
         "handler": "chaos.record",
@@ -58,7 +62,7 @@ def task_of(chance: random.Random, key: str) -> dict[str, Any]:
     }
 
 
-def _keep(folder: Path, evidence: Evidence, settings: Settings, drawn: Sequence[Fault]) -> None:
+def _save_evidence(folder: Path, evidence: Evidence, settings: LiveRunSettings, drawn: Sequence[Fault]) -> None:
     """Beside the peers' logs, data and effects: what clients asked, twice, and what was judged."""
     lines = msgspec.json.Encoder().encode_lines
     (folder / "history.jsonl").write_bytes(lines(history_lines(evidence)))

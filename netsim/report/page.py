@@ -9,16 +9,18 @@ from importlib.resources import files
 
 import msgspec
 
-from quorate.netsim.report.model import Drawing, draw
-from quorate.netsim.trace import Event
+from quorate.netsim.report.model import Chart, build_chart
+from quorate.netsim.scenario.trace import TraceEvent
 
-PARTS = ("page.html", "page.css", "page.js")
+ASSETS = ("page.html", "page.css", "page.js")
 
 
-def page(title: str, peers: Sequence[str], events: Sequence[Event], facts: dict[str, str], transcript: str) -> str:
+def render_page(
+    title: str, peers: Sequence[str], events: Sequence[TraceEvent], facts: dict[str, str], transcript: str
+) -> str:
     """One HTML document. `facts`: what stands at its head. `transcript`: the run in words."""
-    drawing = draw(title, peers, events, facts)
-    frame, style, program = (files(__package__).joinpath(name).read_text("utf-8") for name in PARTS)
+    drawing = build_chart(title, peers, events, facts)
+    frame, style, program = (files(__package__).joinpath(name).read_text("utf-8") for name in ASSETS)
     filled = {
         "title": html.escape(title),
         "verdict": _verdict(drawing),
@@ -34,7 +36,7 @@ def page(title: str, peers: Sequence[str], events: Sequence[Event], facts: dict[
     return frame
 
 
-def as_script_data(drawing: Drawing) -> str:
+def as_script_data(drawing: Chart) -> str:
     """JSON that may stand inside a script element: nothing in it can end the element or begin another."""
     encoded = msgspec.json.encode(drawing).decode()
     for char in "<>&\u2028\u2029":
@@ -42,7 +44,7 @@ def as_script_data(drawing: Drawing) -> str:
     return encoded
 
 
-def _verdict(drawing: Drawing) -> str:
+def _verdict(drawing: Chart) -> str:
     broken = drawing.violation
     if broken is None:
         return '<p class="verdict ok">✓ No promise was broken.</p>'
@@ -50,7 +52,7 @@ def _verdict(drawing: Drawing) -> str:
     return f'<p class="verdict bad">✗ At {broken.at:.3f} s: {text}</p>'
 
 
-def _summary(drawing: Drawing) -> str:
+def _summary(drawing: Chart) -> str:
     """What the picture shows, in a sentence."""
     leaderships = sum(span.kind == "leader" for span in drawing.spans)
     return (

@@ -3,7 +3,8 @@
 Law: it is validated as a whole before anything starts, and every problem is told at once with file, line, key and fix.
 """
 
-from quorate.node.config.load import load, validated
+from quorate.node.config.errors import ConfigError, ConfigProblem
+from quorate.node.config.loader import load, validate
 from quorate.node.config.model import (
     Address,
     ClusterConfig,
@@ -16,21 +17,20 @@ from quorate.node.config.model import (
     WeightsConfig,
     WorkersConfig,
 )
-from quorate.node.config.problem import ConfigError, Problem
 
 __all__ = [
     "Address",
     "ClusterConfig",
     "ConfigError",
+    "ConfigProblem",
     "LimitsConfig",
     "PeerConfig",
     "PlacementConfig",
-    "Problem",
     "TimeoutsConfig",
     "TlsConfig",
     "TokensConfig",
     "WeightsConfig",
     "WorkersConfig",
     "load",
-    "validated",
+    "validate",
 ]

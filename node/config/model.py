@@ -12,13 +12,13 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.consensus import commands
-from quorate.consensus.ports import MAX_FRAME_BYTES
-from quorate.node.config.failing import FailingConfig, breaker_rule
-from quorate.node.config.problem import Problem
-from quorate.node.config.source import Source
-from quorate.scheduling import resources
-from quorate.scheduling.islands import IslandRule
+from quorate.consensus.protocol import commands
+from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
+from quorate.node.config.errors import ConfigProblem
+from quorate.node.config.failures import FailuresConfig, breaker_rule
+from quorate.node.config.source import ConfigSource
+from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.placement import resources
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -29,7 +29,7 @@ Name = Annotated[
 ModuleName = Annotated[
     str, Meta(pattern=r"^[A-Za-z_]\w*(\.[A-Za-z_]\w*)*\Z", description="a module as after `import`, e.g. shop.handlers")
 ]
-Word = Annotated[
+Identifier = Annotated[
     str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z", description="1 to 63 letters, digits, `.`, `_` and `-`")
 ]
 Region = Annotated[
@@ -47,7 +47,7 @@ Principal = Annotated[
         description="the name of a token, `client/NAME` of a certificate, `anonymous`, or `*` for anybody else",
     ),
 ]
-Right = Annotated[
+PermissionName = Annotated[
     str, Meta(pattern=r"^(submit|read|operate|admin)\Z", description="one of submit, read, operate, admin")
 ]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000, description="a whole number from 1 to 1,000,000,000")]
@@ -58,8 +58,10 @@ SecondsOrNone = Annotated[float, Meta(ge=0, le=31_536_000, description="seconds,
 Milliseconds = Annotated[int, Meta(ge=1, le=60_000, description="a whole number of milliseconds from 1 to 60,000")]
 
 
-ResourceName = Annotated[str, Meta(pattern=rf"^{resources.NAME_FORM.pattern}\Z", description=resources.NAME_IN_WORDS)]
-ResourceAmount = Annotated[float | str, Meta(description=resources.AMOUNT_IN_WORDS)]
+ResourceName = Annotated[
+    str, Meta(pattern=rf"^{resources.NAME_PATTERN.pattern}\Z", description=resources.NAME_DESCRIPTION)
+]
+ResourceAmount = Annotated[float | str, Meta(description=resources.AMOUNT_DESCRIPTION)]
 LabelText = Annotated[str, Meta(max_length=256, description="at most 256 characters, quoted if a number")]
 Cost = Annotated[float, Meta(ge=0, le=1_000_000_000, description="a number from 0 to 1,000,000,000")]
 Weight = Annotated[float, Meta(ge=0, le=1_000_000, description="a number from 0 to 1,000,000")]
@@ -102,9 +104,9 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     min: Threads = 2
     max: Threads | None = None
-    """None: as many as are worth having on the machine (`quorate.node.machine.threads_for`)."""
+    """None: as many as are worth having on the machine (`quorate.node.system.host.threads_for`)."""
 
-    def most(self, worth_having: int) -> int:
+    def effective_max(self, worth_having: int) -> int:
         return max(self.min, worth_having) if self.max is None else self.max
 
 
@@ -117,15 +119,15 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     data: Path
     bind: BindHost = ""
     region: Region = ""
-    capabilities: tuple[Word, ...] = ()
+    capabilities: tuple[Identifier, ...] = ()
     workers: WorkersConfig | None = None
     """None: as the cluster's."""
     resources: dict[ResourceName, ResourceAmount] = {}
     """What tasks may require of it, besides `cpu` and `memory`, which are the machine's unless they stand here."""
-    labels: dict[Word, LabelText] = {}
+    labels: dict[Identifier, LabelText] = {}
     cost: Cost = 0.0
 
-    def listens_on(self, address: Address) -> Address:
+    def bind_address(self, address: Address) -> Address:
         """For whoever comes by that address."""
         return Address(self.bind or address.host, address.port)
 
@@ -148,7 +150,7 @@ class PlacementConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """When a leader hands on of his own accord."""
 
-    regions: tuple[Word, ...] = ()
+    regions: tuple[Identifier, ...] = ()
     slow_disk_ms: Milliseconds = 100
     late_loop_ms: Milliseconds = 200
     rest_s: Annotated[float, Meta(ge=5, le=86_400, description="seconds from 5 to 86,400")] = 30.0
@@ -213,9 +215,9 @@ class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cert: Path
     key: Path
 
-    def of(self, peer_id: str) -> "TlsConfig":
+    def for_peer(self, peer_id: str) -> "TlsConfig":
         """With `{id}` filled in."""
-        return TlsConfig(self.ca, _filled(self.cert, peer_id), _filled(self.key, peer_id))
+        return TlsConfig(self.ca, _substitute_id(self.cert, peer_id), _substitute_id(self.key, peer_id))
 
 
 class TokensConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -227,8 +229,8 @@ class TokensConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class PrincipalConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What one principal may do. Not named: everywhere, everything."""
 
-    namespaces: tuple[Word, ...] | None = None
-    may: tuple[Right, ...] | None = None
+    namespaces: tuple[Identifier, ...] | None = None
+    may: tuple[PermissionName, ...] | None = None
 
 
 class DrillsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -240,7 +242,7 @@ class DrillsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file. Built in code, it must pass `quorate.node.config.check.examine` before it is used."""
+    """The whole file. Built in code, it must pass `quorate.node.config.validation.examine` before it is used."""
 
     cluster: Name
     peers: tuple[PeerConfig, ...]
@@ -249,8 +251,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     placement: PlacementConfig = PlacementConfig()
     leader: LeaderConfig = LeaderConfig()
     voters: VotersConfig = VotersConfig()
-    failing: FailingConfig = FailingConfig()
-    queues: dict[Word, IslandRule] = {}
+    failing: FailuresConfig = FailuresConfig()
+    queues: dict[Identifier, IslandRule] = {}
     """What becomes of their tasks where no majority is reached."""
     policy: StrategyName | None = None
     storage: StrategyName | None = None
@@ -268,9 +270,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """When what a new version brings may be used."""
     drills: DrillsConfig = DrillsConfig()
     principals: dict[Principal, PrincipalConfig] = {}
-    source: Source = Source()
+    source: ConfigSource = ConfigSource()
     """Where it was read from; not a key of the file."""
-    warnings: tuple[Problem, ...] = ()
+    warnings: tuple[ConfigProblem, ...] = ()
     """Usable, but to be logged at every start; not a key of the file."""
 
     def peer(self, peer_id: str) -> PeerConfig:
@@ -288,7 +290,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         return "http" if self.tls is None else "https"
 
     @property
-    def http_wants_login(self) -> bool:
+    def http_requires_auth(self) -> bool:
         """Every HTTP request must come with a client certificate or a bearer token.
 
         `insecure` takes this off the certificates; tokens that were set up are asked for all the same.
@@ -316,5 +318,5 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         )
 
 
-def _filled(path: Path, peer_id: str) -> Path:
+def _substitute_id(path: Path, peer_id: str) -> Path:
     return Path(str(path).replace("{id}", peer_id))

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from quorate.node.config.problem import ConfigError, Problem
+from quorate.node.config.errors import ConfigError, ConfigProblem
 
 MAX_FILE_BYTES = 1024 * 1024
 """Far above any cluster file; below what would hurt to parse."""
@@ -21,16 +21,16 @@ Plain = dict[str, "Plain"] | list["Plain"] | str | int | float | bool | None
 _TAG = "tag:yaml.org,2002:"
 
 
-class Source(msgspec.Struct, frozen=True):
+class ConfigSource(msgspec.Struct, frozen=True):
     """Where a configuration came from. The empty one stands for a configuration built in code."""
 
     file: str = "configuration"
     lines: dict[str, int] = {}
     """Key (`peers[1].raft`) -> line, from 1. List items too (`peers[1]`)."""
 
-    def problem(self, key: str, message: str, fix: str) -> Problem:
+    def problem(self, key: str, message: str, fix: str) -> ConfigProblem:
         """With the line of `key`, or of the nearest key around it."""
-        return Problem(self.file, self.line_of(key), key, message, fix)
+        return ConfigProblem(self.file, self.line_of(key), key, message, fix)
 
     def line_of(self, key: str) -> int:
         while key:
@@ -56,7 +56,7 @@ _Loader.add_implicit_resolver(
 )
 
 
-def read(path: Path) -> tuple[dict[str, Plain], Source]:
+def read(path: Path) -> tuple[dict[str, Plain], ConfigSource]:
     """The top mapping of a YAML file and where each key stands. Raises ConfigError with every problem found."""
     name = str(path)
     text = _text(path)
@@ -66,21 +66,25 @@ def read(path: Path) -> tuple[dict[str, Plain], Source]:
         line = bad.problem_mark.line + 1 if bad.problem_mark else 0
         message = f"this is not YAML: {bad.problem or bad.context}"
         fix = "mend the line; indentation is by spaces, and a value with `: ` or ` #` in it is quoted"
-        raise ConfigError([Problem(name, line, "", message, fix)]) from bad
+        raise ConfigError([ConfigProblem(name, line, "", message, fix)]) from bad
     except yaml.YAMLError as bad:
-        raise ConfigError([Problem(name, 0, "", f"this is not YAML: {bad}", "save it as plain UTF-8 text")]) from bad
+        raise ConfigError(
+            [ConfigProblem(name, 0, "", f"this is not YAML: {bad}", "save it as plain UTF-8 text")]
+        ) from bad
     except RecursionError as deep:
-        raise ConfigError([Problem(name, 0, "", "nested too deeply", "compare it with cluster.example.yaml")]) from deep
+        raise ConfigError(
+            [ConfigProblem(name, 0, "", "nested too deeply", "compare it with cluster.example.yaml")]
+        ) from deep
     if not isinstance(top, yaml.MappingNode):
         got = "an empty file" if top is None else "no mapping at the top"
         raise ConfigError(
-            [Problem(name, 1, "", f"got {got}, expected `key: value` lines", "start from cluster.example.yaml")]
+            [ConfigProblem(name, 1, "", f"got {got}, expected `key: value` lines", "start from cluster.example.yaml")]
         )
     reading = _Reading(name)
     plain = reading.mapping(top, "")
     if reading.problems:
         raise ConfigError(reading.problems)
-    return plain, Source(name, reading.lines)
+    return plain, ConfigSource(name, reading.lines)
 
 
 def _text(path: Path) -> str:
@@ -90,17 +94,21 @@ def _text(path: Path) -> str:
             raw = stream.read(MAX_FILE_BYTES + 1)
     except OSError as failure:
         raise ConfigError(
-            [Problem(name, 0, "", f"cannot be read: {failure.strerror}", "name a file that exists and is readable")]
+            [
+                ConfigProblem(
+                    name, 0, "", f"cannot be read: {failure.strerror}", "name a file that exists and is readable"
+                )
+            ]
         ) from failure
     if len(raw) > MAX_FILE_BYTES:
         message = f"longer than {MAX_FILE_BYTES:,} bytes, which no file of this kind is"
-        raise ConfigError([Problem(name, 0, "", message, "check that it is the right file")])
+        raise ConfigError([ConfigProblem(name, 0, "", message, "check that it is the right file")])
     try:
         return raw.decode("utf-8-sig")
     except UnicodeDecodeError as bad:
         line = raw.count(b"\n", 0, bad.start) + 1
         message = f"got byte 0x{raw[bad.start]:02x}, expected UTF-8 text"
-        raise ConfigError([Problem(name, line, "", message, "save the file as UTF-8")]) from bad
+        raise ConfigError([ConfigProblem(name, line, "", message, "save the file as UTF-8")]) from bad
 
 
 class _Reading:
@@ -109,7 +117,7 @@ class _Reading:
     def __init__(self, file: str) -> None:
         self.file = file
         self.lines: dict[str, int] = {}
-        self.problems: list[Problem] = []
+        self.problems: list[ConfigProblem] = []
         self._seen: set[int] = set()
 
     def mapping(self, node: yaml.MappingNode, at: str) -> dict[str, Plain]:
@@ -132,7 +140,7 @@ class _Reading:
     def _value(self, node: yaml.Node, at: str) -> Plain:
         if id(node) in self._seen:
             message = "got an alias (`*name`), which is not used here"
-            self.problems.append(Problem(self.file, self.lines[at], at, message, "write the value out"))
+            self.problems.append(ConfigProblem(self.file, self.lines[at], at, message, "write the value out"))
             return None
         self._seen.add(id(node))
         if isinstance(node, yaml.MappingNode) and node.tag == _TAG + "map":
@@ -173,7 +181,7 @@ class _Reading:
         return None
 
     def _refuse(self, node: yaml.Node, key: str, message: str, fix: str) -> None:
-        self.problems.append(Problem(self.file, _line(node), key, message, fix))
+        self.problems.append(ConfigProblem(self.file, _line(node), key, message, fix))
 
 
 def _line(node: yaml.Node) -> int:

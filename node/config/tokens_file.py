@@ -6,17 +6,17 @@ Law: it never holds a token, and what stands in it by mistake is not repeated in
 import re
 from pathlib import Path
 
-from quorate.node.config.problem import ConfigError, Problem
-from quorate.node.config.source import Plain, Source, read
+from quorate.node.config.errors import ConfigError, ConfigProblem
+from quorate.node.config.source import ConfigSource, Plain, read
 
-NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,30}")
+NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,30}")
 _HASH = re.compile(r"[0-9a-f]{64}")
 
 
 def load(file: Path) -> dict[str, str]:
     """sha256 (hex, lower case) -> name. Raises ConfigError with every problem of the file."""
     plain, source = read(file)
-    problems = [problem for name, value in plain.items() if (problem := _problem(name, value, source))]
+    problems = [problem for name, value in plain.items() if (problem := _check_entry(name, value, source))]
     tokens = {str(value): name for name, value in plain.items()}
     if not problems and len(tokens) < len(plain):
         fix = "remove one of the two lines"
@@ -28,8 +28,8 @@ def load(file: Path) -> dict[str, str]:
     return tokens
 
 
-def _problem(name: str, value: Plain, source: Source) -> Problem | None:
-    if not NAME.fullmatch(name):
+def _check_entry(name: str, value: Plain, source: ConfigSource) -> ConfigProblem | None:
+    if not NAME_PATTERN.fullmatch(name):
         fix = "choose another name"
         return source.problem(name, f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`", fix)
     if not isinstance(value, str) or not _HASH.fullmatch(value):

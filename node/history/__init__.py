@@ -1,6 +1,6 @@
 """Ended tasks in an SQLite file per peer: `SqliteHistory` is `ports.History`."""
 
-from quorate.node.history.file import FILE_NAME, HistoryError
-from quorate.node.history.store import Floor, SqliteHistory
+from quorate.node.history.database import FILE_NAME, HistoryError
+from quorate.node.history.store import RetentionFloor, SqliteHistory
 
-__all__ = ["FILE_NAME", "Floor", "HistoryError", "SqliteHistory"]
+__all__ = ["FILE_NAME", "HistoryError", "RetentionFloor", "SqliteHistory"]

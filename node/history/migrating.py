@@ -11,8 +11,8 @@ import zlib
 import msgspec
 import structlog
 
-from quorate.node.history.writing import Batch, Writing
-from quorate.scheduling.task import Task
+from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.task import Task
 
 SLICE_ROWS = 2_000
 SLICE_BYTES = 4 << 20
@@ -38,9 +38,9 @@ def migrate(connection: sqlite3.Connection, rows_schema: str, to: int) -> None:
     if found != -to:
         log.info("history_gets_new_format", was=abs(found), becomes=to)
         _begin(connection, rows_schema, to)
-    writing = Writing(connection)
+    writing = HistoryWriter(connection)
     while rows := _next_slice(connection):
-        writing.execute(Batch(rows, [], 0))
+        writing.execute(HistoryBatch(rows, [], 0))
     connection.executescript(f"BEGIN IMMEDIATE; DROP TABLE earlier; PRAGMA user_version = {to}; COMMIT;")
 
 

@@ -49,14 +49,14 @@ class Spans:
         return list(self._spans)
 
 
-def merged(sets: Sequence[Spans]) -> Spans:
+def merge_spans(sets: Sequence[Spans]) -> Spans:
     """What is in any of them."""
     union = Spans([])
     union.add_all([span for one in sets for span in one.as_list()])
     return union
 
 
-def in_parts(spans: Sequence[tuple[int, int]], numbers: int) -> Iterator[list[tuple[int, int]]]:
+def chunk_spans(spans: Sequence[tuple[int, int]], numbers: int) -> Iterator[list[tuple[int, int]]]:
     """The same, in lists of at most so many numbers each."""
     part: list[tuple[int, int]] = []
     left = numbers

@@ -10,13 +10,13 @@ import structlog
 
 from quorate.node.http.route import Route
 
-TOLD: Final = ("operate", "admin")
+AUDITED_PERMISSIONS: Final = ("operate", "admin")
 """The rights whose use is told."""
 
 log = structlog.get_logger("quorate.audit")
 
 
-def note(route: Route, principal: str, about: str, status: int) -> None:
+def record(route: Route, principal: str, about: str, status: int) -> None:
     """`about`: the open part of the path, as the name of a task, a namespace or a peer."""
-    if route.verb in TOLD and route.method != "GET":
+    if route.verb in AUDITED_PERMISSIONS and route.method != "GET":
         log.info("audit", call=route.name, by=principal, about=about, status=status)

@@ -12,26 +12,26 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 from aiohttp.web_request import BaseRequest
 
-from quorate.node.http.answers import Answers, raw_problem
-from quorate.node.http.door import Door, Visitor
-from quorate.node.http.problems import Problem
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
+from quorate.node.http.response import ResponseBuilder, serialize_problem
 from quorate.node.http.settings import HttpLimits
 
 LINGER_S: Final = 1.0
 """After an early answer the client's further bytes are read for this long: a reset would eat the answer."""
 
 
-class Connection(web.RequestHandler):
-    __slots__ = ("_answers", "_door", "_head_bytes", "_limits", "_lost", "_stall", "head_too_large", "visitor")
+class HttpConnection(web.RequestHandler):
+    __slots__ = ("_head_bytes", "_limiter", "_limits", "_lost", "_responses", "_stall_timer", "head_too_large", "slot")
 
     def __init__(
         self,
         server: web.Server,
         loop: asyncio.AbstractEventLoop,
-        visitor: Visitor,
-        door: Door,
+        visitor: ConnectionSlot,
+        door: ConnectionLimiter,
         limits: HttpLimits,
-        answers: Answers,
+        answers: ResponseBuilder,
     ) -> None:
         super().__init__(
             server,
@@ -44,39 +44,39 @@ class Connection(web.RequestHandler):
             lingering_time=LINGER_S,
             auto_decompress=False,
         )
-        self.visitor = visitor
+        self.slot = visitor
         self.head_too_large = False
-        self._door = door
+        self._limiter = door
         self._limits = limits
-        self._answers = answers
+        self._responses = answers
         self._head_bytes = 0
-        self._stall: asyncio.TimerHandle | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
         self._lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.visitor.close = self._end
+        self.slot.close = self._close_with_problem
         super().connection_made(transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._lost = True
-        self._door.leave(self.visitor)
-        self._reads_again()
+        self._limiter.release(self.slot)
+        self._cancel_stall_timer()
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
         """The client reads slower than we write; from now on it has a deadline to catch up."""
         super().pause_writing()
-        if self._stall is None:
-            self._stall = self._loop.call_later(self._limits.write_stall_s, self.abort)
+        if self._stall_timer is None:
+            self._stall_timer = self._loop.call_later(self._limits.write_stall_s, self.abort)
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        self._reads_again()
+        self._cancel_stall_timer()
 
-    def _reads_again(self) -> None:
-        if self._stall is not None:
-            self._stall.cancel()
-            self._stall = None
+    def _cancel_stall_timer(self) -> None:
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+            self._stall_timer = None
 
     def force_close(self) -> None:
         """What is still to be sent has a deadline too: a closing transport would wait for its reader for ever."""
@@ -95,7 +95,7 @@ class Connection(web.RequestHandler):
         between_requests = self._waiter is not None or self._request_count == 0
         if between_requests:
             if not self._head_bytes:
-                self._door.reading(self.visitor, self._loop.time())
+                self._limiter.mark_reading(self.slot, self._loop.time())
             self._head_bytes += len(data)
         super().data_received(data)
         if not between_requests:
@@ -104,7 +104,7 @@ class Connection(web.RequestHandler):
             self.head_too_large = self._head_bytes > self._limits.header_bytes
             self._head_bytes = 0
         elif self._head_bytes > self._limits.header_bytes:
-            self._end(_head_too_large(self._limits))
+            self._close_with_problem(_head_too_large(self._limits))
 
     def handle_error(
         self,
@@ -118,8 +118,8 @@ class Connection(web.RequestHandler):
             problem = _head_too_large(self._limits)
         else:
             first_line = (message or "not HTTP").strip().partition("\n")[0].rstrip(":")
-            problem = Problem(status, "bad_request", f"this is not a well-formed HTTP request: {first_line}")
-        response = self._answers.problem(problem)
+            problem = ProblemError(status, "bad_request", f"this is not a well-formed HTTP request: {first_line}")
+        response = self._responses.problem(problem)
         response.force_close()
         return response
 
@@ -131,31 +131,31 @@ class Connection(web.RequestHandler):
         if sum(len(name) + len(value) + 4 for name, value in raw_headers) > self._limits.header_bytes:
             raise _head_too_large(self._limits)
 
-    def served(self) -> None:
+    def mark_established(self) -> None:
         """Whoever this is has made a complete request, or shown who he is."""
-        self._door.known(self.visitor)
+        self._limiter.mark_established(self.slot)
 
     def certificate(self) -> dict[str, Any] | None:
         """The client's certificate, verified by the handshake; None without one."""
         found: dict[str, Any] | None = None if self.transport is None else self.transport.get_extra_info("peercert")
         return found
 
-    def _end(self, why: Problem) -> None:
+    def _close_with_problem(self, why: ProblemError) -> None:
         """Tell and close. If an answer is under way, or was just given, only close."""
         transport = self.transport
         if transport is None:
             return
-        if self._owes_an_answer():
-            transport.write(raw_problem(why))
+        if self._response_pending():
+            transport.write(serialize_problem(why))
         self.force_close()
 
-    def _owes_an_answer(self) -> bool:
+    def _response_pending(self) -> bool:
         request = self._current_request
         if request is not None:
             return request.writer.output_size == 0
         return self._waiter is not None  # it waits for a head; otherwise it reads off what came after an answer
 
 
-def _head_too_large(limits: HttpLimits) -> Problem:
+def _head_too_large(limits: HttpLimits) -> ProblemError:
     detail = f"the head is too large: at most {limits.header_line_bytes:,} bytes a line, {limits.header_bytes:,} in all"
-    return Problem(431, "too_large", detail)
+    return ProblemError(431, "too_large", detail)

@@ -5,20 +5,22 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.node.http import bulk_model, event_told, health, listing, ndjson, stream
-from quorate.node.http.model import MAX_WAIT_S
-from quorate.node.http.names import HandlerName, Word
-from quorate.node.http.problems import ProblemTold
+from quorate.node.admission.errors import ProblemInfo
+from quorate.node.http.cluster import event_info, events, health
 from quorate.node.http.route import Route
-from quorate.node.http.routes import ROUTES
-from quorate.scheduling.task import State
+from quorate.node.http.router import ROUTES
+from quorate.node.http.tasks import ndjson, search
+from quorate.node.wire import bulk_model
+from quorate.node.wire.model import MAX_WAIT_S
+from quorate.node.wire.names import HandlerName, Identifier
+from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
 REF: Final = "#/components/schemas/{name}"
 
 _QUERY: Final[dict[str, dict[str, Any]]] = {
-    "namespace": msgspec.json.schema(Word),
-    "queue": msgspec.json.schema(Word),
+    "namespace": msgspec.json.schema(Identifier),
+    "queue": msgspec.json.schema(Identifier),
     "handler": msgspec.json.schema(HandlerName),
     "state": {"type": "string", "enum": list(State)},
     "peer": {"type": "string", "description": "id of a peer"},
@@ -51,7 +53,7 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "ttl": {"type": "number", "minimum": 0, "description": "seconds after which it goes by itself; 0: never"},
     "session": {"type": "string", "description": "id of the session with whose end it goes"},
     "older": {"type": "integer", "minimum": 0, "description": "how many older contents are kept; for GET: show them"},
-    "limit": {"type": "integer", "minimum": 1, "maximum": listing.MAX_LIMIT, "default": listing.DEFAULT_LIMIT},
+    "limit": {"type": "integer", "minimum": 1, "maximum": search.MAX_PAGE_SIZE, "default": search.DEFAULT_PAGE_SIZE},
     "prefix": {"type": "string", "description": "of the keys or names"},
     "cursor": {"type": "string", "description": "from the page before"},
     "consistency": {"type": "string", "enum": ["linearizable", "stale"], "default": "linearizable"},
@@ -76,7 +78,7 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
 
 
 @lru_cache(maxsize=4)
-def document(cluster: str) -> bytes:
+def build_document(cluster: str) -> bytes:
     types = sorted({kind for route in ROUTES for kind in _types(route)} | _FURTHER, key=lambda kind: kind.__name__)
     _, schemas = msgspec.json.schema_components(types, ref_template=REF)
     paths: dict[str, dict[str, Any]] = {}
@@ -97,22 +99,22 @@ def document(cluster: str) -> bytes:
 
 
 _FURTHER: Final[set[type[msgspec.Struct]]] = {
-    ProblemTold,
-    ndjson.LineDone,
-    bulk_model.BulkEnd,
-    bulk_model.BulkPreview,
-    ndjson.LineRefused,
-    event_told.SessionEventTold,
-    event_told.FailureEventTold,
-    event_told.GroupEventTold,
-    event_told.OccasionEventTold,
-    event_told.RolloutEventTold,
-    event_told.ClientSessionEventTold,
-    event_told.PlaceEventTold,
-    event_told.GatheringEventTold,
-    event_told.ValueEventTold,
-    stream.GapTold,
-    health.MemberTold,
+    ProblemInfo,
+    ndjson.AcceptedLineInfo,
+    bulk_model.BulkTrailerInfo,
+    bulk_model.BulkPreviewInfo,
+    ndjson.RejectedLineInfo,
+    event_info.PeerSessionEventInfo,
+    event_info.PeerFailureEventInfo,
+    event_info.GroupEventInfo,
+    event_info.OccurrenceEventInfo,
+    event_info.RolloutEventInfo,
+    event_info.ClientSessionEventInfo,
+    event_info.LockEventInfo,
+    event_info.BarrierEventInfo,
+    event_info.KeyValueEventInfo,
+    events.GapInfo,
+    health.MemberInfo,
 }
 
 
@@ -150,7 +152,7 @@ def _request_body(route: Route) -> dict[str, Any]:
 
 
 def _responses(route: Route) -> dict[str, Any]:
-    problem = {"description": "a problem", "content": {"application/problem+json": {"schema": _ref(ProblemTold)}}}
+    problem = {"description": "a problem", "content": {"application/problem+json": {"schema": _ref(ProblemInfo)}}}
     if route.handler is None:
         return {"501": {**problem, "description": "not built yet"}}
     done: dict[str, Any] = {"description": "done"}
@@ -160,7 +162,7 @@ def _responses(route: Route) -> dict[str, Any]:
         done["content"] = {route.kind: {"schema": {}}}
     responses: dict[str, Any] = {str(route.status): done, "default": problem}
     if route.streams_in:
-        lines = {"oneOf": [_ref(ndjson.LineDone), _ref(ndjson.LineRefused)]}
+        lines = {"oneOf": [_ref(ndjson.AcceptedLineInfo), _ref(ndjson.RejectedLineInfo)]}
         responses["200"] = {
             "description": "one line per task of a stream",
             "content": {"application/x-ndjson": {"schema": lines}},

@@ -6,11 +6,11 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import web
 
-from quorate.node.http.call import Call
-from quorate.node.http.service import Service
-from quorate.node.rights import Verb
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.node.security.authorization import Permission
 
-Handler = Callable[[Service, Call], Awaitable[web.StreamResponse]]
+RouteHandler = Callable[[HttpService, HttpRequest], Awaitable[web.StreamResponse]]
 
 CONSISTENCY: Final = ("consistency",)
 WAIT: Final = ("Quorate-Timeout", "Prefer")
@@ -24,7 +24,7 @@ class Route(NamedTuple):
     path: str
     name: str
     summary: str
-    handler: Handler | None = None
+    handler: RouteHandler | None = None
     asks: tuple[type[msgspec.Struct], ...] = ()
     tells: type[msgspec.Struct] | None = None
     status: int = 200
@@ -38,12 +38,12 @@ class Route(NamedTuple):
     """Answers without login: it tells nothing but yes or no."""
     for_everybody: bool = False
     """Who has logged in, with whatever rights."""
-    needs: Verb | None = None
+    needs: Permission | None = None
     """The right to it; None: `read` for what only looks, else `operate`."""
     bounded: bool = False
     """It looks itself that nobody reaches beyond his namespaces (`Call.permit`). Where it does not, those whose
     namespaces are bounded are refused."""
 
     @property
-    def verb(self) -> Verb:
+    def verb(self) -> Permission:
         return self.needs or ("read" if self.method in ("GET", "HEAD") else "operate")

@@ -15,31 +15,29 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
-from quorate.consensus.status import Check
+from quorate.consensus.status import ReadinessCheck
+from quorate.node.admission.errors import ProblemError
 from quorate.node.http import audit
-from quorate.node.http.answers import Answers
-from quorate.node.http.asking import Asking, Ends, Stopping
-from quorate.node.http.call import Asker, Call
-from quorate.node.http.connection import Connection
-from quorate.node.http.door import Door, Visitor
-from quorate.node.http.group_ends import GroupEnds
-from quorate.node.http.guard import ANONYMOUS, Guard
-from quorate.node.http.listener import Listener
-from quorate.node.http.metrics import PeerCollector, Requests
-from quorate.node.http.occasion_metrics import OccasionFigures
+from quorate.node.http.authentication import ANONYMOUS, Authenticator
+from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
+from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
+from quorate.node.http.connection import HttpConnection
+from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
+from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.listener import HttpListener
 from quorate.node.http.ports import CertificatePrincipal, HistoryList, PeerPort, Wake
-from quorate.node.http.problems import Problem
+from quorate.node.http.request import Caller, HttpRequest
+from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.route import Route
-from quorate.node.http.routes import Table
-from quorate.node.http.service import Service
+from quorate.node.http.router import Router
+from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.task_metrics import TaskFigures
-from quorate.node.rights import EVERYTHING, rights_of
+from quorate.node.security.authorization import UNRESTRICTED, permissions_for
 
-SWEEP_S: Final = 0.25
-SHORTEST_STOP_S: Final = 0.01
+SWEEP_INTERVAL_S: Final = 0.25
+MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
 """aiohttp takes 0 for no limit."""
-NOT_FOUND: Final = "other"
+UNMATCHED_OPERATION: Final = "other"
 """What requests for no call are counted as."""
 
 log = structlog.get_logger(__name__)
@@ -53,108 +51,108 @@ def create_server(
     wake: Wake,
     registry: CollectorRegistry,
     certificate_principal: CertificatePrincipal,
-    more_checks: Callable[[], Mapping[str, Check]],
+    extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
 ) -> "HttpServer":
     """Within a running loop. `wake`: called after anything that may have given the peer something to do.
     `registry`: this peer's own;
     what HTTP counts is added to it. `more_checks`: readiness beyond the peer's own checks (disk, loop)."""
     loop = asyncio.get_running_loop()
-    stopping = Stopping()
-    service = Service(
+    stopping = ShutdownSignal()
+    service = HttpService(
         peer=peer,
         settings=settings,
         history=history,
-        asking=Asking(peer, wake, loop),
-        ends=Ends(peer, settings.limits.waiters, stopping, loop),
-        group_ends=GroupEnds(peer, stopping, loop),
-        answers=Answers(peer.id, lambda: peer.island.members, lambda: peer.membership.edition),
+        gateway=PeerGateway(peer, wake, loop),
+        waiters=WaiterPool(peer, settings.limits.waiters, stopping, loop),
+        group_waiters=GroupWaiters(peer, stopping, loop),
+        responses=ResponseBuilder(peer.id, lambda: peer.island.members, lambda: peer.membership.version),
         registry=registry,
-        more_checks=more_checks,
-        stopping=stopping,
+        extra_checks=extra_checks,
+        shutdown=stopping,
     )
-    return HttpServer(service, Guard(settings, certificate_principal), loop)
+    return HttpServer(service, Authenticator(settings, certificate_principal), loop)
 
 
 class HttpServer:
-    def __init__(self, service: Service, guard: Guard, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, service: HttpService, guard: Authenticator, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
         self._settings = service.settings
-        self._guard = guard
+        self._authenticator = guard
         self._loop = loop
-        self._table = Table()
-        self._requests = Requests()
-        self._working = 0
+        self._router = Router()
+        self._request_metrics = RequestMetrics()
+        self._in_flight = 0
         self._server = web.Server(self._handle, handler_cancellation=True)
-        self._door = Door(self._settings.limits)
-        self._listener: Listener | None = None
+        self._limiter = ConnectionLimiter(self._settings.limits)
+        self._listener: HttpListener | None = None
         self._sweeper: asyncio.TimerHandle | None = None
-        service.registry.register(PeerCollector(service.peer, self._requests, service, self._door))
-        figures = TaskFigures(service.peer.id)
+        service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
+        figures = TaskMetrics(service.peer.id)
         service.registry.register(figures)
-        self._following = service.peer.subscribe(None, figures.take)
-        occasions = OccasionFigures()
+        self._task_subscription = service.peer.subscribe(None, figures.on_events)
+        occasions = OccurrenceMetrics()
         service.registry.register(occasions)
-        self._following_occasions = service.peer.subscribe(None, occasions.take)
+        self._occurrence_subscription = service.peer.subscribe(None, occasions.on_events)
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
         """Listen; the port that was taken (0 asks for any). Raises OSError naming the address."""
         limits = self._settings.limits
 
-        def connection(visitor: Visitor) -> Connection:
-            return Connection(self._server, self._loop, visitor, self._door, limits, self._service.answers)
+        def connection(visitor: ConnectionSlot) -> HttpConnection:
+            return HttpConnection(self._server, self._loop, visitor, self._limiter, limits, self._service.responses)
 
-        self._listener = Listener(self._loop, self._door, connection, tls, limits.pre_auth_s)
+        self._listener = HttpListener(self._loop, self._limiter, connection, tls, limits.pre_auth_s)
         bound = await self._listener.listen(host, port)
         self._sweep()
         return bound
 
-    async def stop(self, within_s: float) -> None:
+    async def stop(self, timeout_s: float) -> None:
         """No new connections; requests at work have so long to end, waits and streams end now."""
         if self._sweeper is not None:
             self._sweeper.cancel()
         if self._listener is not None:
             self._listener.close()
-        self._following.close()
-        self._following_occasions.close()
-        self._service.stopping.begin()
+        self._task_subscription.close()
+        self._occurrence_subscription.close()
+        self._service.shutdown.trigger()
         self._server.pre_shutdown()
-        await self._server.shutdown(max(within_s, SHORTEST_STOP_S))
+        await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
 
     def _sweep(self) -> None:
-        self._door.sweep(self._loop.time())
-        self._sweeper = self._loop.call_later(SWEEP_S, self._sweep)
+        self._limiter.sweep(self._loop.time())
+        self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
     # --- one request ------------------------------------------------------------------------------
 
     async def _handle(self, request: BaseRequest) -> web.StreamResponse:
         started = self._loop.time()
-        connection = cast(Connection, request.protocol)
-        self._door.busy(connection.visitor)
-        name = NOT_FOUND
+        connection = cast(HttpConnection, request.protocol)
+        self._limiter.mark_busy(connection.slot)
+        name = UNMATCHED_OPERATION
         try:
             connection.check_head(request.raw_headers)
-            routes, part, query = self._routed(request)
-            route = self._method(routes, request.method)
+            routes, part, query = self._match_path(request)
+            route = self._match_method(routes, request.method)
             name = route.name
-            response = await self._admitted(route, request, part, query, started)
-        except Problem as problem:
-            response = self._service.answers.problem(problem)
+            response = await self._dispatch(route, request, part, query, started)
+        except ProblemError as problem:
+            response = self._service.responses.problem(problem)
         except (asyncio.CancelledError, ConnectionError):
             raise
         except Exception:  # a fault of ours must not cost the peer: it is told, logged, and the next request is served
             log.exception("http.internal_error", call=name)
-            response = self._service.answers.problem(INTERNAL)
-        self._requests.note(name, response.status, self._loop.time() - started)
-        self._door.idle(connection.visitor)
+            response = self._service.responses.problem(INTERNAL_ERROR)
+        self._request_metrics.observe(name, response.status, self._loop.time() - started)
+        self._limiter.mark_idle(connection.slot)
         return response
 
-    def _routed(self, request: BaseRequest) -> tuple[dict[str, Route], str, str]:
+    def _match_path(self, request: BaseRequest) -> tuple[dict[str, Route], str, str]:
         path, _, query = request.raw_path.partition("?")
         if not path.startswith("/"):  # absolute form, as to a proxy
             path = "/" + path.partition("://")[2].partition("/")[2]
-        found = self._table.find(path)
+        found = self._router.find(path)
         if found is None:
-            raise Problem(
+            raise ProblemError(
                 404,
                 "not_found",
                 f"there is nothing at {path[:200]!r}; see /openapi.json for what there is",
@@ -162,58 +160,60 @@ class HttpServer:
             )
         return (*found, query)
 
-    def _method(self, routes: dict[str, Route], method: str) -> Route:
+    def _match_method(self, routes: dict[str, Route], method: str) -> Route:
         route = routes.get(method)
         if route is None:
             allowed = ", ".join(sorted(routes))
-            raise Problem(405, "method", f"got {method[:20]}, expected {allowed}", headers={"Allow": allowed})
+            raise ProblemError(405, "method", f"got {method[:20]}, expected {allowed}", headers={"Allow": allowed})
         return route
 
-    async def _admitted(
+    async def _dispatch(
         self, route: Route, request: BaseRequest, part: str, query: str, now: float
     ) -> web.StreamResponse:
-        connection = cast(Connection, request.protocol)
-        self._guard.check_origin(request.headers)
+        connection = cast(HttpConnection, request.protocol)
+        self._authenticator.check_origin(request.headers)
         principal = ANONYMOUS
         if not route.open_to_strangers or "verbose" in query:
-            principal = self._guard.principal(request.headers, connection)
-        asker = self._asker(route, principal)
+            principal = self._authenticator.authenticate(request.headers, connection)
+        asker = self._authorize(route, principal)
         if route.handler is None:
-            raise Problem(501, "not_built", f"{route.method} {route.path} ({route.summary.lower()}) is not built yet")
-        if self._working >= self._settings.limits.requests:
-            raise Problem(
+            raise ProblemError(
+                501, "not_built", f"{route.method} {route.path} ({route.summary.lower()}) is not built yet"
+            )
+        if self._in_flight >= self._settings.limits.requests:
+            raise ProblemError(
                 429, "too_many", "this peer works on as many requests as it may; ask again shortly", retry_after_s=1
             )
         if principal != ANONYMOUS or not request.can_read_body:
-            connection.served()
-        call, status = Call(request, part, query, asker, self._settings, now), INTERNAL.status
-        self._working += 1
+            connection.mark_established()
+        call, status = HttpRequest(request, part, query, asker, self._settings, now), INTERNAL_ERROR.status
+        self._in_flight += 1
         try:
             response = await route.handler(self._service, call)
             status = response.status
             return response
-        except Problem as problem:
+        except ProblemError as problem:
             status = problem.status
             raise
         finally:
-            self._working -= 1
-            audit.note(route, principal, call.argument, status)
+            self._in_flight -= 1
+            audit.record(route, principal, call.path_param, status)
 
-    def _asker(self, route: Route, principal: str) -> Asker:
+    def _authorize(self, route: Route, principal: str) -> Caller:
         """With its rights. Raises Problem (403) where they do not reach so far."""
         principals = self._settings.principals
         if not principals or route.open_to_strangers or route.for_everybody:
-            return Asker(principal, EVERYTHING, route.verb)
-        rights = rights_of(principals, principal)
-        refusal = rights.refusal(principal, route.verb)
-        if not refusal and rights.is_bounded and not route.bounded:
+            return Caller(principal, UNRESTRICTED, route.verb)
+        rights = permissions_for(principals, principal)
+        refusal = rights.denial_reason(principal, route.verb)
+        if not refusal and rights.is_namespace_scoped and not route.bounded:
             refusal = f"principal {principal!r} is bounded to namespaces, and this call reaches beyond them"
         if refusal:
-            audit.note(route, principal, "", 403)
-            raise Problem(403, "forbidden", refusal, field="principal")
-        return Asker(principal, rights, route.verb)
+            audit.record(route, principal, "", 403)
+            raise ProblemError(403, "forbidden", refusal, field="principal")
+        return Caller(principal, rights, route.verb)
 
 
-INTERNAL: Final = Problem(
+INTERNAL_ERROR: Final = ProblemError(
     500, "internal", "a fault of ours, and it is in the log of this peer; whether anything was done is unknown"
 )

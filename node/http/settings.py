@@ -7,12 +7,12 @@ from collections.abc import Mapping
 
 import msgspec
 
-from quorate.node.rights import Rights
-from quorate.node.welcome import Welcome
-from quorate.scheduling.declaration import Declaration
-from quorate.scheduling.islands import IslandRule
-from quorate.scheduling.strategies import Placing
-from quorate.scheduling.task import Retry
+from quorate.node.admin.join_bundle import JoinBundleIssuer
+from quorate.node.security.authorization import Permissions
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.task import Retry
+from quorate.scheduling.placement.strategies import PlacementPolicy
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -32,7 +32,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 2_048
     """Requests being worked on at once, those that wait or stream not counted."""
     connections: int = 2_000
-    strangers_per_address: int = 100
+    pending_per_address: int = 100
     """Connections of one address that have not yet made a complete request (where login is wanted: logged in)."""
     pre_auth_s: float = 5.0
     """A stranger's deadline for handshake, head and body together."""
@@ -51,7 +51,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
-    request_s: float = 10.0
+    request_timeout_s: float = 10.0
     """Deadline of a request that names none."""
     attempt_timeout_s: float = 300.0
     """`timeout` of a task that names none."""
@@ -61,18 +61,18 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What this very peer serves: known here before its first session has told the cluster."""
     queues: Mapping[str, IslandRule] = {}
     """What becomes of tasks where no majority is reached, by queue."""
-    names: frozenset[str] = frozenset()
+    host_names: frozenset[str] = frozenset()
     """Host names (lower case, without port) this cluster is reached by. Addresses and `localhost` always are."""
-    wants_login: bool = False
+    requires_auth: bool = False
     """Every request must come with a client certificate or a bearer token."""
     tokens: Mapping[str, str] = {}
     """sha256 of a bearer token (hex, lower case) -> name of its holder."""
-    principals: Mapping[str, Rights] = {}
+    principals: Mapping[str, Permissions] = {}
     """Of those that may not do everything."""
     region: str = ""
     """Of this peer."""
-    placing: Placing = Placing()
+    placement: PlacementPolicy = PlacementPolicy()
     """How this peer ranks the peers for a task."""
-    welcome: Welcome | None = None
+    join_issuer: JoinBundleIssuer | None = None
     """For peers that join with an invitation; None: this one lets nobody in."""
     limits: HttpLimits = HttpLimits()

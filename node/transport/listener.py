@@ -13,17 +13,17 @@ from contextlib import suppress
 
 import structlog
 
-from quorate.consensus.frames import Hello
-from quorate.consensus.ports import PeerId
-from quorate.node.transport import greeting
-from quorate.node.transport.framing import WireError
-from quorate.node.transport.incoming import Incoming
-from quorate.node.transport.places import Places
-from quorate.node.transport.refusals import Refusals
-from quorate.node.transport.settings import Callbacks, PeerTls, TransportSettings
-from quorate.node.transport.sockets import notice_silence
+from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.ports import PeerId
+from quorate.node.transport import handshake
+from quorate.node.transport.connection_limits import HandshakeLimiter
+from quorate.node.transport.frames import WireError
+from quorate.node.transport.inbound import InboundConnection
+from quorate.node.transport.rejections import RejectionLog
+from quorate.node.transport.settings import PeerTls, TransportCallbacks, TransportSettings
+from quorate.node.transport.sockets import configure_keepalive
 
-ACCEPTS_PER_TURN = 8
+ACCEPTS_PER_ITERATION = 8
 """Of the loop: a flood of connections must not make the others wait for longer than it takes to accept these."""
 BACKLOG = 1024
 OUT_OF_FILES_PAUSE_S = 0.2
@@ -31,25 +31,25 @@ OUT_OF_FILES_PAUSE_S = 0.2
 log = structlog.get_logger(__name__)
 
 
-class Listener:
+class PeerListener:
     def __init__(
         self,
         settings: TransportSettings,
-        callbacks: Callbacks,
+        callbacks: TransportCallbacks,
         tls: PeerTls | None,
-        refusals: Refusals,
+        refusals: RejectionLog,
         is_peer_address: Callable[[str], bool],
         on_heard: Callable[[PeerId], None],
     ) -> None:
         self._settings = settings
         self._callbacks = callbacks
         self._tls = tls
-        self._refusals = refusals
-        self._on_heard = on_heard
+        self._rejections = refusals
+        self._on_admitted = on_heard
         self._loop = asyncio.get_running_loop()
-        self._places = Places(is_peer_address)
-        self._place_of: dict[Incoming, tuple[int, asyncio.TimerHandle]] = {}
-        self._established: dict[PeerId, Incoming] = {}
+        self._limiter = HandshakeLimiter(is_peer_address)
+        self._pending: dict[InboundConnection, tuple[int, asyncio.TimerHandle]] = {}
+        self._established: dict[PeerId, InboundConnection] = {}
         self._sockets: list[socket.socket] = []
         self.received_frames: Counter[PeerId] = Counter()
         self.received_bytes: Counter[PeerId] = Counter()
@@ -82,7 +82,7 @@ class Listener:
             self._loop.remove_reader(sock)
             sock.close()
         self._sockets.clear()
-        for connection in (*self._place_of, *self._established.values()):
+        for connection in (*self._pending, *self._established.values()):
             connection.close()
 
     def connected(self) -> list[PeerId]:
@@ -90,7 +90,7 @@ class Listener:
         return sorted(self._established)
 
     def _accept(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
+        for _ in range(ACCEPTS_PER_ITERATION):
             try:
                 sock, address = listening.accept()
             except (BlockingIOError, InterruptedError):
@@ -100,11 +100,11 @@ class Listener:
             except OSError as error:
                 self._pause(listening, error)
                 return
-            self._bring_in(sock, str(address[0]))
+            self._start_handshake(sock, str(address[0]))
 
     def _pause(self, listening: socket.socket, error: OSError) -> None:
         """No file left, most likely: without a pause the loop would spin on the connection it cannot accept."""
-        self._refusals.note(self._loop.time(), "", "cannot_accept", str(error))
+        self._rejections.record(self._loop.time(), "", "cannot_accept", str(error))
         self._loop.remove_reader(listening)
         self._loop.call_later(OUT_OF_FILES_PAUSE_S, self._resume, listening)
 
@@ -114,35 +114,35 @@ class Listener:
 
     # --- a stranger ---------------------------------------------------------------------------------------------------
 
-    def _bring_in(self, sock: socket.socket, address: str) -> None:
+    def _start_handshake(self, sock: socket.socket, address: str) -> None:
         sock.setblocking(False)
         with suppress(OSError):  # it is gone already; opening it will tell
-            notice_silence(sock, self._settings.silent_s)
-        connection = Incoming(self, address)
-        place = self._places.enter(address, lambda: self.turn_away(connection, "crowded_out", "newer ones came"))
-        patience_s = self._settings.hello_s
+            configure_keepalive(sock, self._settings.ack_timeout_s)
+        connection = InboundConnection(self, address)
+        place = self._limiter.acquire(address, lambda: self.reject(connection, "crowded_out", "newer ones came"))
+        patience_s = self._settings.handshake_timeout_s
         words = f"no hello within {patience_s:g} s"
-        deadline = self._loop.call_later(patience_s, self.turn_away, connection, "silent", words)
-        self._place_of[connection] = (place, deadline)
-        connection.opening = self._loop.create_task(self._open(connection, sock))
-        connection.opening.add_done_callback(lambda opening: self._opened(opening, connection, sock))
+        deadline = self._loop.call_later(patience_s, self.reject, connection, "silent", words)
+        self._pending[connection] = (place, deadline)
+        connection.setup_task = self._loop.create_task(self._open(connection, sock))
+        connection.setup_task.add_done_callback(lambda opening: self._on_opened(opening, connection, sock))
 
-    async def _open(self, connection: Incoming, sock: socket.socket) -> None:
+    async def _open(self, connection: InboundConnection, sock: socket.socket) -> None:
         if self._tls is None:
             await self._loop.connect_accepted_socket(lambda: connection, sock)
             return
         try:
             await self._loop.connect_accepted_socket(
-                lambda: connection, sock, ssl=self._tls.server, ssl_handshake_timeout=self._settings.hello_s
+                lambda: connection, sock, ssl=self._tls.server, ssl_handshake_timeout=self._settings.handshake_timeout_s
             )
         except (OSError, TimeoutError) as error:  # ssl.SSLError is an OSError
-            self.turn_away(connection, "tls_failed", f"no TLS handshake: {error}")
+            self.reject(connection, "tls_failed", f"no TLS handshake: {error}")
 
-    def _opened(self, opening: asyncio.Task[None], connection: Incoming, sock: socket.socket) -> None:
+    def _on_opened(self, opening: asyncio.Task[None], connection: InboundConnection, sock: socket.socket) -> None:
         if not opening.cancelled() and opening.exception() is None:
             return
         sock.close()
-        self.gone(connection)
+        self.on_closed(connection)
 
     # --- what its connection tells us ---------------------------------------------------------------------------------
 
@@ -154,24 +154,24 @@ class Listener:
             raise WireError("wrong_certificate", "its certificate is not that of a peer of this cluster")
         return shown
 
-    def admit(self, connection: Incoming, hello: Hello, certificate: PeerId | None) -> bytes:
+    def admit(self, connection: InboundConnection, hello: Hello, certificate: PeerId | None) -> bytes:
         ours = self._callbacks.hello()
-        greeting.check(hello, ours, None, certificate)
+        handshake.validate_hello(hello, ours, None, certificate)
         older = self._established.get(hello.peer)
-        if older is not None and older.hello is not None and _outdated(hello, older.hello):
+        if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
             raise WireError("outdated", f"a newer life of {hello.peer!r} is connected")
         why = self._callbacks.on_hello(hello)
         if why is not None:
-            connection.say(greeting.refusal(why))
+            connection.send_and_close(handshake.encode_rejection(why))
             raise WireError("refused", why)
         if older is not None:
             older.close()
-        self._free_place(connection)
+        self._release_slot(connection)
         self._established[hello.peer] = connection
-        self._on_heard(hello.peer)
-        return greeting.greeting(ours)
+        self._on_admitted(hello.peer)
+        return handshake.encode_hello(ours)
 
-    def hang_up(self, peer: PeerId) -> None:
+    def disconnect(self, peer: PeerId) -> None:
         """It is not to be talked to any more."""
         connection = self._established.pop(peer, None)
         if connection is not None:
@@ -182,24 +182,24 @@ class Listener:
         self.received_bytes[peer] += size_bytes
         self._callbacks.on_frames(peer, frames)
 
-    def turn_away(self, connection: Incoming, code: str, words: str) -> None:
-        self._refusals.note(self._loop.time(), connection.address, code, words)
-        self.gone(connection)
+    def reject(self, connection: InboundConnection, code: str, words: str) -> None:
+        self._rejections.record(self._loop.time(), connection.address, code, words)
+        self.on_closed(connection)
         connection.close()
 
-    def gone(self, connection: Incoming) -> None:
-        self._free_place(connection)
+    def on_closed(self, connection: InboundConnection) -> None:
+        self._release_slot(connection)
         peer = connection.hello.peer if connection.hello is not None else ""
         if self._established.get(peer) is connection:
             del self._established[peer]
 
-    def _free_place(self, connection: Incoming) -> None:
-        held = self._place_of.pop(connection, None)
+    def _release_slot(self, connection: InboundConnection) -> None:
+        held = self._pending.pop(connection, None)
         if held is not None:
-            self._places.leave(held[0])
+            self._limiter.release(held[0])
             held[1].cancel()
 
 
-def _outdated(new: Hello, old: Hello) -> bool:
+def _is_outdated(new: Hello, old: Hello) -> bool:
     """Incarnations rise per data folder; those of different disks cannot be compared, and then the newcomer wins."""
     return new.disk == old.disk and new.incarnation < old.incarnation

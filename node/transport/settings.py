@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.frames import Hello
-from quorate.consensus.ports import PeerId
+from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.ports import PeerId
 
 Address = tuple[str, int]
 """Host name or address, and port."""
@@ -16,12 +16,12 @@ class TransportSettings(msgspec.Struct, frozen=True):
     me: PeerId
     listen: Address
     """Port 0: any free one (`Transport.port` tells which)."""
-    hello_s: float = 5.0
+    handshake_timeout_s: float = 5.0
     """How long a connection may take to show who it is, TLS handshake included."""
-    dial_s: float = 2.0
+    connect_timeout_s: float = 2.0
     """How long connecting may take before it is begun anew: after a cut, the kernel's own repeats come ever more
     seldom."""
-    silent_s: float = 5.0
+    ack_timeout_s: float = 5.0
     """A connection whose other end acknowledges nothing for this long is given up."""
     buffer_bytes: int = 64 * 1024 * 1024
     """Waiting to be sent to one peer; beyond it frames are dropped."""
@@ -39,7 +39,7 @@ class PeerTls(msgspec.Struct, frozen=True):
     cluster."""
 
 
-class Callbacks(msgspec.Struct, frozen=True):
+class TransportCallbacks(msgspec.Struct, frozen=True):
     """Called on the loop, never from inside a call into the transport."""
 
     hello: Callable[[], Hello]

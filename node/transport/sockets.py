@@ -5,7 +5,7 @@ import socket
 _PROBES = 3
 
 
-def notice_silence(sock: socket.socket, silent_s: float) -> None:
+def configure_keepalive(sock: socket.socket, silent_s: float) -> None:
     """The kernel gives a connection up when its other end has acknowledged nothing for `silent_s`.
 
     RFC 5482: TCP_USER_TIMEOUT bounds unacknowledged data; keepalive probes do the same for an idle connection.

@@ -9,18 +9,18 @@ from typing import cast
 
 import msgspec
 
-from quorate.scheduling.graph import fill_results
-from quorate.scheduling.handler import Arguments, BadArguments
-from quorate.scheduling.task import TaskId
+from quorate.scheduling.model.handler import Arguments, BadArguments
+from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.policy.graph import fill_results
 
-MARK = b'"$result'
+RESULT_MARKER = b'"$result'
 """How it stands in JSON as it was re-encoded at submission, without escapes."""
 
 
-def decoded(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
+def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
     """Raises BadArguments when `args` is neither object nor array, graph.MissingResult, graph.TooDeep."""
     value = msgspec.json.decode(args) if args else {}
-    if MARK in args:
+    if RESULT_MARKER in args:
         value = fill_results(value, {task: msgspec.json.decode(result) for task, result in results.items()})
     if not isinstance(value, dict | list):
         raise BadArguments(f"args: expected an object (keywords) or an array (positions), got {type(value).__name__}")

@@ -14,144 +14,146 @@ import threading
 import time
 from queue import Queue
 
-from quorate.consensus.commands import Refused
-from quorate.consensus.questions import Answer, Question
-from quorate.node.context import Context
-from quorate.node.registry import Registry, UnusableModule
-from quorate.node.staging import StagingRules
-from quorate.node.workers.perform import perform
-from quorate.node.workers.wire import (
-    Answered,
-    Asked,
-    Begin,
-    Ended,
-    Hello,
-    Ready,
-    Tell,
+from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.effects import StagingSettings
+from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.workers.invocation import invoke_handler
+from quorate.node.workers.ipc import (
+    AttemptFinished,
+    ChildReady,
+    ChildRequest,
+    InitChild,
+    ParentResponse,
+    RunAttempt,
+    SignalAttempt,
     decode_to_child,
-    frame,
+    encode_frame,
     read_frame,
 )
-from quorate.scheduling.task import Attempt, Ending, Failed, TaskError
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, TaskError
 
 PR_SET_PDEATHSIG = 1
-NOBODY = -1
+NO_ATTEMPT = -1
 """In place of a fence, while no attempt runs."""
 
-Work = tuple[Attempt, Context]
+WorkItem = tuple[Attempt, Context]
 
 
-class PipeLine:
+class ParentPipe:
     """To the peer through the parent: a question goes out on the answers' pipe, its answer comes in with the commands.
 
     Invariant: one question at a time, and only of the attempt that runs.
     """
 
     def __init__(self, answers: int) -> None:
-        self._answers = answers
-        self._writing = threading.Lock()
-        self._asking = threading.Lock()
-        self._came: Queue[Answer] = Queue(maxsize=1)
-        self._fence = NOBODY
+        self._output_fd = answers
+        self._write_lock = threading.Lock()
+        self._call_lock = threading.Lock()
+        self._responses: Queue[RpcResponse] = Queue(maxsize=1)
+        self._fence = NO_ATTEMPT
 
     def begin(self, fence: int) -> None:
         self._fence = fence
 
-    def of(self, fence: int) -> "AttemptLine":
-        return AttemptLine(self, fence)
+    def channel_for(self, fence: int) -> "PipeChannel":
+        return PipeChannel(self, fence)
 
-    def ask(self, fence: int, question: Question) -> Answer:
-        with self._asking:
-            with self._writing:
+    def call(self, fence: int, question: RpcRequest) -> RpcResponse:
+        with self._call_lock:
+            with self._write_lock:
                 if self._fence != fence:
                     return Refused("stale_fence", "this attempt has ended")
-                _write(self._answers, frame(Asked(question)))
+                _write(self._output_fd, encode_frame(ChildRequest(question)))
             # The parent answers every question, or ends; and then so do we.
-            return self._came.get()
+            return self._responses.get()
 
-    def came(self, fence: int, answer: Answer) -> None:
+    def deliver(self, fence: int, answer: RpcResponse) -> None:
         if fence == self._fence:
-            self._came.put(answer)
+            self._responses.put(answer)
 
-    def end(self, ending: Ending) -> None:
+    def end(self, ending: AttemptOutcome) -> None:
         """A thread that a handler left behind asks nothing more."""
-        with self._asking, self._writing:
-            self._fence = NOBODY
-            _write(self._answers, frame(Ended(ending)))
+        with self._call_lock, self._write_lock:
+            self._fence = NO_ATTEMPT
+            _write(self._output_fd, encode_frame(AttemptFinished(ending)))
 
 
-class AttemptLine:
+class PipeChannel:
     """`Line` of one attempt."""
 
-    def __init__(self, pipe: PipeLine, fence: int) -> None:
+    def __init__(self, pipe: ParentPipe, fence: int) -> None:
         self._pipe = pipe
         self._fence = fence
 
-    def ask(self, question: Question) -> Answer:
-        return self._pipe.ask(self._fence, question)
+    def call(self, question: RpcRequest) -> RpcResponse:
+        return self._pipe.call(self._fence, question)
 
 
 def main() -> None:
-    commands, answers = _own_the_pipes()
+    commands, answers = _detach_stdio()
     hello = read_frame(commands, decode_to_child)
-    if not isinstance(hello, Hello):
+    if not isinstance(hello, InitChild):
         return
-    _die_with(hello.parent)
+    _exit_with_parent(hello.parent)
     sys.path[:] = hello.import_path
-    registry = Registry()
-    _write(answers, frame(Ready(_load(registry, hello.modules))))
+    registry = HandlerRegistry()
+    _write(answers, encode_frame(ChildReady(_load_modules(registry, hello.modules))))
     # One at a time: the parent sends the next attempt when this one has ended.
-    work: Queue[Work] = Queue(maxsize=1)
-    line = PipeLine(answers)
+    work: Queue[WorkItem] = Queue(maxsize=1)
+    line = ParentPipe(answers)
     listening = (commands, work, hello.staging, line)
     threading.Thread(target=_listen, args=listening, name="quorate-commands", daemon=True).start()
     while True:
         attempt, context = work.get()
-        context.began_at = time.monotonic()
-        line.end(_ending(registry, attempt, context, hello.result_max_bytes))
+        context.started_at = time.monotonic()
+        line.end(_run_attempt(registry, attempt, context, hello.result_max_bytes))
 
 
-def _ending(registry: Registry, attempt: Attempt, context: Context, result_max_bytes: int) -> Ending:
+def _run_attempt(
+    registry: HandlerRegistry, attempt: Attempt, context: Context, result_max_bytes: int
+) -> AttemptOutcome:
     handler = registry.get(attempt.handler, attempt.version)
     if handler is None:
         return Failed(
             TaskError("UnknownHandler", f"the child process found no handler {attempt.handler!r} in its modules")
         )
-    return perform(handler, attempt, context, result_max_bytes)
+    return invoke_handler(handler, attempt, context, result_max_bytes)
 
 
-def _listen(commands: int, work: "Queue[Work]", rules: StagingRules, line: PipeLine) -> None:
+def _listen(commands: int, work: "Queue[WorkItem]", rules: StagingSettings, line: ParentPipe) -> None:
     """On a thread of its own, so that a busy handler is told, and a dead parent noticed."""
     context: Context | None = None
     while True:
         message = read_frame(commands, decode_to_child)
         match message:
-            case Begin(attempt):
+            case RunAttempt(attempt):
                 context = Context(attempt, rules)
-                line.begin(context.grant)
-                context.line = line.of(context.grant)
+                line.begin(context.raw_fence)
+                context.channel = line.channel_for(context.raw_fence)
                 work.put((attempt, context))
-            case Answered(fence, answer):
-                line.came(fence, answer)
-            case Tell(fence, cancelled, lost) if context is not None and context.grant == fence:
+            case ParentResponse(fence, answer):
+                line.deliver(fence, answer)
+            case SignalAttempt(fence, cancelled, lost) if context is not None and context.raw_fence == fence:
                 if cancelled:
-                    context.cancelled.tell(cancelled)
+                    context.cancelled.set(cancelled)
                 if lost:
-                    context.lost.tell(lost)
+                    context.lost.set(lost)
             case None:
                 os._exit(0)
 
 
-def _load(registry: Registry, modules: list[str]) -> str:
+def _load_modules(registry: HandlerRegistry, modules: list[str]) -> str:
     try:
         for module in modules:
             registry.load(module)
-    except (UnusableModule, ValueError) as error:
+    except (HandlerModuleError, ValueError) as error:
         return str(error)
     return ""
 
 
-def _own_the_pipes() -> tuple[int, int]:
+def _detach_stdio() -> tuple[int, int]:
     """Copies that programs started by handlers do not inherit, with harmless ends in their place."""
     commands, answers = os.dup(0), os.dup(1)
     nothing = os.open(os.devnull, os.O_RDONLY)
@@ -161,7 +163,7 @@ def _own_the_pipes() -> tuple[int, int]:
     return commands, answers
 
 
-def _die_with(parent: int) -> None:
+def _exit_with_parent(parent: int) -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:

@@ -17,41 +17,41 @@ from pathlib import Path
 import msgspec
 
 import quorate
-from quorate.consensus.commands import Acquire, Release, Withdraw
-from quorate.consensus.questions import AwaitTurn, GetDefaults, GetValue, Question
-from quorate.node.staging import StagingRules, admitted
-from quorate.node.workers.run import Run
-from quorate.node.workers.wire import (
-    Answered,
-    Asked,
-    Begin,
-    Ended,
-    Hello,
-    Ready,
-    Tell,
+from quorate.consensus.protocol.commands import Acquire, Release, Withdraw
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest
+from quorate.node.handlers.effects import StagingSettings, verify_child_effects
+from quorate.node.workers.ipc import (
+    AttemptFinished,
+    ChildReady,
+    ChildRequest,
+    InitChild,
+    ParentResponse,
+    RunAttempt,
+    SignalAttempt,
     decode_from_child,
-    frame,
+    encode_frame,
     read_frame,
 )
-from quorate.scheduling.task import Ending, Failed, Returned, Succeeded, TaskError
+from quorate.node.workers.job import WorkerJob
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded, TaskError
 
-START_WITHIN_S = 60.0
+START_TIMEOUT_S = 60.0
 """Importing the handlers' modules may take long; a child that is not ready by then is killed and the attempt given
 back."""
 
 
-class ChildDied(Exception):
+class ChildDiedError(Exception):
     """The child ended without an answer."""
 
 
-class Child:
+class ChildProcess:
     """One process, ready for attempts."""
 
-    def __init__(self, modules: list[str], result_max_bytes: int, staging: StagingRules) -> None:
+    def __init__(self, modules: list[str], result_max_bytes: int, staging: StagingSettings) -> None:
         """Starts it and waits until its modules are loaded. Raises OSError, ChildDied."""
         self._staging = staging
         self._lock = threading.Lock()
-        self._runs: Run | None = None
+        self._current_job: WorkerJob | None = None
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "quorate.node.workers.child"],
             stdin=subprocess.PIPE,
@@ -63,66 +63,68 @@ class Child:
             start_new_session=True,
         )
         if self._process.stdin is None or self._process.stdout is None:
-            raise ChildDied("no pipes")
-        self._to, self._from = self._process.stdin.fileno(), self._process.stdout.fileno()
-        os.set_blocking(self._to, False)
+            raise ChildDiedError("no pipes")
+        self._write_fd, self._read_fd = self._process.stdin.fileno(), self._process.stdout.fileno()
+        os.set_blocking(self._write_fd, False)
         try:
-            self._greet(Hello(os.getpid(), sys.path, modules, result_max_bytes, staging))
+            self._initialize(InitChild(os.getpid(), sys.path, modules, result_max_bytes, staging))
         except BaseException:
             self.close()
             raise
 
-    def _greet(self, hello: Hello) -> None:
-        self._write(frame(hello))
-        if not _is_ready(self._from, select.POLLIN, START_WITHIN_S):
-            raise ChildDied(f"it was not ready within {START_WITHIN_S:.0f} s")
-        answer = read_frame(self._from, decode_from_child)
-        if not isinstance(answer, Ready):
-            raise ChildDied(f"it did not start: {self._how_it_ended()}")
+    def _initialize(self, hello: InitChild) -> None:
+        self._write(encode_frame(hello))
+        if not _is_ready(self._read_fd, select.POLLIN, START_TIMEOUT_S):
+            raise ChildDiedError(f"it was not ready within {START_TIMEOUT_S:.0f} s")
+        answer = read_frame(self._read_fd, decode_from_child)
+        if not isinstance(answer, ChildReady):
+            raise ChildDiedError(f"it did not start: {self._describe_exit()}")
         if answer.problem:
-            raise ChildDied(answer.problem)
+            raise ChildDiedError(answer.problem)
 
-    def run(self, run: Run) -> Ending:
+    def run(self, run: WorkerJob) -> AttemptOutcome:
         """Raises ChildDied."""
-        begin = frame(Begin(run.attempt))
+        begin = encode_frame(RunAttempt(run.attempt))
         with self._lock:
-            self._runs = run
+            self._current_job = run
         run.kill = lambda: self._kill(run)
-        run.context.bell.listen(lambda: self._tell(run))
+        run.context.notifier.set_listener(lambda: self._forward_signals(run))
         try:
-            if run.is_doomed:
+            if run.kill_requested:
                 self._kill(run)
             with self._lock:
                 self._write(begin)
             # What was told while the lock was taken for writing.
-            self._tell(run)
-            answer = read_frame(self._from, decode_from_child)
-            while isinstance(answer, Asked):
-                self._answer(run, answer)
-                answer = read_frame(self._from, decode_from_child)
+            self._forward_signals(run)
+            answer = read_frame(self._read_fd, decode_from_child)
+            while isinstance(answer, ChildRequest):
+                self._forward_request(run, answer)
+                answer = read_frame(self._read_fd, decode_from_child)
         except (OSError, msgspec.DecodeError) as error:
-            raise ChildDied(str(error)) from error
+            raise ChildDiedError(str(error)) from error
         finally:
-            run.context.bell.unlisten()
+            run.context.notifier.clear_listener()
             run.kill = None
             with self._lock:
-                self._runs = None
-        if isinstance(answer, Ended):
-            return self._judged(run, answer.ending)
-        raise ChildDied(self._how_it_ended())
+                self._current_job = None
+        if isinstance(answer, AttemptFinished):
+            return self._verify_outcome(run, answer.outcome)
+        raise ChildDiedError(self._describe_exit())
 
-    def _answer(self, run: Run, asked: Asked) -> None:
-        answered = frame(Answered(run.context.grant, run.context.line.ask(_own(run, asked.question))))
+    def _forward_request(self, run: WorkerJob, asked: ChildRequest) -> None:
+        answered = encode_frame(
+            ParentResponse(run.context.raw_fence, run.context.channel.call(_bind_to_attempt(run, asked.request)))
+        )
         with self._lock:
             self._write(answered)
         # What was told while the lock was taken for writing.
-        self._tell(run)
+        self._forward_signals(run)
 
-    def _judged(self, run: Run, ending: Ending) -> Ending:
+    def _verify_outcome(self, run: WorkerJob, ending: AttemptOutcome) -> AttemptOutcome:
         """A child runs the user's code: what it says was staged is looked at again here."""
         if not isinstance(ending, Succeeded):
             return ending
-        refusal = admitted(run.attempt, self._staging, ending.staged, ending.effects)
+        refusal = verify_child_effects(run.attempt, self._staging, ending.staged, ending.effects)
         return Failed(TaskError("StagedRefused", refusal, "forbidden"), ending.ran_ms) if refusal else ending
 
     def close(self) -> None:
@@ -133,23 +135,26 @@ class Child:
                 pipe.close()
         self._process.wait()
 
-    def _tell(self, run: Run) -> None:
+    def _forward_signals(self, run: WorkerJob) -> None:
         """From any thread; never blocks. A message this short is written whole or not at all (POSIX: PIPE_BUF), and not
         at all only to a child so stuck that nothing but killing helps."""
         context = run.context
         if not (context.cancelled or context.lost) or not self._lock.acquire(blocking=False):
             return
         try:
-            if self._runs is run:
-                os.write(self._to, frame(Tell(context.grant, context.cancelled.reason, context.lost.reason)))
+            if self._current_job is run:
+                os.write(
+                    self._write_fd,
+                    encode_frame(SignalAttempt(context.raw_fence, context.cancelled.reason, context.lost.reason)),
+                )
         except OSError:
             return
         finally:
             self._lock.release()
 
-    def _kill(self, run: Run) -> None:
+    def _kill(self, run: WorkerJob) -> None:
         with self._lock:
-            if self._runs is run:
+            if self._current_job is run:
                 self._kill_group()
 
     def _kill_group(self) -> None:
@@ -164,11 +169,11 @@ class Child:
         view = memoryview(data)
         while view:
             try:
-                view = view[os.write(self._to, view) :]
+                view = view[os.write(self._write_fd, view) :]
             except BlockingIOError:
-                _is_ready(self._to, select.POLLOUT, START_WITHIN_S)
+                _is_ready(self._write_fd, select.POLLOUT, START_TIMEOUT_S)
 
-    def _how_it_ended(self) -> str:
+    def _describe_exit(self) -> str:
         self._kill_group()
         code = self._process.wait()
         if code < 0:
@@ -179,25 +184,25 @@ class Child:
 class ProcessRunner:
     """Runs attempts in a child of its own, started at the first one and replaced when it dies."""
 
-    def __init__(self, modules: Callable[[], list[str]], result_max_bytes: int, staging: StagingRules) -> None:
+    def __init__(self, modules: Callable[[], list[str]], result_max_bytes: int, staging: StagingSettings) -> None:
         self._modules = modules
         self._result_max_bytes = result_max_bytes
         self._staging = staging
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
 
-    def run(self, run: Run) -> Ending:
+    def run(self, run: WorkerJob) -> AttemptOutcome:
         try:
             if self._child is None:
-                self._child = Child(self._modules(), self._result_max_bytes, self._staging)
-        except (OSError, ChildDied) as error:
+                self._child = ChildProcess(self._modules(), self._result_max_bytes, self._staging)
+        except (OSError, ChildDiedError) as error:
             return Failed(TaskError("ProcessDied", f"no child process for {run.handler.name}: {error}"))
         if run.context.cancelled:
             return Returned(run.context.cancelled.reason)
         try:
             return self._child.run(run)
-        except ChildDied as died:
+        except ChildDiedError as died:
             self.close()
-            stop = run.context.told_to_stop
+            stop = run.context.stop_reason
             return Returned(stop) if stop else Failed(TaskError("ProcessDied", str(died)))
 
     def close(self) -> None:
@@ -206,12 +211,12 @@ class ProcessRunner:
             self._child = None
 
 
-def _own(run: Run, question: Question) -> Question:
+def _bind_to_attempt(run: WorkerJob, question: RpcRequest) -> RpcRequest:
     """The child speaks for the attempt it runs, and for no other."""
-    if isinstance(question, GetValue | GetDefaults | AwaitTurn):
+    if isinstance(question, GetValue | GetDefaults | AwaitGrant):
         return question
     if isinstance(question, Acquire | Release | Withdraw):
-        return msgspec.structs.replace(question, life=run.attempt.life)
+        return msgspec.structs.replace(question, lease=run.attempt.owner_id)
     return msgspec.structs.replace(question, task=run.attempt.task, fence=run.attempt.fence)
 
 

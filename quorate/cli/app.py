@@ -7,65 +7,65 @@ from typing import Any
 
 import click
 
-from quorate.cli.connection import common_options
-from quorate.cli.endings import Exit, words_of
+from quorate.cli.common.connection import common_options
+from quorate.cli.common.errors import ExitCode, describe_error
 
 COMMANDS = {
-    "up": "running",
-    "peer": "running",
-    "submit": "submitting",
-    "get": "tasks",
-    "list": "tasks",
-    "wait": "waiting",
-    "cancel": "tasks",
-    "ready": "tasks",
-    "retry": "tasks",
-    "why": "tasks",
-    "placement": "placing",
-    "bulk": "bulk",
-    "breakers": "breakers",
-    "rollouts": "rollouts",
-    "events": "events",
-    "groups": "groups",
-    "configs": "configs",
-    "namespaces": "order",
-    "pause": "order",
-    "resume": "order",
-    "pauses": "order",
-    "drain": "operating",
-    "rolling": "operating",
-    "snapshot": "snapshots",
-    "schedule": "schedules",
-    "values": "values",
-    "outbox": "outbox",
-    "reconcile": "reconciling",
-    "checkpoints": "checkpoints",
-    "restore": "checkpoints",
-    "status": "levels",
-    "members": "cluster",
-    "leader": "cluster",
-    "failures": "cluster",
-    "level": "levels",
-    "openapi": "cluster",
-    "doctor": "upkeep",
-    "certs": "upkeep",
-    "tokens": "upkeep",
-    "completion": "completion",
-    "barriers": "gatherings",
-    "latches": "gatherings",
-    "locks": "locks",
-    "semaphores": "locks",
-    "elections": "locks",
-    "rings": "locks",
-    "votes": "votes",
-    "memberships": "memberships",
-    "limit": "memberships",
-    "lock": "holding",
-    "elect": "holding",
-    "standby": "standing_by",
-    "top": "top",
-    "recover": "refounding",
-    "netsim": "netsim",
+    "up": "cluster.peer",
+    "peer": "cluster.peer",
+    "submit": "tasks.submit",
+    "get": "tasks.task",
+    "list": "tasks.task",
+    "wait": "tasks.wait",
+    "cancel": "tasks.task",
+    "ready": "tasks.task",
+    "retry": "tasks.task",
+    "why": "tasks.task",
+    "placement": "tasks.placement",
+    "bulk": "tasks.bulk",
+    "breakers": "resources.breaker",
+    "rollouts": "resources.rollout",
+    "events": "tasks.events",
+    "groups": "tasks.group",
+    "configs": "resources.config",
+    "namespaces": "resources.namespace",
+    "pause": "resources.namespace",
+    "resume": "resources.namespace",
+    "pauses": "resources.namespace",
+    "drain": "cluster.restart",
+    "rolling": "cluster.restart",
+    "snapshot": "admin.snapshot",
+    "schedule": "resources.schedule",
+    "values": "resources.kv",
+    "outbox": "cluster.outbox",
+    "reconcile": "cluster.island",
+    "checkpoints": "tasks.checkpoint",
+    "restore": "tasks.checkpoint",
+    "status": "cluster.status",
+    "members": "cluster.member",
+    "leader": "cluster.member",
+    "failures": "cluster.member",
+    "level": "cluster.status",
+    "openapi": "cluster.member",
+    "doctor": "admin.certs",
+    "certs": "admin.certs",
+    "tokens": "admin.certs",
+    "completion": "admin.completion",
+    "barriers": "coordination.barrier",
+    "latches": "coordination.barrier",
+    "locks": "coordination.coord",
+    "semaphores": "coordination.coord",
+    "elections": "coordination.coord",
+    "rings": "coordination.coord",
+    "votes": "coordination.vote",
+    "memberships": "coordination.presence",
+    "limit": "coordination.presence",
+    "lock": "coordination.lock",
+    "elect": "coordination.lock",
+    "standby": "coordination.standby",
+    "top": "cluster.top",
+    "recover": "admin.recover",
+    "netsim": "netsim.netsim",
 }
 """Name of a command -> module it stands in, which is imported when the command is asked for."""
 
@@ -107,17 +107,17 @@ def main(args: Sequence[str] | None = None) -> int:
     except BrokenPipeError:
         # Whoever read us has gone; so do we, without a word, and what is still buffered goes nowhere.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return Exit.DONE
+        return ExitCode.SUCCESS
     except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  # the last place where it can become two sentences
-        return _ended_with(error, debug="--debug" in given or bool(os.environ.get("QUORATE_DEBUG")))
-    return code if isinstance(code, int) else Exit.DONE
+        return _report_error(error, debug="--debug" in given or bool(os.environ.get("QUORATE_DEBUG")))
+    return code if isinstance(code, int) else ExitCode.SUCCESS
 
 
-def _ended_with(error: BaseException, *, debug: bool) -> int:
+def _report_error(error: BaseException, *, debug: bool) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         click.echo(error.format_message(), err=True)
-        return Exit.REFUSED
-    words = words_of(error)
+        return ExitCode.REJECTED
+    words = describe_error(error)
     if debug:
         import traceback
 
@@ -125,8 +125,8 @@ def _ended_with(error: BaseException, *, debug: bool) -> int:
     if words is None:
         click.echo(f"Error: something nobody foresaw: {type(error).__name__}: {error}", err=True)
         click.echo("Repeat it with QUORATE_DEBUG=1 and report what it prints, please.", err=True)
-        return Exit.REFUSED
-    click.echo(f"Error: {words.happened}", err=True)
-    if words.to_do:
-        click.echo(words.to_do, err=True)
+        return ExitCode.REJECTED
+    click.echo(f"Error: {words.message}", err=True)
+    if words.hint:
+        click.echo(words.hint, err=True)
     return words.code

@@ -6,6 +6,6 @@ later is not guarded. Each kind of resource has a module of its own (`sql`, `fil
 cluster anything.
 """
 
-from quorate.guards.fence import Stale, given_fence
+from quorate.guards.fence import FenceRejectedError, fence_from_env
 
-__all__ = ["Stale", "given_fence"]
+__all__ = ["FenceRejectedError", "fence_from_env"]

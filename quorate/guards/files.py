@@ -11,29 +11,29 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from quorate.guards.fence import Stale, presented
+from quorate.guards.fence import FenceRejectedError, require_fence
 
 WAIT_S = 10.0
-LOOK_EVERY_S = 0.01
+POLL_INTERVAL_S = 0.01
 DIGITS = 20
 """Always as many, so that a number is replaced by one write within one sector, which no crash divides."""
 
 
 @contextmanager
-def admitted(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S) -> Iterator[None]:
+def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S) -> Iterator[None]:
     """Within the block nobody else who asks is at work on `path`, which may be a folder as well.
 
     Raises Stale; TimeoutError if another process was at work for `wait` seconds: it may be frozen; ValueError if the
     fence file holds something else.
     """
-    number = presented(os.fspath(path), fence)
+    number = require_fence(os.fspath(path), fence)
     beside = Path(f"{os.fspath(path)}.fence")
     descriptor = os.open(beside, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
     try:
         _lock(descriptor, beside, wait)
-        highest = _highest(descriptor, beside)
+        highest = _read_highest(descriptor, beside)
         if number < highest:
-            raise Stale(os.fspath(path), number, highest)
+            raise FenceRejectedError(os.fspath(path), number, highest)
         if number > highest:
             os.pwrite(descriptor, b"%0*d\n" % (DIGITS, number), 0)
             os.fsync(descriptor)
@@ -46,7 +46,7 @@ def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: 
     """The file has the old contents or the new, whole and on disk, whenever the machine stops. Raises as `admitted`."""
     target = Path(path)
     new = target.with_name(f"{target.name}.new")
-    with admitted(path, fence, wait):
+    with fenced(path, fence, wait):
         with new.open("wb") as file:
             if target.exists():
                 os.fchmod(file.fileno(), target.stat().st_mode & 0o7777)
@@ -54,7 +54,7 @@ def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: 
             file.flush()
             os.fsync(file.fileno())
         new.replace(target)
-        _flush_folder(target.parent)
+        _fsync_directory(target.parent)
 
 
 def _lock(descriptor: int, path: Path, wait_s: float) -> None:
@@ -65,12 +65,12 @@ def _lock(descriptor: int, path: Path, wait_s: float) -> None:
         except BlockingIOError:
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"{path}: locked by another process for {wait_s:g} s; is it frozen?") from None
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_INTERVAL_S)
         else:
             return
 
 
-def _highest(descriptor: int, path: Path) -> int:
+def _read_highest(descriptor: int, path: Path) -> int:
     held = os.pread(descriptor, DIGITS + 1, 0)
     try:
         return int(held or b"0")
@@ -78,7 +78,7 @@ def _highest(descriptor: int, path: Path) -> int:
         raise ValueError(f"{path}: got {held!r}, expected the highest fence so far; who else writes it?") from None
 
 
-def _flush_folder(folder: Path) -> None:
+def _fsync_directory(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

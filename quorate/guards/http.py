@@ -6,30 +6,30 @@ Law: as with `If-Match`, the client says what it relies on and the server refuse
 
 from typing import NamedTuple
 
-from quorate.guards.fence import Stale, read_fence
+from quorate.guards.fence import FenceRejectedError, parse_fence
 
 HEADER = "Quorate-Fence"
 MISSING = 428
 OUTDATED = 412
 
 
-class Refusal(NamedTuple):
+class FenceErrorResponse(NamedTuple):
     """What to answer. `problem`: as JSON, with the type `application/problem+json` (RFC 9457)."""
 
     status: int
     problem: dict[str, object]
 
 
-def fence_of(value: str | bytes | None) -> int | None:
+def parse_header(value: str | bytes | None) -> int | None:
     """value: of the header, as WSGI (`environ.get("HTTP_QUORATE_FENCE")`) or ASGI has it. None if that is no number,
     and every guard refuses None."""
-    return read_fence(value.decode("latin-1") if isinstance(value, bytes) else value or "")
+    return parse_fence(value.decode("latin-1") if isinstance(value, bytes) else value or "")
 
 
-def refusal(stale: Stale) -> Refusal:
+def error_response(stale: FenceRejectedError) -> FenceErrorResponse:
     """The answer to a request whose fence a guard refused."""
     if stale.fence is None:
         status, title = MISSING, f"Send the fence of what you hold: {HEADER}: NUMBER"
     else:
         status, title = OUTDATED, "Another holder was here already"
-    return Refusal(status, {"status": status, "title": title, "detail": str(stale)})
+    return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(stale)})

@@ -7,22 +7,22 @@ comes with another fence waits, and is then judged by the number that was commit
 from collections.abc import Mapping
 from typing import Any, Literal, Protocol
 
-from quorate.guards.fence import Stale, presented
+from quorate.guards.fence import FenceRejectedError, require_fence
 
 TABLE = "CREATE TABLE IF NOT EXISTS quorate_fences (resource VARCHAR(255) PRIMARY KEY, fence BIGINT NOT NULL)"
 """Made once, with the tables it guards."""
-ADMIT = (
+UPSERT_FENCE = (
     "INSERT INTO quorate_fences (resource, fence) VALUES (:resource, :fence)"
     " ON CONFLICT (resource) DO UPDATE SET fence = excluded.fence WHERE quorate_fences.fence <= excluded.fence"
 )
 """Changes one row, or none if the fence is stale. SQLite (3.24 or newer) and PostgreSQL take the same words."""
-HIGHEST = "SELECT fence FROM quorate_fences WHERE resource = :resource"
+SELECT_FENCE = "SELECT fence FROM quorate_fences WHERE resource = :resource"
 
-Style = Literal["named", "pyformat"]
+ParamStyle = Literal["named", "pyformat"]
 """How a driver marks parameters: `:name` (sqlite3) or `%(name)s` (psycopg)."""
 
 
-class Cursor(Protocol):
+class DbCursor(Protocol):
     @property
     def rowcount(self) -> int: ...
     def execute(self, statement: Any, parameters: Any, /) -> object: ...
@@ -30,33 +30,33 @@ class Cursor(Protocol):
     def close(self) -> None: ...
 
 
-class Connection(Protocol):
+class DbConnection(Protocol):
     """As of PEP 249."""
 
     def cursor(self) -> Any: ...
 
 
-def admit(connection: Connection, resource: str, fence: int | None, style: Style = "named") -> None:
+def check_fence(connection: DbConnection, resource: str, fence: int | None, style: ParamStyle = "named") -> None:
     """Call it first in a transaction. Raises Stale, and then the transaction has changed nothing: end it.
 
     resource: a name for all that shares one fence, e.g. the table. Raises RuntimeError if sqlite3 is in no transaction
     afterwards, because then nothing would be guarded.
     """
-    asked = {"resource": resource, "fence": presented(resource, fence)}
-    cursor: Cursor = connection.cursor()
+    asked = {"resource": resource, "fence": require_fence(resource, fence)}
+    cursor: DbCursor = connection.cursor()
     try:
-        cursor.execute(_marked(ADMIT, asked, style), asked)
+        cursor.execute(_apply_param_style(UPSERT_FENCE, asked, style), asked)
         if cursor.rowcount != 1:
-            cursor.execute(_marked(HIGHEST, asked, style), asked)
+            cursor.execute(_apply_param_style(SELECT_FENCE, asked, style), asked)
             row = cursor.fetchone()
-            raise Stale(resource, fence, row and int(row[0]))
+            raise FenceRejectedError(resource, fence, row and int(row[0]))
     finally:
         cursor.close()
     if getattr(connection, "in_transaction", True) is False:
         raise RuntimeError("this connection commits each statement by itself: BEGIN a transaction before `admit`")
 
 
-def _marked(statement: str, names: Mapping[str, object], style: Style) -> str:
+def _apply_param_style(statement: str, names: Mapping[str, object], style: ParamStyle) -> str:
     if style == "pyformat":
         for name in names:
             statement = statement.replace(f":{name}", f"%({name})s")

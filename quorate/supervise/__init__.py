@@ -3,24 +3,24 @@
 Law: knows nothing of clusters. Whoever holds a lock, an election or a place in a standby group brings it as a `Hold`.
 """
 
-from quorate.supervise.endings import Ended, Ending, NotStarted, Stopped
-from quorate.supervise.hold import Hold, Stopping
-from quorate.supervise.settings import BadSettings, StandbySettings, read_settings
+from quorate.supervise.lease import HeldLease, StopPolicy
+from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
+from quorate.supervise.settings import StandbySettings, StandbySettingsError, read_settings
 from quorate.supervise.signals import Interrupted
-from quorate.supervise.standby import Campaign, run_once, stand_by
+from quorate.supervise.standby import Campaign, run_once, run_standby
 
 __all__ = [
-    "BadSettings",
     "Campaign",
-    "Ended",
-    "Ending",
-    "Hold",
+    "CommandExited",
+    "CommandNotStarted",
+    "CommandOutcome",
+    "CommandStopped",
+    "HeldLease",
     "Interrupted",
-    "NotStarted",
     "StandbySettings",
-    "Stopped",
-    "Stopping",
+    "StandbySettingsError",
+    "StopPolicy",
     "read_settings",
     "run_once",
-    "stand_by",
+    "run_standby",
 ]

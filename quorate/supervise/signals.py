@@ -8,8 +8,8 @@ import signal
 from collections.abc import Callable
 from types import FrameType
 
-ASK_TO_END = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
-FORWARDED = ASK_TO_END | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH}
+TERMINATION_SIGNALS = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
+FORWARDED = TERMINATION_SIGNALS | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH}
 
 
 class Interrupted(BaseException):
@@ -24,34 +24,34 @@ class Interrupted(BaseException):
         return 128 + self.number
 
 
-class Signals:
+class SignalForwarder:
     """A context manager, for the main thread. What was ignored when it began (`nohup`) stays ignored."""
 
     def __init__(self) -> None:
-        self.asked_to_end = False
+        self.termination_requested = False
         """Since the beginning, by any signal: a command that is stopped now is not started again."""
-        self._command: Callable[[int], None] | None = None
-        self._before: dict[signal.Signals, signal._HANDLER] = {}
+        self._target: Callable[[int], None] | None = None
+        self._previous_handlers: dict[signal.Signals, signal._HANDLER] = {}
 
-    def __enter__(self) -> "Signals":
+    def __enter__(self) -> "SignalForwarder":
         for number in FORWARDED:
             before = signal.getsignal(number)
             if before != signal.SIG_IGN:
-                self._before[number] = before
-                signal.signal(number, self._came)
+                self._previous_handlers[number] = before
+                signal.signal(number, self._handle)
         return self
 
     def __exit__(self, *_: object) -> None:
-        for number, before in self._before.items():
+        for number, before in self._previous_handlers.items():
             signal.signal(number, before)
 
-    def go_to(self, command: Callable[[int], None] | None) -> None:
+    def forward_to(self, command: Callable[[int], None] | None) -> None:
         """None: there is no command now."""
-        self._command = command
+        self._target = command
 
-    def _came(self, number: int, _: FrameType | None) -> None:
-        self.asked_to_end |= number in ASK_TO_END
-        if self._command:
-            self._command(number)
-        elif number in ASK_TO_END:
+    def _handle(self, number: int, _: FrameType | None) -> None:
+        self.termination_requested |= number in TERMINATION_SIGNALS
+        if self._target:
+            self._target(number)
+        elif number in TERMINATION_SIGNALS:
             raise Interrupted(number)

@@ -5,32 +5,32 @@ Law: at any moment a candidate either waits, with nothing of its command alive, 
 
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.supervise.endings import Ending, Stopped
-from quorate.supervise.hold import Hold, Stopping
-from quorate.supervise.signals import Signals
-from quorate.supervise.supervisor import Tell, run
+from quorate.supervise.lease import HeldLease, StopPolicy
+from quorate.supervise.outcomes import CommandOutcome, CommandStopped
+from quorate.supervise.signals import SignalForwarder
+from quorate.supervise.supervisor import ReportCallback, run
 
-Campaign = Callable[[], Hold]
+Campaign = Callable[[], HeldLease]
 """Blocks until the token is held. A signal that asks this process to end raises `Interrupted` inside it, and then it
 has to leave the queue."""
 
 
 def run_once(
-    campaign: Campaign, command: Sequence[str], stopping: Stopping, names: Mapping[str, str], tell: Tell
-) -> Ending:
+    campaign: Campaign, command: Sequence[str], stopping: StopPolicy, names: Mapping[str, str], tell: ReportCallback
+) -> CommandOutcome:
     """For what is done once under a lock: a lost token ends it. Raises Interrupted."""
-    with Signals() as signals:
+    with SignalForwarder() as signals:
         return run(command, campaign(), stopping, signals, names, tell)
 
 
-def stand_by(
-    campaign: Campaign, command: Sequence[str], stopping: Stopping, names: Mapping[str, str], tell: Tell
-) -> Ending:
+def run_standby(
+    campaign: Campaign, command: Sequence[str], stopping: StopPolicy, names: Mapping[str, str], tell: ReportCallback
+) -> CommandOutcome:
     """For a service: started again with every token regained. Ends when the command ends by itself, cannot be started,
     or was asked to end. Raises Interrupted."""
-    with Signals() as signals:
+    with SignalForwarder() as signals:
         while True:
             ending = run(command, campaign(), stopping, signals, names, tell)
-            if signals.asked_to_end or not isinstance(ending, Stopped):
+            if signals.termination_requested or not isinstance(ending, CommandStopped):
                 return ending
-            tell(f"the command was stopped: {ending.why}; waiting for the token again")
+            tell(f"the command was stopped: {ending.reason}; waiting for the token again")

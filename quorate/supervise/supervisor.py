@@ -19,61 +19,66 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from quorate.supervise import watchdog
-from quorate.supervise.endings import Ended, Ending, NotStarted, Stopped
-from quorate.supervise.hold import Hold, Stopping
-from quorate.supervise.signals import Signals
-from quorate.supervise.watchdog import Line, Terminal, boot_ns, descendants
+from quorate.supervise.lease import HeldLease, StopPolicy
+from quorate.supervise.outcomes import CommandExited, CommandNotStarted, CommandOutcome, CommandStopped
+from quorate.supervise.signals import SignalForwarder
+from quorate.supervise.watchdog import PipeChannel, Terminal, boottime_ns, descendants
 
 NS = 1_000_000_000
-LOOK_EVERY_S = 0.1
+POLL_INTERVAL_S = 0.1
 """How soon a renewal or a loss reaches the watchdog."""
-SOONEST_STRIKE_S = 0.005
-LATEST_STRIKE_S = 1.0
+MIN_KILL_INTERVAL_S = 0.005
+MAX_KILL_INTERVAL_S = 1.0
 """Between two rounds of killing. They grow rarer: what outlives many belongs to another user or hangs in the kernel."""
 
-Tell = Callable[[str], None]
+ReportCallback = Callable[[str], None]
 
 
 def run(
-    command: Sequence[str], hold: Hold, stopping: Stopping, signals: Signals, names: Mapping[str, str], tell: Tell
-) -> Ending:
+    command: Sequence[str],
+    hold: HeldLease,
+    stopping: StopPolicy,
+    signals: SignalForwarder,
+    names: Mapping[str, str],
+    tell: ReportCallback,
+) -> CommandOutcome:
     """Call it in the main thread. names: for the command's environment, beside QUORATE_FENCE. tell: gets sentences for
     whoever looks after the command. Raises OSError where not even the watchdog starts."""
     supervision = _Supervision(hold, stopping, tell)
-    signals.go_to(supervision.forward)
+    signals.forward_to(supervision.forward)
     try:
         supervision.start(command, {**os.environ, **names, "QUORATE_FENCE": str(hold.fence)})
         return supervision.watch()
     finally:
         # Until nothing lives, signals are not heard here: they would end the killing and not the killed.
-        supervision.end_all()
-        signals.go_to(None)
+        supervision.kill_all()
+        signals.forward_to(None)
         supervision.close()
-        hold.give_up()
+        hold.release()
 
 
 class _Supervision:
-    def __init__(self, hold: Hold, stopping: Stopping, tell: Tell) -> None:
-        self._hold = hold
+    def __init__(self, hold: HeldLease, stopping: StopPolicy, tell: ReportCallback) -> None:
+        self._lease = hold
         self._grace = int(stopping.grace_s * NS)
         self._margin = int(stopping.margin_s * NS)
-        self._tell = tell
-        self._strangers = frozenset(descendants(os.getpid()))
+        self._report = tell
+        self._existing_children = frozenset(descendants(os.getpid()))
         self._terminal = Terminal(os.getpgrp())
         self._watchdog: subprocess.Popen[bytes] | None = None
-        self._has_heard = False
-        self._is_over = False
+        self._watchdog_started = False
+        self._all_exited = False
         """The watchdog said that nothing is left alive."""
-        incoming, self._its_outgoing = os.pipe()
-        self._its_incoming, outgoing = os.pipe()
-        self._line = Line(incoming, outgoing)
-        self._said = self._known = int(hold.trusted_until() * NS)
+        incoming, self._watchdog_outgoing = os.pipe()
+        self._watchdog_incoming, outgoing = os.pipe()
+        self._channel = PipeChannel(incoming, outgoing)
+        self._sent_deadline = self._acked_deadline = int(hold.trusted_until() * NS)
         """The end of trust, as told to the watchdog and as answered by it."""
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         watchdog.prctl(watchdog.PR_SET_CHILD_SUBREAPER, 1)
-        pipes = (self._its_incoming, self._its_outgoing)
-        numbers = (*pipes, os.getpgrp(), os.getpid(), self._known, self._grace, self._margin)
+        pipes = (self._watchdog_incoming, self._watchdog_outgoing)
+        numbers = (*pipes, os.getpgrp(), os.getpid(), self._acked_deadline, self._grace, self._margin)
         for fd in pipes:
             os.set_inheritable(fd, True)
         try:
@@ -90,53 +95,53 @@ class _Supervision:
                 os.close(fd)
 
     def forward(self, number: int) -> None:
-        self._line.say("signal", number)
+        self._channel.send("signal", number)
 
-    def watch(self) -> Ending:
+    def watch(self) -> CommandOutcome:
         poll = select.poll()
-        poll.register(self._line.incoming, select.POLLIN)
+        poll.register(self._channel.incoming, select.POLLIN)
         while True:
-            self._pass_on_trust()
-            poll.poll(LOOK_EVERY_S * 1000)
+            self._send_deadline()
+            poll.poll(POLL_INTERVAL_S * 1000)
             # Before hearing: if this process is frozen in between, what the watchdog did meanwhile is heard first.
-            now = boot_ns()
-            words = self._line.hear()
-            if words is None and not self._has_heard:
+            now = boottime_ns()
+            words = self._channel.receive()
+            if words is None and not self._watchdog_started:
                 raise ChildProcessError(errno.ECHILD, "the process that watches the command did not start")
             if words is None:
                 return self._stopped("its watchdog died")
             for word, number in words:
-                ending = self._understand(word, number)
+                ending = self._handle_message(word, number)
                 if ending:
                     return ending
-            if now > self._known - self._margin // 2:
+            if now > self._acked_deadline - self._margin // 2:
                 return self._stopped("its watchdog did not act in time")
 
-    def _stopped(self, why: str) -> Stopped:
-        return Stopped("the token was lost" if self._hold.is_lost() else why)
+    def _stopped(self, why: str) -> CommandStopped:
+        return CommandStopped("the token was lost" if self._lease.is_lost() else why)
 
-    def _pass_on_trust(self) -> None:
-        until = int(self._hold.trusted_until() * NS)
-        if until != self._said:
-            self._line.say("until", until)
-            self._said = until
-        if self._hold.is_lost():
-            self._line.say("stop")
+    def _send_deadline(self) -> None:
+        until = int(self._lease.trusted_until() * NS)
+        if until != self._sent_deadline:
+            self._channel.send("until", until)
+            self._sent_deadline = until
+        if self._lease.is_lost():
+            self._channel.send("stop")
 
-    def _understand(self, word: str, number: int) -> Ending | None:
-        self._has_heard = True
-        self._is_over = word in watchdog.LAST_WORDS
+    def _handle_message(self, word: str, number: int) -> CommandOutcome | None:
+        self._watchdog_started = True
+        self._all_exited = word in watchdog.FINAL_MESSAGES
         match word:
             case "heard":
-                self._known = number
+                self._acked_deadline = number
             case "suspended":
                 self._suspend()
             case "beyond_reach":
-                self._tell(f"process {number} belongs to another user and cannot be stopped from here")
+                self._report(f"process {number} belongs to another user and cannot be stopped from here")
             case "failed":
-                return NotStarted(number)
+                return CommandNotStarted(number)
             case "ended":
-                return Ended(number)
+                return CommandExited(number)
             case "stopped":
                 return self._stopped("the token was not renewed in time")
         return None
@@ -153,28 +158,28 @@ class _Supervision:
         # Nothing happens where no shell could ever wake this job again (an orphaned process group).
         os.kill(0, signal.SIGTSTP)
         signal.signal(signal.SIGCONT, before)
-        self._terminal.look()
-        if woken or self._terminal.is_ours:
-            self._line.say("resume")
+        self._terminal.refresh()
+        if woken or self._terminal.is_foreground:
+            self._channel.send("resume")
 
     # --- ending ------------------------------------------------------------------------------------------------------
 
-    def end_all(self) -> None:
+    def kill_all(self) -> None:
         """The watchdog, and what it left where it did not get to its last word: orphans come to this process."""
         if self._watchdog:
             self._watchdog.kill()
             self._watchdog.wait()
-        pause_s = SOONEST_STRIKE_S
-        while not self._is_over and (left := descendants(os.getpid(), besides=self._strangers)):
+        pause_s = MIN_KILL_INTERVAL_S
+        while not self._all_exited and (left := descendants(os.getpid(), exclude=self._existing_children)):
             for pid in left:
                 with contextlib.suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)
                 with contextlib.suppress(ChildProcessError):
                     os.waitpid(pid, os.WNOHANG)
             time.sleep(pause_s)
-            pause_s = min(2 * pause_s, LATEST_STRIKE_S)
-        self._terminal.take_back()
+            pause_s = min(2 * pause_s, MAX_KILL_INTERVAL_S)
+        self._terminal.reclaim()
 
     def close(self) -> None:
-        self._line.close()
+        self._channel.close()
         self._terminal.close()

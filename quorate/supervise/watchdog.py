@@ -24,16 +24,16 @@ PR_SET_PDEATHSIG = 1
 PR_SET_NAME = 15
 PR_SET_CHILD_SUBREAPER = 36
 
-LAST_WORDS = ("failed", "ended", "stopped")
+FINAL_MESSAGES = ("failed", "ended", "stopped")
 
-LOOK_EVERY_NS = 100_000_000
+POLL_INTERVAL_NS = 100_000_000
 """A sleep does not count the time the machine was suspended, CLOCK_BOOTTIME does: so no sleep is long."""
-STRIKE_EVERY_NS = 50_000_000
+KILL_INTERVAL_NS = 50_000_000
 """Between two rounds of killing, unless a death comes first: what forked away from one falls to the next."""
 NS_PER_MS = 1_000_000
 
 
-def boot_ns() -> int:
+def boottime_ns() -> int:
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
@@ -43,7 +43,7 @@ def prctl(option: int, value: "int | bytes") -> None:
         raise OSError(ctypes.get_errno(), f"prctl({option})")
 
 
-def descendants(root: int, besides: "frozenset[int]" = frozenset()) -> dict[int, int]:
+def descendants(root: int, exclude: "frozenset[int]" = frozenset()) -> dict[int, int]:
     """{pid: process group} of everything below `root`, without what is in or below `besides`.
 
     From one pass over /proc: a snapshot, so look again.
@@ -66,30 +66,30 @@ def descendants(root: int, besides: "frozenset[int]" = frozenset()) -> dict[int,
     below = [root]
     while below:
         for pid in children.get(below.pop(), ()):
-            if pid not in besides:
+            if pid not in exclude:
                 found[pid] = groups[pid]
                 below.append(pid)
     return found
 
 
-class Line:
+class PipeChannel:
     """Words to and from the other process. Neither side ever waits for the other: it may be frozen."""
 
     def __init__(self, incoming: int, outgoing: int) -> None:
         self.incoming = incoming
         self._outgoing = outgoing
-        self._rest = b""
+        self._buffer = b""
         for fd in (incoming, outgoing):
             os.set_inheritable(fd, False)
             os.set_blocking(fd, False)
 
-    def say(self, *words: object) -> None:
+    def send(self, *words: object) -> None:
         """One line, whole or not at all (POSIX: PIPE_BUF). Not at all: the other side is gone, or stuck for long, and
         either is noticed by what it does not say."""
         with contextlib.suppress(BrokenPipeError, BlockingIOError):
             os.write(self._outgoing, " ".join(map(str, words)).encode() + b"\n")
 
-    def hear(self) -> "list[tuple[str, int]] | None":
+    def receive(self) -> "list[tuple[str, int]] | None":
         """(word, number) of each line that has come; None when the other side is gone."""
         try:
             data = os.read(self.incoming, select.PIPE_BUF * 16)
@@ -97,7 +97,7 @@ class Line:
             return []
         if not data:
             return None
-        *lines, self._rest = (self._rest + data).split(b"\n")
+        *lines, self._buffer = (self._buffer + data).split(b"\n")
         words = [line.decode().partition(" ") for line in lines]
         return [(word, int(number or 0)) for word, _, number in words]
 
@@ -111,32 +111,32 @@ class Terminal:
 
     def __init__(self, home: int) -> None:
         """home: the supervisor's process group."""
-        self._home = home
+        self._supervisor_group = home
         try:
             self._fd = os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)
         except OSError:
             self._fd = -1
-        self.is_there = self._fd >= 0
-        self.is_ours = False
-        self.look()
+        self.exists = self._fd >= 0
+        self.is_foreground = False
+        self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Is the supervisor's group in the foreground?"""
         with contextlib.suppress(OSError):
-            self.is_ours = self.is_there and os.tcgetpgrp(self._fd) == self._home
+            self.is_foreground = self.exists and os.tcgetpgrp(self._fd) == self._supervisor_group
 
-    def lend(self, group: int) -> None:
-        if self.is_ours:
-            self._give(group)
+    def hand_to(self, group: int) -> None:
+        if self.is_foreground:
+            self._set_foreground(group)
 
-    def take_back(self) -> None:
-        self.lend(self._home)
+    def reclaim(self) -> None:
+        self.hand_to(self._supervisor_group)
 
     def close(self) -> None:
-        if self.is_there:
+        if self.exists:
             os.close(self._fd)
 
-    def _give(self, group: int) -> None:
+    def _set_foreground(self, group: int) -> None:
         # The kernel stops a background process that does this, unless it is deaf to SIGTTOU.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
         # The terminal may have been hung up, and the group may have ended.
@@ -148,9 +148,11 @@ class Terminal:
 class Watchdog:
     """until, grace, margin: ns; `until` by CLOCK_BOOTTIME."""
 
-    def __init__(self, line: Line, terminal: Terminal, supervisor: int, until: int, grace: int, margin: int) -> None:
-        self._line = line
-        self._until = until
+    def __init__(
+        self, line: PipeChannel, terminal: Terminal, supervisor: int, until: int, grace: int, margin: int
+    ) -> None:
+        self._channel = line
+        self._deadline = until
         self._grace = grace
         self._margin = margin
         self._supervisor = supervisor
@@ -160,29 +162,29 @@ class Watchdog:
         self._status: int | None = None
         """How the command's first process ended by itself."""
         self._stopping_since: int | None = None
-        self._beyond_reach: set[int] = set()
-        self._woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._unkillable: set[int] = set()
+        self._wakeup_fd, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
         self._poll = select.poll()
-        self._poll.register(self._woken, select.POLLIN)
+        self._poll.register(self._wakeup_fd, select.POLLIN)
         self._poll.register(line.incoming, select.POLLIN)
 
     def run(self, command: list[str]) -> None:
-        self._line.say("heard", self._until)
-        if self._has_to_end(boot_ns()):
-            self._line.say("stopped")
+        self._channel.send("heard", self._deadline)
+        if self._should_stop(boottime_ns()):
+            self._channel.send("stopped")
             return
         failure = self._start(command)
         while self._reap():
-            self._act(boot_ns())
-            self._listen(self._next_look(boot_ns()))
-        self._terminal.take_back()
+            self._enforce_deadline(boottime_ns())
+            self._listen(self._poll_timeout_ns(boottime_ns()))
+        self._terminal.reclaim()
         if failure:
-            self._line.say("failed", failure)
+            self._channel.send("failed", failure)
         elif self._status is None:
-            self._line.say("stopped")
+            self._channel.send("stopped")
         else:
-            self._line.say("ended", self._status)
+            self._channel.send("ended", self._status)
 
     # --- starting ----------------------------------------------------------------------------------------------------
 
@@ -193,7 +195,7 @@ class Watchdog:
         self._command = os.fork()
         if self._command == 0:
             try:
-                self._become(command, watchdog)
+                self._exec(command, watchdog)
             except OSError as error:
                 os.write(tell, str(error.errno).encode())
             finally:
@@ -204,13 +206,13 @@ class Watchdog:
         os.close(told)
         return int(failure or 0)
 
-    def _become(self, command: list[str], watchdog: int) -> None:
+    def _exec(self, command: list[str], watchdog: int) -> None:
         os.setpgid(0, 0)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != watchdog:
             # It died before the kernel was asked.
             return
-        self._terminal.lend(os.getpid())
+        self._terminal.hand_to(os.getpid())
         for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(ignored_by_python, signal.SIG_DFL)
         os.execvp(command[0], command)
@@ -227,36 +229,36 @@ class Watchdog:
             if pid == 0:
                 return True
             if pid == self._command and os.WIFSTOPPED(status):
-                self._suspended(os.WSTOPSIG(status))
+                self._on_suspended(os.WSTOPSIG(status))
             elif pid == self._command:
                 self._command = 0
                 if self._stopping_since is None:
                     self._status = status
 
-    def _has_to_end(self, now: int) -> bool:
+    def _should_stop(self, now: int) -> bool:
         is_alone = os.getppid() != self._supervisor
-        return self._must_stop or is_alone or now >= self._until - self._margin - self._grace
+        return self._must_stop or is_alone or now >= self._deadline - self._margin - self._grace
 
-    def _act(self, now: int) -> None:
-        if self._stopping_since is None and (self._command == 0 or self._has_to_end(now)):
+    def _enforce_deadline(self, now: int) -> None:
+        if self._stopping_since is None and (self._command == 0 or self._should_stop(now)):
             self._stopping_since = now
-            self._strike(signal.SIGTERM)
+            self._signal_all(signal.SIGTERM)
             # What is suspended hears nothing else.
-            self._strike(signal.SIGCONT)
+            self._signal_all(signal.SIGCONT)
         if self._stopping_since is not None and now >= self._kill_at(self._stopping_since):
-            self._strike(signal.SIGKILL)
+            self._signal_all(signal.SIGKILL)
 
     def _kill_at(self, stopping_since: int) -> int:
-        return min(stopping_since + self._grace, self._until - self._margin)
+        return min(stopping_since + self._grace, self._deadline - self._margin)
 
-    def _next_look(self, now: int) -> int:
+    def _poll_timeout_ns(self, now: int) -> int:
         if self._stopping_since is None:
-            due = self._until - self._margin - self._grace
+            due = self._deadline - self._margin - self._grace
         else:
-            due = max(self._kill_at(self._stopping_since), now + STRIKE_EVERY_NS)
-        return max(0, min(due - now, LOOK_EVERY_NS))
+            due = max(self._kill_at(self._stopping_since), now + KILL_INTERVAL_NS)
+        return max(0, min(due - now, POLL_INTERVAL_NS))
 
-    def _strike(self, number: int) -> None:
+    def _signal_all(self, number: int) -> None:
         """At the command's group in one blow, which no fork can dodge, and at all that has left the group."""
         self._signal_group(number)
         for pid, group in descendants(os.getpid()).items():
@@ -267,9 +269,9 @@ class Watchdog:
             except ProcessLookupError:
                 continue
             except PermissionError:
-                if pid not in self._beyond_reach:
-                    self._line.say("beyond_reach", pid)
-                self._beyond_reach.add(pid)
+                if pid not in self._unkillable:
+                    self._channel.send("beyond_reach", pid)
+                self._unkillable.add(pid)
 
     def _signal_group(self, number: int) -> None:
         if self._command:
@@ -280,50 +282,50 @@ class Watchdog:
     def _listen(self, longest_ns: int) -> None:
         # Rounded up: a moment too early would be a look in vain.
         for fd, _ in self._poll.poll(-(-longest_ns // NS_PER_MS)):
-            if fd == self._woken:
+            if fd == self._wakeup_fd:
                 os.read(fd, select.PIPE_BUF)
                 continue
-            words = self._line.hear()
+            words = self._channel.receive()
             if words is None:
                 self._must_stop = True
                 self._poll.unregister(fd)
             for word, number in words or ():
-                self._obey(word, number)
+                self._handle_message(word, number)
 
-    def _obey(self, word: str, number: int) -> None:
+    def _handle_message(self, word: str, number: int) -> None:
         if word == "until":
-            self._until = number
-            self._line.say("heard", number)
+            self._deadline = number
+            self._channel.send("heard", number)
         elif word == "stop":
             self._must_stop = True
         elif word == "signal":
             self._signal_group(number)
         elif word == "resume":
-            self._terminal.look()
+            self._terminal.refresh()
             self._resume()
 
-    def _suspended(self, by: int) -> None:
+    def _on_suspended(self, by: int) -> None:
         """By Ctrl-Z, or for using the terminal from the background: the shell shall see its job stopped."""
-        if not self._terminal.is_there or by not in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
+        if not self._terminal.exists or by not in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             return
         if by == signal.SIGTSTP:
-            self._terminal.take_back()
-            self._line.say("suspended")
+            self._terminal.reclaim()
+            self._channel.send("suspended")
             return
-        self._terminal.look()
-        if self._terminal.is_ours:
+        self._terminal.refresh()
+        if self._terminal.is_foreground:
             # The shell's `fg` brought the supervisor to the foreground, and knows nothing of the command's group.
             self._resume()
         else:
-            self._line.say("suspended")
+            self._channel.send("suspended")
 
     def _resume(self) -> None:
         if self._command:
-            self._terminal.lend(self._command)
+            self._terminal.hand_to(self._command)
             self._signal_group(signal.SIGCONT)
 
 
-def _stay_whatever_comes() -> None:
+def _install_signal_handlers() -> None:
     """Signals are the supervisor's to forward. Handled, not ignored: what is ignored stays so for the command."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
         if signal.getsignal(number) != signal.SIG_IGN:
@@ -333,9 +335,9 @@ def _stay_whatever_comes() -> None:
 
 def main(incoming: str, outgoing: str, *numbers_and_command: str) -> None:
     """The numbers: process group and pid of the supervisor, and until, grace, margin in ns."""
-    line = Line(int(incoming), int(outgoing))
+    line = PipeChannel(int(incoming), int(outgoing))
     home, supervisor, until, grace, margin = map(int, numbers_and_command[:5])
-    _stay_whatever_comes()
+    _install_signal_handlers()
     prctl(PR_SET_NAME, b"quorate-watch")
     prctl(PR_SET_CHILD_SUBREAPER, 1)
     Watchdog(line, Terminal(home), supervisor, until, grace, margin).run(list(numbers_and_command[5:]))

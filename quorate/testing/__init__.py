@@ -7,54 +7,54 @@ fixture `cluster` is there as soon as Quorate is installed; without it, `with Cl
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from quorate.netsim.violation import Violation
+    from quorate.netsim.scenario.violation import Violation
     from quorate.testing.cluster import Cluster
-    from quorate.testing.fault import Fault
+    from quorate.testing.effects import Effect, MissingEffectWarning, UnknownEffectError
+    from quorate.testing.fault import InjectedFault
     from quorate.testing.handle import Handle
-    from quorate.testing.ledger import Ledger, StaleFence
-    from quorate.testing.outside import Effect, NeverHappened, UnknownEffect
-    from quorate.testing.strand import HandlerStuck, PeerDied, WrongThread
-    from quorate.testing.submitting import Submitter
+    from quorate.testing.ledger import Ledger, LedgerFenceError
+    from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
+    from quorate.testing.submitter import Submitter
 
 __all__ = [
     "Cluster",
     "Effect",
-    "Fault",
     "Handle",
-    "HandlerStuck",
+    "HandlerStuckError",
+    "InjectedFault",
     "Ledger",
-    "NeverHappened",
+    "LedgerFenceError",
+    "MissingEffectWarning",
     "PeerDied",
-    "StaleFence",
     "Submitter",
-    "UnknownEffect",
+    "UnknownEffectError",
     "Violation",
-    "WrongThread",
+    "WrongThreadError",
 ]
 
-_LOADED_WHEN_ASKED_FOR = {
+_LAZY_EXPORTS = {
     "Cluster": "quorate.testing.cluster",
-    "Effect": "quorate.testing.outside",
+    "Effect": "quorate.testing.effects",
     "Fault": "quorate.testing.fault",
     "Handle": "quorate.testing.handle",
-    "HandlerStuck": "quorate.testing.strand",
+    "HandlerStuck": "quorate.testing.lockstep",
     "Ledger": "quorate.testing.ledger",
-    "NeverHappened": "quorate.testing.outside",
-    "PeerDied": "quorate.testing.strand",
+    "NeverHappened": "quorate.testing.effects",
+    "PeerDied": "quorate.testing.lockstep",
     "StaleFence": "quorate.testing.ledger",
-    "Submitter": "quorate.testing.submitting",
-    "UnknownEffect": "quorate.testing.outside",
-    "Violation": "quorate.netsim.violation",
-    "WrongThread": "quorate.testing.strand",
+    "Submitter": "quorate.testing.submitter",
+    "UnknownEffect": "quorate.testing.effects",
+    "Violation": "quorate.netsim.scenario.violation",
+    "WrongThread": "quorate.testing.lockstep",
 }
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _LOADED_WHEN_ASKED_FOR:
+    if name not in _LAZY_EXPORTS:
         raise AttributeError(f"module 'quorate.testing' has no attribute {name!r}")
     import importlib
 
-    value = getattr(importlib.import_module(_LOADED_WHEN_ASKED_FOR[name]), name)
+    value = getattr(importlib.import_module(_LAZY_EXPORTS[name]), name)
     globals()[name] = value
     return value
 

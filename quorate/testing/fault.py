@@ -7,25 +7,25 @@ everything heals.
 from collections.abc import Sequence
 from types import TracebackType
 
-from quorate.netsim.faults.rules import Rule
+from quorate.netsim.world.faults.registry import ActiveFault
 
 
-class Fault:
+class InjectedFault:
     """Made by a `Cluster`."""
 
-    def __init__(self, name: str, rules: Sequence[Rule]) -> None:
+    def __init__(self, name: str, rules: Sequence[ActiveFault]) -> None:
         self.name = name
         self._rules = rules
 
     @property
     def is_over(self) -> bool:
-        return not any(rule.in_force for rule in self._rules)
+        return not any(rule.is_active for rule in self._rules)
 
     def end(self) -> None:
         for rule in self._rules:
             rule.end()
 
-    def __enter__(self) -> "Fault":
+    def __enter__(self) -> "InjectedFault":
         return self
 
     def __exit__(

@@ -9,43 +9,43 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
-from quorate.consensus.peer import Peer
-from quorate.netsim.world import World
-from quorate.node.http import grouping
-from quorate.node.http.decode import decode
-from quorate.node.http.group_model import GroupAsked
-from quorate.node.http.group_told import group_told, member_told
-from quorate.node.http.problems import Problem, bad
-from quorate.node.http.told import encode
-from quorate.protocol.asked import encoded
-from quorate.protocol.groups import (
+from quorate.client.protocol.groups import (
     GroupInfo,
     GroupOptions,
     MemberInfo,
     TaskObject,
-    Work,
-    group_object,
+    TaskTemplate,
+    build_group_request,
+    build_template,
+    encode_members,
     read_group,
-    tasks_of,
-    template,
 )
-from quorate.scheduling.task import TaskId
-from quorate.testing.asking import Asking, Reply, as_error, submitted_through
-from quorate.testing.handle import WITHIN_S
+from quorate.client.protocol.tasks import encode_tasks
+from quorate.consensus.peer import Peer
+from quorate.netsim.world.world import World
+from quorate.node.admission import groups
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.resources.group_info import render_group, render_member
+from quorate.node.http.tasks.task_info import encode
+from quorate.node.wire.group_model import GroupRequest
+from quorate.scheduling.model.task import TaskId
+from quorate.testing.client import FixtureClient, Reply, as_error, submission_context
+from quorate.testing.handle import DEFAULT_TIMEOUT_S
 
 T = TypeVar("T")
 
-MEMBERS_SHOWN = 10_000
-SETTLED = frozenset({"ended", "parked"})
+MAX_MEMBERS = 10_000
+SETTLED_PHASES = frozenset({"ended", "parked"})
 _read_member = msgspec.json.Decoder(MemberInfo).decode
 
 
-class GroupHandle:
+class SimulatedGroupHandle:
     """A submitted group."""
 
     __slots__ = ("_groups", "id")
 
-    def __init__(self, groups: "Groups", group: TaskId) -> None:
+    def __init__(self, groups: "SimulatedGroups", group: TaskId) -> None:
         self.id = group
         self._groups = groups
 
@@ -57,7 +57,7 @@ class GroupHandle:
         """In the order of acceptance, compensations included; no time passes."""
         return self._groups.members(self.id)
 
-    def wait(self, timeout: float = WITHIN_S) -> GroupInfo:
+    def wait(self, timeout: float = DEFAULT_TIMEOUT_S) -> GroupInfo:
         """When it has ended, or needs a person; `timeout` in virtual seconds. Raises TimeoutError."""
         return self._groups.wait(self.id, timeout)
 
@@ -65,76 +65,76 @@ class GroupHandle:
         return f"<handle of group {self.id}>"
 
 
-class Groups:
+class SimulatedGroups:
     """`cluster.groups`. go_on: lets time pass until a condition, or for so many seconds; whether it came true."""
 
-    def __init__(self, world: World, asking: Asking, go_on: Callable[[Callable[[], bool], float], bool]) -> None:
+    def __init__(self, world: World, asking: FixtureClient, go_on: Callable[[Callable[[], bool], float], bool]) -> None:
         self._world = world
-        self._asking = asking
-        self._go_on = go_on
+        self._client = asking
+        self._advance = go_on
         self._keys = itertools.count(1)
 
-    def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
+    def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
         """One after the other."""
-        return self.submit(group_object("sequential", {"steps": tasks_of(steps)}, options))
+        return self.submit(build_group_request("sequential", {"steps": encode_members(steps)}, options))
 
-    def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
+    def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
         """All at once, but for what they say `after`."""
-        return self.submit(group_object("parallel", {"tasks": tasks_of(tasks)}, options))
+        return self.submit(build_group_request("parallel", {"tasks": encode_members(tasks)}, options))
 
-    def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
+    def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
         """Steps in turn (`quorate.step` makes one); if one fails, what was done is undone in reverse order."""
-        return self.submit(group_object("saga", {"steps": tasks_of(steps)}, options))
+        return self.submit(build_group_request("saga", {"steps": encode_members(steps)}, options))
 
     def pipelined(
-        self, items: Iterable[Any], stages: Sequence[Work], *, buffer: int = 10, **options: Unpack[GroupOptions]
-    ) -> GroupHandle:
+        self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
+    ) -> SimulatedGroupHandle:
         """Items stream through stages, each handed what the stage before made of the item."""
-        described = {"items": list(items), "stages": [template(work) for work in stages], "buffer": buffer}
-        return self.submit(group_object("pipelined", described, options))
+        described = {"items": list(items), "stages": [build_template(work) for work in stages], "buffer": buffer}
+        return self.submit(build_group_request("pipelined", described, options))
 
     def worker_pool(
-        self, worker: Work, items: Iterable[Any], *, workers: int = 1, **options: Unpack[GroupOptions]
-    ) -> GroupHandle:
+        self, worker: TaskTemplate, items: Iterable[Any], *, workers: int = 1, **options: Unpack[GroupOptions]
+    ) -> SimulatedGroupHandle:
         """Workers that live as long as there are items; the handler says `for item in quorate.current().bag():`. No
         items can be added later."""
-        described = {"worker": template(worker), "workers": workers, "items": list(items)}
-        return self.submit(group_object("worker_pool", described, options))
+        described = {"worker": build_template(worker), "workers": workers, "items": list(items)}
+        return self.submit(build_group_request("worker_pool", described, options))
 
-    def submit(self, group: TaskObject) -> GroupHandle:
+    def submit(self, group: TaskObject) -> SimulatedGroupHandle:
         """A group as `POST /v1/groups` takes it; time passes until a majority has it on disk. Raises as
         `Cluster.submit`.
         """
-        self._go_on(lambda: True, 0.0)
+        self._advance(lambda: True, 0.0)
         keyed = group if group.get("key") else {**group, "key": f"auto-group-{next(self._keys)}"}
         try:
-            asked = decode(next(iter(encoded([keyed]))), GroupAsked)
+            asked = decode(next(iter(encode_tasks([keyed]))), GroupRequest)
             if asked.config is not None:
-                raise bad("config", "a simulated cluster knows no configurations; leave it out")
-            found = grouping.described(asked)
-            tasks = _run(grouping.prepared(asked, found))
-            samples = list(grouping.samples(found, tasks))
-            self._asking.check_handlers([task for _, task in samples], [f"{where}." for where, _ in samples])
-        except Problem as problem:
+                raise invalid_field("config", "a simulated cluster knows no configurations; leave it out")
+            found = groups.plan_group(asked)
+            tasks = _run(groups.expand_tasks(asked, found))
+            samples = list(groups.sample_tasks(found, tasks))
+            self._client.check_handlers([task for _, task in samples], [f"{where}." for where, _ in samples])
+        except ProblemError as problem:
             raise as_error(problem) from None
-        key = grouping.keyed(asked, asked.key or "")
+        key = groups.build_key(asked, asked.key or "")
 
         def start(peer: Peer, deadline: float, reply: Reply) -> None:
-            by, peers = submitted_through(peer), sorted(peer.machine.sessions)
-            made = _run(grouping.made(asked, found, tasks, key, by, peers, peer.new_id, None))
+            by, peers = submission_context(peer), sorted(peer.machine.sessions)
+            made = _run(groups.build_group(asked, found, tasks, key, by, peers, peer.new_id, None))
             peer.groups.submit(made.group, made.tasks, made.items, deadline, reply)
 
-        return GroupHandle(self, TaskId(self._asking.until_done(start, None)[0]))
+        return SimulatedGroupHandle(self, TaskId(self._client.send(start, None)[0]))
 
     def get(self, group: str) -> GroupInfo:
         """Raises NotFound."""
-        machine = self._asking.best()
-        return read_group(encode(group_told(self._asking.group(TaskId(group)), machine)))
+        machine = self._client.latest_state()
+        return read_group(encode(render_group(self._client.group(TaskId(group)), machine)))
 
     def members(self, group: str) -> list[MemberInfo]:
-        machine = self._asking.best()
-        found = machine.groups.members(TaskId(group), 0, MEMBERS_SHOWN)
-        return [_read_member(encode(member_told(member, machine))) for member in found]
+        machine = self._client.latest_state()
+        found = machine.groups.members(TaskId(group), 0, MAX_MEMBERS)
+        return [_read_member(encode(render_member(member, machine))) for member in found]
 
     def wait(self, group: str, timeout: float) -> GroupInfo:
         """Raises TimeoutError."""
@@ -143,11 +143,11 @@ class Groups:
             return any(
                 machine.peer is not None
                 and (known := machine.peer.machine.groups.get(TaskId(group))) is not None
-                and known.phase in SETTLED
+                and known.phase in SETTLED_PHASES
                 for machine in self._world.live()
             )
 
-        if not self._go_on(settled, timeout):
+        if not self._advance(settled, timeout):
             told = self.get(group)
             raise TimeoutError(f"group {group} has not ended within {timeout:g} virtual seconds: it is {told.phase}")
         return self.get(group)

@@ -5,16 +5,16 @@ Law: waiting lets the world go on, up to a limit; nothing waits in real time.
 
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
-from quorate.errors import Conflict, TaskCancelled, TaskFailed
-from quorate.protocol.told import TaskInfo
-from quorate.scheduling.task import State, TaskId
+from quorate.client.protocol.responses import TaskInfo
+from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
+from quorate.scheduling.model.task import State, TaskId
 
 if TYPE_CHECKING:
     from quorate.testing.cluster import Cluster
 
 R = TypeVar("R")
 
-WITHIN_S = 60.0
+DEFAULT_TIMEOUT_S = 60.0
 
 
 class Handle(Generic[R]):
@@ -26,17 +26,17 @@ class Handle(Generic[R]):
         """The idempotency key it was submitted under."""
         self._cluster = cluster
 
-    def result(self, timeout: float = WITHIN_S) -> R:
+    def result(self, timeout: float = DEFAULT_TIMEOUT_S) -> R:
         """The result, once the task has ended; `timeout` in virtual seconds. Raises TaskFailed, TaskCancelled,
         TimeoutError."""
-        ended = self._ended(timeout)
+        ended = self._wait(timeout)
         if failure := ended.failure():
             raise failure
         return cast(R, ended.result)
 
-    def exception(self, timeout: float = WITHIN_S) -> TaskFailed | TaskCancelled | None:
+    def exception(self, timeout: float = DEFAULT_TIMEOUT_S) -> TaskFailedError | TaskCancelledError | None:
         """What `result` would raise of the task's own; None if it succeeded. Raises TimeoutError."""
-        return self._ended(timeout).failure()
+        return self._wait(timeout).failure()
 
     def done(self) -> bool:
         """Whether it has ended; no time passes."""
@@ -54,11 +54,11 @@ class Handle(Generic[R]):
         """Whether it is cancelled now; False if it ended before."""
         try:
             self._cluster.cancel(self.id, reason)
-        except Conflict:
+        except ConflictError:
             return False
         return True
 
-    def _ended(self, timeout: float) -> TaskInfo:
+    def _wait(self, timeout: float) -> TaskInfo:
         if not self._cluster.wait(self.id, timeout):
             told = self.info()
             where = f"it is {told.state}" + (f" ({told.reason})" if told.reason else "")

@@ -11,7 +11,7 @@ import selectors
 from collections.abc import Callable
 from typing import Any, TypeVar, TypeVarTuple
 
-from quorate.consensus.ports import Clock
+from quorate.consensus.protocol.ports import Clock
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -27,8 +27,8 @@ SEEDS_MAX = 1_000_000
 PEERS_MAX = 9
 
 MARK = "quorate"
-MARKS = {"peers", "seeds", "check"}
-NAMED = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
+MARK_OPTIONS = {"peers", "seeds", "check"}
+SEEDED_TEST_ID = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
 """A test and its seed, as pytest names a failure: whoever copies that name gets that seed."""
 
 
@@ -36,12 +36,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("quorate", "simulated clusters (the fixture `cluster`)")
     group.addoption(
         "--quorate-seeds",
-        type=_count,
+        type=_parse_count,
         default=None,
         metavar="N",
         help="run each test that uses `cluster` on the seeds 0 to N-1 (default: its mark, else 1)",
     )
-    group.addoption("--quorate-seed", type=_seed, default=None, metavar="SEED", help="run them on this seed alone")
+    group.addoption(
+        "--quorate-seed", type=_parse_seed, default=None, metavar="SEED", help="run them on this seed alone"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -60,15 +62,15 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         seeds = [alone]
     else:
         asked = metafunc.config.getoption("quorate_seeds")
-        marked = _marked(metafunc.definition)
+        marked = _marker_options(metafunc.definition)
         drawn = range(asked if asked is not None else marked.get("seeds", 1))
-        seeds = sorted({*drawn, *_named(metafunc.config.args, metafunc.function.__name__)})
+        seeds = sorted({*drawn, *_seeds_in_args(metafunc.config.args, metafunc.function.__name__)})
     metafunc.parametrize("quorate_seed", seeds, ids=[f"seed={seed}" for seed in seeds])
 
 
-def _named(args: list[str], function: str) -> set[int]:
-    found = (NAMED.search(arg) for arg in args)
-    return {_seed(match[2]) for match in found if match is not None and match[1] == function}
+def _seeds_in_args(args: list[str], function: str) -> set[int]:
+    found = (SEEDED_TEST_ID.search(arg) for arg in args)
+    return {_parse_seed(match[2]) for match in found if match is not None and match[1] == function}
 
 
 @pytest.fixture
@@ -85,7 +87,7 @@ def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Clus
     state = random.getstate()
     random.seed(quorate_seed)  # handlers that use the global generator are repeatable too
     try:
-        made = Cluster(quorate_seed, peers=_marked(request.node).get("peers", 3))
+        made = Cluster(quorate_seed, peers=_marker_options(request.node).get("peers", 3))
         request.node.stash[CLUSTER] = made
         try:
             yield made
@@ -105,7 +107,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     if cluster is None:
         return result
     cluster.check_actions()
-    if _marked(pyfuncitem).get("check", True):
+    if _marker_options(pyfuncitem).get("check", True):
         cluster.check()
     return result
 
@@ -117,26 +119,28 @@ def pytest_runtest_makereport(
     report = yield
     cluster = item.stash.get(CLUSTER, None)
     if report.failed and call.when == "call" and cluster is not None:
-        report.sections.append((f"simulated cluster, seed {cluster.seed}", _told(item, cluster)))
+        report.sections.append((f"simulated cluster, seed {cluster.seed}", _failure_report(item, cluster)))
     return report
 
 
-def _told(item: pytest.Item, cluster: "Cluster") -> str:
+def _failure_report(item: pytest.Item, cluster: "Cluster") -> str:
     unmet = "".join(f"\nNo effect was called {name!r}, which cluster.when waits for." for name in cluster.unmet_actions)
     return (
-        f"{cluster.story()}\n{unmet}\nTimes are virtual seconds. The same seed is the same run, to the last bit"
+        f"{cluster.transcript()}\n{unmet}\nTimes are virtual seconds. The same seed is the same run, to the last bit"
         f" (digest {cluster.digest}).\nThis seed alone:  pytest '{item.nodeid}' --quorate-seed {cluster.seed}"
     )
 
 
-def _marked(node: Any) -> dict[str, Any]:
+def _marker_options(node: Any) -> dict[str, Any]:
     """What the closest mark says. Raises pytest.UsageError naming what is wrong."""
     mark = node.get_closest_marker(MARK)
     if mark is None:
         return {}
-    if mark.args or not mark.kwargs.keys() <= MARKS:
-        wrong = ", ".join([*map(repr, mark.args), *sorted(mark.kwargs.keys() - MARKS)])
-        raise pytest.UsageError(f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARKS))}; got {wrong}")
+    if mark.args or not mark.kwargs.keys() <= MARK_OPTIONS:
+        wrong = ", ".join([*map(repr, mark.args), *sorted(mark.kwargs.keys() - MARK_OPTIONS)])
+        raise pytest.UsageError(
+            f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARK_OPTIONS))}; got {wrong}"
+        )
     peers, seeds, check = mark.kwargs.get("peers", 3), mark.kwargs.get("seeds", 1), mark.kwargs.get("check", True)
     for name, value, most in (("peers", peers, PEERS_MAX), ("seeds", seeds, SEEDS_MAX)):
         if type(value) is not int or not 1 <= value <= most:
@@ -146,13 +150,13 @@ def _marked(node: Any) -> dict[str, Any]:
     return dict(mark.kwargs)
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= SEEDS_MAX:
         raise argparse.ArgumentTypeError(f"got {text!r}, expected how many seeds: 1 to {SEEDS_MAX:,}")
     return int(text)
 
 
-def _seed(text: str) -> int:
+def _parse_seed(text: str) -> int:
     if not text.isdecimal():
         raise argparse.ArgumentTypeError(f"got {text!r}, expected one seed: a whole number from 0 on")
     return int(text)

@@ -5,24 +5,24 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from quorate.consensus.commands import Command
-from quorate.consensus.levels import LEVELS, NEWEST, structs_in
+from quorate.consensus.protocol.commands import Command
+from quorate.consensus.protocol.levels import LEVELS, NEWEST, structs_in
 
 NAME = "commands.json"
 
 
-class Vocabulary(msgspec.Struct, frozen=True):
+class CommandSchema(msgspec.Struct, frozen=True):
     level: int
     fields: dict[str, tuple[str, ...]]
     """By the name of the struct."""
 
 
-def vocabulary(level: int = NEWEST) -> Vocabulary:
+def command_schema(level: int = NEWEST) -> CommandSchema:
     """Of this version, without what is newer than the level."""
     newer = {kind for number, added in LEVELS.items() if number > level for kind in added.commands}
     inside = [structs_in(kind, level) for kind in Command.__args__ if kind not in newer]
     known = {kind for kinds in inside for kind in kinds} - newer
-    return Vocabulary(
+    return CommandSchema(
         level, {kind.__name__: _fields(kind, level) for kind in sorted(known, key=lambda one: one.__name__)}
     )
 

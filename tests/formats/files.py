@@ -10,37 +10,37 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.consensus import saved
-from quorate.consensus.commands import RaiseLevel
-from quorate.consensus.levels import NEWEST, OLDEST
-from quorate.consensus.machine import Machine
-from quorate.consensus.machine.decoding import read_command, read_entry
-from quorate.consensus.members import Config, Member
-from quorate.consensus.snapshot import SnapshotHeader, SnapshotWriter
-from quorate.node.history.file import open_for_writing
-from quorate.node.history.writing import Batch, Writing
-from quorate.scheduling.task import State, Task
-from tests.consensus.machine.log import START_MS, Log
-from tests.consensus.machine.traffic import Traffic
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.protocol.commands import RaiseLevel
+from quorate.consensus.protocol.levels import NEWEST, OLDEST
+from quorate.consensus.protocol.members import RaftConfig, RaftMember
+from quorate.consensus.storage import backup_format
+from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
+from quorate.node.history.database import open_for_writing
+from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.task import State, Task
+from tests.consensus.fsm.harness import START_MS, LogHarness
+from tests.consensus.fsm.traffic.generator import Traffic
 from tests.formats import commands
 from tests.node.history.rows import row
 
-KEPT = Path(__file__).with_name("kept")
-SAVED, LOG = ".saved", ".entries"
+GOLDEN_DIR = Path(__file__).with_name("kept")
+BACKUP, LOG = ".saved", ".entries"
 HISTORY = "ended.history"
 STEPS = 170
 SEEDS = range(40)
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True):
+class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
     """A log, and how many of its operations were wrong on purpose, and understood by nobody."""
 
     entries: list[bytes]
     malformed: int
 
     @staticmethod
-    def of(entries: list[bytes]) -> "Kept":
-        return Kept(entries, malformed_in(entries))
+    def of(entries: list[bytes]) -> "RecordedLog":
+        return RecordedLog(entries, malformed_in(entries))
 
 
 def malformed_in(entries: list[bytes]) -> int:
@@ -66,16 +66,16 @@ def write(version: str) -> set[str]:
     """The files of this version, in a folder of its name, which must not be there (FileExistsError). The tables of
     which they have no record.
     """
-    folder = KEPT / version
+    folder = GOLDEN_DIR / version
     folder.mkdir()
-    (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.vocabulary())))
-    history, rows = Writing(open_for_writing(folder / HISTORY)), ended()
-    history.execute(Batch(rows, [(1, len(rows))], 77))
+    (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.command_schema())))
+    history, rows = HistoryWriter(open_for_writing(folder / HISTORY)), ended()
+    history.execute(HistoryBatch(rows, [(1, len(rows))], 77))
     history.close()
-    lacking = {table.name for table in Machine()._store.all()}
+    lacking = {table.name for table in StateMachine()._store.all()}
     for seed in SEEDS:
         traffic = Traffic(seed)
-        traffic.log = Log(OLDEST)
+        traffic.log = LogHarness(OLDEST)
         traffic.log.done(RaiseLevel(NEWEST))
         for _ in range(STEPS):
             traffic.step()
@@ -83,19 +83,21 @@ def write(version: str) -> set[str]:
         added = lacking & {table.name for table in machine._store.all() if table.records}
         if added:
             lacking -= added
-            (folder / f"traffic-{seed}{SAVED}").write_bytes(b"".join(_copy(machine, version)))
-            (folder / f"traffic-{seed}{LOG}").write_bytes(msgspec.msgpack.encode(Kept.of(traffic.log.entries)))
+            (folder / f"traffic-{seed}{BACKUP}").write_bytes(b"".join(_backup(machine, version)))
+            (folder / f"traffic-{seed}{LOG}").write_bytes(msgspec.msgpack.encode(RecordedLog.of(traffic.log.entries)))
     return lacking
 
 
-def _copy(machine: Machine, version: str) -> Iterator[bytes]:
+def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:
     """As `quorate snapshot save` writes it."""
-    writer, walk = SnapshotWriter(), machine.begin_walk()
-    members = Config(0, {"a": Member(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
+    writer, walk = SnapshotWriter(), machine.begin_snapshot()
+    members = RaftConfig(0, {"a": RaftMember(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
     state = [writer.begin(SnapshotHeader("formats", machine.index, machine.term, members))]
     while (chunk := walk.chunk(4_000)) is not None:
         state.append(writer.chunk(chunk))
     state.append(writer.end())
-    rows = [stub.record for stub in machine.ended.values() if stub.record is not None]
-    header = saved.SavedHeader(saved.VERSION, version, "formats", "a", START_MS, machine.index, writer.size)
-    yield from saved.write(header, state, [sorted(rows, key=lambda row: row.end_seq)])
+    rows = [stub.record for stub in machine.tombstones.values() if stub.record is not None]
+    header = backup_format.BackupHeader(
+        backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size
+    )
+    yield from backup_format.write(header, state, [sorted(rows, key=lambda row: row.end_seq)])

@@ -11,7 +11,7 @@ import quorate
 from examples.guide.locks import add
 
 
-def say(**facts: object) -> None:
+def report(**facts: object) -> None:
     sys.stdout.write(json.dumps(facts) + "\n")
     sys.stdout.flush()
 
@@ -19,10 +19,10 @@ def say(**facts: object) -> None:
 def main(endpoints: str, ledger: str, ttl: str) -> None:
     with quorate.Client(endpoints) as client:
         grant = client.lock("ledger", ttl=float(ttl)).acquire()
-        say(fence=grant.fence, accepted=add(Path(ledger), 1, grant.fence))
+        report(fence=grant.fence, accepted=add(Path(ledger), 1, grant.fence))
         sys.stdin.readline()
         lost = grant.lost  # before anything else
-        say(lost=lost, accepted=add(Path(ledger), 100, grant.fence))
+        report(lost=lost, accepted=add(Path(ledger), 100, grant.fence))
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ LIVE = [sys.executable, "-m", "quorate.cli", "netsim", "live"]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
-def live(folder: Path, *options: str, within_s: float = 240.0) -> "subprocess.CompletedProcess[str]":
+def run_live(folder: Path, *options: str, within_s: float = 240.0) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         [*LIVE, *options],
         capture_output=True,
@@ -33,7 +33,7 @@ def live(folder: Path, *options: str, within_s: float = 240.0) -> "subprocess.Co
     )
 
 
-def peers_in(folder: Path) -> list[int]:
+def peer_pids(folder: Path) -> list[int]:
     """Processes whose command line speaks of this folder."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -49,7 +49,7 @@ def test_after_kills_freezes_cuts_and_lost_disks_every_promise_was_kept(tmp_path
     """And nothing is left behind but what was asked for."""
     kept, drawn = tmp_path / "kept", tmp_path / "run.html"
     options = ["--seconds", "16", "--seed", SEED, "--rate", "30", "-o", "json"]
-    ran = live(tmp_path, *options, "--keep", str(kept), "--html", str(drawn))
+    ran = run_live(tmp_path, *options, "--keep", str(kept), "--html", str(drawn))
     assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
     told = json.loads(ran.stdout)
     assert told["held"]
@@ -61,7 +61,7 @@ def test_after_kills_freezes_cuts_and_lost_disks_every_promise_was_kept(tmp_path
     assert not_met <= {"damage_is_refused", "refused_is_never_applied", "cancelled_stays_cancelled"}, not_met
     assert checks["client_history_is_linearizable"]["verdict"] == "kept"
     assert "No promise was broken" in drawn.read_text("utf-8")
-    assert not peers_in(tmp_path)
+    assert not peer_pids(tmp_path)
     again = [sys.executable, "-m", "quorate.cli", "netsim", "check", str(kept / "history.jsonl")]
     checked = subprocess.run(
         [*again, "--model", "submissions"], capture_output=True, text=True, check=False, env=ENVIRONMENT
@@ -83,24 +83,24 @@ def test_whoever_stops_a_run_leaves_no_process_and_no_folder_behind(tmp_path: Pa
     assert running.stderr is not None
     said = [next(running.stderr), next(running.stderr)]
     assert "frozen" in said[1]
-    assert len(peers_in(tmp_path)) == 3
+    assert len(peer_pids(tmp_path)) == 3
     running.send_signal(number)
     rest = running.communicate(timeout=30)[1]
     assert running.returncode == 130, rest
-    assert not peers_in(tmp_path)
+    assert not peer_pids(tmp_path)
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.soak  # a cut of 20 seconds, a shorter one, and the time to come up and to settle
 @pytest.mark.parametrize("peers", ["3", "5"])
 def test_orders_flow_on_both_sides_of_cuts_and_the_book_balances(tmp_path: Path, peers: str) -> None:
-    ran = live(tmp_path, "--work", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
+    ran = run_live(tmp_path, "--work", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
     assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
     told = json.loads(ran.stdout)
     checks = {row["check"]: row["looked_at"] for row in told["checks"]}
     assert checks["the_book_balances"] > 100
     assert checks["nothing_that_an_island_did_is_untold"] > 10
-    assert not peers_in(tmp_path)
+    assert not peer_pids(tmp_path)
 
 
 def test_what_cannot_be_done_is_refused_in_words_and_nothing_is_started(tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ def test_what_cannot_be_done_is_refused_in_words_and_nothing_is_started(tmp_path
         (["--work", "orders", "--faults", "kill"], "cuts alone"),
         (["--cut", "5"], "--work orders"),
     ):
-        refused = live(tmp_path, *options)
+        refused = run_live(tmp_path, *options)
         assert refused.returncode == 1, options
         assert words in refused.stderr
     assert not list(tmp_path.iterdir())
@@ -124,13 +124,13 @@ def test_what_cannot_be_done_is_refused_in_words_and_nothing_is_started(tmp_path
 def test_with_root_packets_are_really_lost_and_the_machine_is_as_before(tmp_path: Path) -> None:
     """A network namespace for each peer: no address, cable or namespace of the run is left."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
-        refused = live(tmp_path, "--means", "namespaces", "--seconds", "6")
+        refused = run_live(tmp_path, "--means", "namespaces", "--seconds", "6")
         assert refused.returncode == 1
         assert "network namespaces need" in refused.stderr
         return
     before = links_and_namespaces()
     options = ["--means", "namespaces", "--faults", "partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
-    ran = live(tmp_path, *options)
+    ran = run_live(tmp_path, *options)
     assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
     told = json.loads(ran.stdout)
     assert "namespace" in told["means"]
@@ -165,25 +165,27 @@ def drillable(tmp_path: Path) -> Iterator[LiveCluster]:
         cluster.stop()
 
 
-def tasks_of(cluster: LiveCluster) -> list[Any]:
-    status, told = cluster.ask("a", "GET", "/v1/tasks?limit=1000")
+def list_tasks(cluster: LiveCluster) -> list[Any]:
+    status, told = cluster.request("a", "GET", "/v1/tasks?limit=1000")
     assert status == 200, told
     return list(told["tasks"])
 
 
 def test_a_cluster_that_does_not_say_it_may_be_drilled_is_not_touched(cluster: LiveCluster) -> None:
-    refused = live(cluster.folder, "--cluster", str(cluster.file), "--seconds", "5")
+    refused = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
     assert refused.returncode == 1
     assert "`drills.allowed: true`" in refused.stderr
     assert "nothing was done" in refused.stderr
-    assert tasks_of(cluster) == []
+    assert list_tasks(cluster) == []
 
 
 @pytest.mark.slow  # eight seconds of a drill
 def test_a_drill_freezes_one_peer_at_a_time_and_leaves_all_running(drillable: LiveCluster) -> None:
     """The same processes as before, all ready, and nothing but tasks of the namespace `drill`."""
     before = {peer: process.pid for peer, process in drillable.processes.items()}
-    ran = live(drillable.folder, "--cluster", str(drillable.file), "--seconds", "10", "--seed", "5", "-o", "json")
+    ran = run_live(
+        drillable.directory, "--cluster", str(drillable.file), "--seconds", "10", "--seed", "5", "-o", "json"
+    )
     assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
     told = json.loads(ran.stdout)
     (row,) = told["faults"]
@@ -194,7 +196,7 @@ def test_a_drill_freezes_one_peer_at_a_time_and_leaves_all_running(drillable: Li
     assert {peer: process.pid for peer, process in drillable.processes.items()} == before
     assert all(process.poll() is None for process in drillable.processes.values())
     eventually(lambda: all(map(drillable.is_ready, drillable.ids)), 10.0, "all are ready")
-    namespaces = {task["namespace"] for task in tasks_of(drillable)}
+    namespaces = {task["namespace"] for task in list_tasks(drillable)}
     assert namespaces == {"drill"}
 
 
@@ -205,12 +207,12 @@ def test_a_drill_refuses_what_the_file_or_the_state_of_the_cluster_forbids(drill
         (["--faults", "partition"], "cannot be done to a running cluster from outside"),
         (["--keep", "somewhere"], "a drill starts none"),
     ):
-        refused = live(drillable.folder, "--cluster", file, *options)
+        refused = run_live(drillable.directory, "--cluster", file, *options)
         assert refused.returncode == 1
         assert words in refused.stderr, refused.stderr
     drillable.kill("c")
-    refused = live(drillable.folder, "--cluster", file, "--seconds", "5")
+    refused = run_live(drillable.directory, "--cluster", file, "--seconds", "5")
     assert refused.returncode == 1
     assert "peer c" in refused.stderr
     assert "Nothing was done to the cluster" in refused.stderr
-    assert tasks_of(drillable) == []
+    assert list_tasks(drillable) == []

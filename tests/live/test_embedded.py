@@ -27,18 +27,18 @@ class Sites:
         self.cluster = cluster
 
     def start(self, peer: str, program: str = "site") -> None:
-        with (self.cluster.folder / f"{peer}.log").open("ab") as log:
+        with (self.cluster.directory / f"{peer}.log").open("ab") as log:
             command = [sys.executable, "-m", f"examples.embedded.{program}", str(self.cluster.file), peer]
             self.cluster.processes[peer] = subprocess.Popen(
                 command, stdout=log, stderr=log, cwd=ROOT, env={**os.environ}
             )
 
-    def evaluated(self, peer: str) -> int:
+    def evaluation_count(self, peer: str) -> int:
         return self.cluster.log(peer).count("'alarm'")
 
-    def goes_on(self, peer: str) -> None:
-        before = self.evaluated(peer)
-        eventually(lambda: self.evaluated(peer) >= before + 2, 60.0, f"{peer} goes on; its log: {peer}.log")
+    def wait_for_progress(self, peer: str) -> None:
+        before = self.evaluation_count(peer)
+        eventually(lambda: self.evaluation_count(peer) >= before + 2, 60.0, f"{peer} goes on; its log: {peer}.log")
 
 
 @pytest.fixture
@@ -54,15 +54,15 @@ def test_three_programs_with_a_peer_inside_are_a_cluster(sites: Sites) -> None:
     for peer in "abc":
         sites.start(peer)
     for peer in "abc":
-        sites.goes_on(peer)
+        sites.wait_for_progress(peer)
     sites.cluster.kill("b")
-    sites.goes_on("a")
+    sites.wait_for_progress("a")
     sites.start("b")
-    sites.goes_on("b")
+    sites.wait_for_progress("b")
     sites.cluster.signal("c", signal.SIGINT)
-    assert sites.cluster.ended("c") == 0, sites.cluster.log("c")
+    assert sites.cluster.wait_for_exit("c") == 0, sites.cluster.log("c")
     assert "c: stopped" in sites.cluster.log("c")
-    sites.goes_on("a")
+    sites.wait_for_progress("a")
     sites.cluster.kill("b")
     eventually(lambda: "not evaluated" in sites.cluster.log("a"), 60.0, "a alone says that nothing is accepted")
     assert sites.cluster.processes["a"].poll() is None
@@ -74,7 +74,7 @@ def test_a_program_without_asyncio_has_its_peer_on_a_thread(sites: Sites) -> Non
     sites.cluster.ids = ("a",)
     sites.cluster.write_file("")
     sites.start("a", "threaded")
-    assert sites.cluster.ended("a", within_s=60.0) == 0, sites.cluster.log("a")
+    assert sites.cluster.wait_for_exit("a", within_s=60.0) == 0, sites.cluster.log("a")
     last = sites.cluster.log("a").splitlines()
     assert [0, 2, 4, 6, 8, 10, 12, 14, 16, 18] in [ast.literal_eval(line) for line in last if line.startswith("[")]
 
@@ -91,7 +91,7 @@ def test_a_peer_on_a_thread_leaves_the_program_as_it_was(alone: LiveCluster) -> 
         with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
             assert client.submit("builtin.echo", x=1).result(timeout=30) == {"x": 1}
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == handlers
-    eventually(lambda: not ours(), 10.0, f"no thread of ours: {ours()}")
+    eventually(lambda: not quorate_threads(), 10.0, f"no thread of ours: {quorate_threads()}")
     with socket.create_server(("127.0.0.1", alone.http_port["a"])):
         assert True, "the port is free"
 
@@ -112,7 +112,7 @@ def test_the_garbage_of_the_program_is_collected_as_before(alone: LiveCluster) -
         assert gc.get_threshold() == thresholds
 
 
-def ours() -> list[str]:
+def quorate_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("quorate-")]
 
 
@@ -120,7 +120,7 @@ def test_what_keeps_an_embedded_peer_from_starting_is_raised_to_who_starts_it(al
     """On the thread that waits, as it is; nothing stays behind."""
     with socket.create_server(("127.0.0.1", alone.http_port["a"])), pytest.raises(OSError, match="in use"):
         quorate.Peer(alone.file, "a").__enter__()
-    eventually(lambda: not ours(), 10.0, "no thread of ours")
+    eventually(lambda: not quorate_threads(), 10.0, "no thread of ours")
     with pytest.raises(ConfigError, match="not in the list"):
         quorate.Peer(alone.file, "z")
 
@@ -139,6 +139,6 @@ async def test_two_clusters_in_one_program_do_not_know_of_each_other(tmp_path: P
     ):
         handle = await client.submit("builtin.echo", x=1)
         assert await handle.result(timeout=30) == {"x": 1}
-        with pytest.raises(quorate.NotFound):
+        with pytest.raises(quorate.NotFoundError):
             await other.task(handle.id)
         assert (await other.cluster())["cluster"] == "two"

@@ -11,7 +11,7 @@ from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
 
-def times() -> int:
+def kill_count() -> int:
     """How often to kill: more in a soak."""
     return 10 if settings.get_current_profile_name() == "soak" else 2
 
@@ -35,12 +35,12 @@ class Load:
                 if self._stop.is_set():
                     return
                 task = {"handler": "builtin.echo", "args": {"key": key}, "key": key}
-                status, told = self._cluster.ask(peer, "POST", "/v1/tasks", task, timeout_s=5.0)
+                status, told = self._cluster.request(peer, "POST", "/v1/tasks", task, timeout_s=5.0)
                 if status == 201:
                     self.acknowledged[key] = told["id"]
                     break
 
-    def gets_on(self, by: int, within_s: float = 60.0) -> None:
+    def wait_for_progress(self, by: int, within_s: float = 60.0) -> None:
         before = len(self.acknowledged)
         eventually(lambda: len(self.acknowledged) >= before + by, within_s, "the load gets on")
 
@@ -50,11 +50,11 @@ class Load:
             thread.join(30.0)
 
 
-def everything_is_there(cluster: LiveCluster, load: Load) -> None:
+def assert_no_task_lost(cluster: LiveCluster, load: Load) -> None:
     """Every acknowledged task has succeeded, with the answer to its own arguments, on every peer."""
     assert len(set(load.acknowledged.values())) == len(load.acknowledged)
     for peer in cluster.ids:
-        told = cluster.ends_of(peer, load.acknowledged.values())
+        told = cluster.wait_for_tasks(peer, load.acknowledged.values())
         for key, task in load.acknowledged.items():
             line = told[task]
             assert line.get("state") == "succeeded", f"{key} was acknowledged; {peer} tells {line}"
@@ -66,16 +66,16 @@ def everything_is_there(cluster: LiveCluster, load: Load) -> None:
 def test_killing_the_leader_under_load_loses_nothing_acknowledged(cluster: LiveCluster) -> None:
     """Again and again; the killed peer comes back by itself and answers for everything."""
     load = Load(cluster)
-    for _ in range(times()):
-        load.gets_on(by=50)
+    for _ in range(kill_count()):
+        load.wait_for_progress(by=50)
         leader = cluster.leader()
         assert leader is not None
         cluster.kill(leader)
-        load.gets_on(by=20)
+        load.wait_for_progress(by=20)
         cluster.start(leader)
         cluster.wait_until_ready(leader)
     load.stop()
-    everything_is_there(cluster, load)
+    assert_no_task_lost(cluster, load)
 
 
 @pytest.mark.slow  # each time all three have to start and elect
@@ -83,13 +83,13 @@ def test_killing_the_leader_under_load_loses_nothing_acknowledged(cluster: LiveC
 def test_killing_all_three_in_the_same_instant_loses_nothing_acknowledged(cluster: LiveCluster) -> None:
     """Again and again. No peer is left to remember: what comes back comes from the disks."""
     load = Load(cluster)
-    for _ in range(times()):
-        load.gets_on(by=50)
+    for _ in range(kill_count()):
+        load.wait_for_progress(by=50)
         cluster.kill(*cluster.ids)
         cluster.start()
         cluster.wait_until_ready()
     load.stop()
-    everything_is_there(cluster, load)
+    assert_no_task_lost(cluster, load)
 
 
 def test_a_peer_without_a_majority_answers_503_within_the_deadline_of_the_request(cluster: LiveCluster) -> None:
@@ -99,10 +99,10 @@ def test_a_peer_without_a_majority_answers_503_within_the_deadline_of_the_reques
 
     def refused() -> bool:
         began = time.monotonic()
-        status, told = cluster.ask("a", "POST", "/v1/tasks", task, timeout_s=20.0)
+        status, told = cluster.request("a", "POST", "/v1/tasks", task, timeout_s=20.0)
         assert time.monotonic() - began < 13.0, "the deadline of a request is 10 s"
         return status == 503 and told["outcome"] == "refused"
 
     eventually(refused, 60.0, "503 with outcome refused")
-    assert cluster.ask("a", "GET", "/livez")[0] == 200
-    assert cluster.ask("a", "GET", "/readyz")[0] == 503
+    assert cluster.request("a", "GET", "/livez")[0] == 200
+    assert cluster.request("a", "GET", "/readyz")[0] == 503

@@ -14,21 +14,21 @@ import pytest
 
 import quorate
 from examples.guide.locks import add, balance, create
-from quorate.coordination.wanted import this_task
+from quorate.client.coordination.specs import task_owner
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 
-SOON_S = 60.0
+TIMEOUT_S = 60.0
 TTL_S = 2.0
 HOLD_S = 300
 """Longer than all peers are away."""
 MANY = 40
 VERY_MANY = 10_000
-TURNS_S = 20
+MIN_GRANTS_PER_S = 20
 """So many are served in a second at least, on a machine that is busy otherwise."""
 
 
-def told(writer: "subprocess.Popen[str]") -> Any:
+def read_report(writer: "subprocess.Popen[str]") -> Any:
     assert writer.stdout is not None
     return json.loads(writer.stdout.readline())
 
@@ -45,11 +45,11 @@ def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster
     ):
 
         def stand(client: quorate.Client, name: str) -> None:
-            with client.lock("door", ttl=30, wait=SOON_S):
+            with client.lock("door", ttl=30, wait=TIMEOUT_S):
                 order.append(name)
 
         def waiting(count: int) -> None:
-            eventually(lambda: holder.lock("door").info().waiting == count, SOON_S, f"{count} in line")
+            eventually(lambda: holder.lock("door").info().waiting == count, TIMEOUT_S, f"{count} in line")
 
         with holder.lock("door", ttl=30):
             waits = [pool.submit(stand, first, "first")]
@@ -59,7 +59,7 @@ def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster
             cluster.kill("b")
             waiting(2)
         for wait in waits:
-            wait.result(SOON_S)
+            wait.result(TIMEOUT_S)
     assert order == ["first", "second"]
 
 
@@ -69,7 +69,7 @@ async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_
 ) -> None:
     """Each holder has a session of its own. Who waits keeps his place, and nobody gets in beside another."""
     orders = [[cluster.url(peer) for peer in order] for order in ("abc", "bca", "cab")]
-    clients = [quorate.AsyncClient(order, timeout=SOON_S, connect_timeout=SOON_S) for order in orders]
+    clients = [quorate.AsyncClient(order, timeout=TIMEOUT_S, connect_timeout=TIMEOUT_S) for order in orders]
     served: list[str] = []
     inside = 0
 
@@ -78,7 +78,7 @@ async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_
         async with client.lock("door", ttl=HOLD_S):
             inside += 1
             assert inside == 1
-            served.append(this_task())
+            served.append(task_owner())
             await asyncio.sleep(0)
             inside -= 1
 
@@ -92,7 +92,7 @@ async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_
     own = [clients[n % 3].lock(f"own {n}", ttl=HOLD_S + n / 1_000) for n in range(MANY)]
     held = await asyncio.gather(*[lock.acquire() for lock in own])
     waits = [asyncio.create_task(stand(clients[number % 3])) for number in range(waiters)]
-    await eventually_async(all_stand, SOON_S)
+    await eventually_async(all_stand, TIMEOUT_S)
     before = await line()
     cluster.kill("a", "b", "c")
     cluster.start()
@@ -101,7 +101,7 @@ async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_
     assert [(await lock.info()).holders[0].fence for lock in own] == [one.fence for one in held]
     assert not any(one.lost for one in held)
     await grant.release()
-    await asyncio.wait_for(asyncio.gather(*waits), SOON_S + waiters / TURNS_S)
+    await asyncio.wait_for(asyncio.gather(*waits), TIMEOUT_S + waiters / MIN_GRANTS_PER_S)
     assert len(served) == len({*served}) == waiters
     assert served[: len(before)] == before, "of a long line the first hundred are told"
     await asyncio.gather(*[one.release() for one in held])  # raises Lost if another may have had it
@@ -121,7 +121,7 @@ def test_a_holder_frozen_for_longer_than_its_ttl_knows_it_at_once_and_its_write_
         quorate.Client(endpoints) as client,
     ):
         try:
-            first = told(writer)
+            first = read_report(writer)
             assert first["accepted"]
             writer.send_signal(signal.SIGSTOP)
             frozen_at = time.monotonic()
@@ -133,7 +133,7 @@ def test_a_holder_frozen_for_longer_than_its_ttl_knows_it_at_once_and_its_write_
                 writer.stdin.write("\n")
                 writer.stdin.flush()
                 writer.send_signal(signal.SIGCONT)
-                assert told(writer) == {"lost": True, "accepted": False}
+                assert read_report(writer) == {"lost": True, "accepted": False}
         finally:
             writer.kill()
     assert balance(ledger) == 11

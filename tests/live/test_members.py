@@ -8,12 +8,12 @@ import subprocess
 import sys
 from typing import Any
 
-from quorate.netsim.live.ports import free_ports
-from tests.live.processes import ROOT, UP_WITHIN_S, LiveCluster
+from quorate.netsim.live.network.ports import free_ports
+from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
 
-def typed(cluster: LiveCluster, at: str, *words: str) -> str:
+def run_cli(cluster: LiveCluster, at: str, *words: str) -> str:
     """`quorate ...`, asked of that peer."""
     env = {**os.environ, "PYTHONPATH": str(ROOT), "QUORATE_ENDPOINTS": cluster.url(at), "QUORATE_TIMEOUT": "30"}
     done = subprocess.run(
@@ -28,7 +28,7 @@ def join(cluster: LiveCluster, peer: str) -> None:
     theirs, file = cluster.file.read_bytes(), cluster.file
     cluster.raft_port[peer], cluster.http_port[peer] = free_ports(2)
     cluster.ids = (*cluster.ids, peer)
-    cluster.file = cluster.folder / f"{peer}.yaml"
+    cluster.file = cluster.directory / f"{peer}.yaml"
     cluster.write_file("")
     cluster.start(peer)
     cluster.file = file
@@ -36,33 +36,37 @@ def join(cluster: LiveCluster, peer: str) -> None:
 
 
 def roles(cluster: LiveCluster, at: str) -> dict[str, Any]:
-    status, view = cluster.ask(at, "GET", "/v1/cluster")
+    status, view = cluster.request(at, "GET", "/v1/cluster")
     return {member["id"]: member["role"] for member in view["peers"]} if status == 200 else {}
 
 
 def test_a_peer_is_replaced_while_the_cluster_runs_and_all_of_it_moves(cluster: LiveCluster) -> None:
-    first = cluster.submitted("a", "builtin.echo", args={"n": 1})
+    first = cluster.submit("a", "builtin.echo", args={"n": 1})
     join(cluster, "d")
-    eventually(lambda: b"members add d" in (cluster.ask("d", "GET", "/readyz")[1] or b""), UP_WITHIN_S, "it waits")
+    eventually(
+        lambda: b"members add d" in (cluster.request("d", "GET", "/readyz")[1] or b""), START_TIMEOUT_S, "it waits"
+    )
     assert re.search("'d' is not a member of this cluster", cluster.log("d")), "it was told why"
 
     follower = next(peer for peer in "abc" if peer != cluster.leader())
-    assert "learner" in typed(cluster, follower, "members", "add", "d")
-    eventually(lambda: roles(cluster, "a").get("d") == "voter", UP_WITHIN_S, "it has learned and votes")
+    assert "learner" in run_cli(cluster, follower, "members", "add", "d")
+    eventually(lambda: roles(cluster, "a").get("d") == "voter", START_TIMEOUT_S, "it has learned and votes")
     cluster.wait_until_ready("d")
-    assert cluster.end_of("d", first)["result"] == {"n": 1}
+    assert cluster.wait_for_task("d", first)["result"] == {"n": 1}
 
     old = cluster.leader()
     assert old is not None
     left = [peer for peer in cluster.ids if peer != old]
-    typed(cluster, left[0], "members", "remove", old)
-    eventually(lambda: b"removed from this cluster" in (cluster.ask(old, "GET", "/readyz")[1] or b""), 30.0, "it knows")
+    run_cli(cluster, left[0], "members", "remove", old)
+    eventually(
+        lambda: b"removed from this cluster" in (cluster.request(old, "GET", "/readyz")[1] or b""), 30.0, "it knows"
+    )
     eventually(lambda: f"{old!r} was removed from this cluster" in cluster.log(old), 30.0, "its log says so too")
     cluster.kill(old)
     cluster.wait_until_ready(*left)
     assert set(roles(cluster, left[0])) == set(left)
-    second = cluster.submitted("d", "builtin.echo", args={"n": 2})
-    cluster.end_of(left[0], second)
+    second = cluster.submit("d", "builtin.echo", args={"n": 2})
+    cluster.wait_for_task(left[0], second)
 
     cluster.kill(*left)
     cluster.ids = tuple(left)
@@ -72,6 +76,6 @@ def test_a_peer_is_replaced_while_the_cluster_runs_and_all_of_it_moves(cluster: 
     cluster.start()
     cluster.wait_until_ready()
     for task in (first, second):
-        assert cluster.end_of("d", task)["state"] == "succeeded"
-    third = cluster.submitted("d", "builtin.echo", args={"n": 3})
-    cluster.end_of(left[0], third)
+        assert cluster.wait_for_task("d", task)["state"] == "succeeded"
+    third = cluster.submit("d", "builtin.echo", args={"n": 3})
+    cluster.wait_for_task(left[0], third)

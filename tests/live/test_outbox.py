@@ -7,20 +7,20 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.loop_thread import LoopThread
-from quorate.netsim.live.links import Links, both_ways
-from quorate.netsim.live.proxy import Hold
+from quorate.client.transport.loop_thread import LoopThread
+from quorate.netsim.live.network.links import ProxyMesh, both_directions
+from quorate.netsim.live.network.proxy import HoldTraffic
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
 
-class Linked(LiveCluster):
+class ProxiedCluster(LiveCluster):
     """Every peer finds the others behind links that can be cut."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self.loop = LoopThread("links")
-        self.links = Links(self.raft_port)
+        self.links = ProxyMesh(self.raft_port)
         self.loop.run(self.links.open())
         for peer in self.ids:
             text = self.file.read_text()
@@ -33,12 +33,12 @@ class Linked(LiveCluster):
             self.file_of(peer).write_text(text)
 
     def file_of(self, peer: str) -> Path:
-        return self.folder / f"{peer}.yaml"
+        return self.directory / f"{peer}.yaml"
 
 
 @pytest.fixture
-def linked(tmp_path: Path) -> Iterator[Linked]:
-    cluster = Linked(tmp_path)
+def linked(tmp_path: Path) -> Iterator[ProxiedCluster]:
+    cluster = ProxiedCluster(tmp_path)
     cluster.start()
     try:
         cluster.wait_until_ready()
@@ -48,14 +48,14 @@ def linked(tmp_path: Path) -> Iterator[Linked]:
         cluster.loop.stop(cluster.links.close)
 
 
-def is_taken(site: quorate.Client, number: int) -> bool:
+def is_delivered(site: quorate.Client, number: int) -> bool:
     return site.outbox.get(number).state == "taken"
 
 
 @pytest.mark.slow  # three peers start, one is cut off, dies, comes back and is on an island again
-def test_a_site_that_is_cut_off_works_on_and_the_cluster_has_all_of_it_afterwards(linked: Linked) -> None:
+def test_a_site_that_is_cut_off_works_on_and_the_cluster_has_all_of_it_afterwards(linked: ProxiedCluster) -> None:
     """Also when its peer is killed itself meanwhile."""
-    cut = linked.loop.run(linked.links.lay(both_ways("c", "ab"), Hold()))
+    cut = linked.loop.run(linked.links.add_rule(both_directions("c", "ab"), HoldTraffic()))
     with quorate.Client([f"127.0.0.1:{linked.http_port['c']}"], timeout=60) as site:
         eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "it says that it is cut off")
         waits = site.outbox.put({"handler": "builtin.echo", "args": {"order": 1}})
@@ -64,13 +64,13 @@ def test_a_site_that_is_cut_off_works_on_and_the_cluster_has_all_of_it_afterward
         eventually(lambda: bool(site.outbox.get(runs.number).done), 30, "it has run there")
         linked.kill("c")
         linked.start("c")
-        eventually(lambda: linked.ask("c", "GET", "/livez")[0] == 200, 60, "it is back")
+        eventually(lambda: linked.request("c", "GET", "/livez")[0] == 200, 60, "it is back")
         (done,) = site.outbox.get(runs.number).done
         assert (done.peer, done.result) == ("c", {"order": 2})
-        linked.loop.run(linked.links.lift(cut))
+        linked.loop.run(linked.links.remove_rules(cut))
         for letter, order in ((waits, 1), (runs, 2)):
-            eventually(partial(is_taken, site, letter.number), 60, "the cluster has it")
+            eventually(partial(is_delivered, site, letter.number), 60, "the cluster has it")
             (task,) = site.outbox.get(letter.number).became
-            ended = linked.end_of("c", task)
+            ended = linked.wait_for_task("c", task)
             assert (ended["result"], ended["attempt"]) == ({"order": order}, 1)
         assert site.island == ()

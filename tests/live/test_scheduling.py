@@ -57,17 +57,17 @@ def long(steps):
         ctx.checkpoint(step + 1)
     return first
 """
-MORE = "modules: [mine]\ntimeouts: {session_ttl_s: 4}\n"
+EXTRA_CONFIG = "modules: [mine]\ntimeouts: {session_ttl_s: 4}\n"
 STEPS = 3
 LONG_STEPS = 60
-AT_ONCE = 2
+MAX_CONCURRENT = 2
 THROTTLED = 30
 
 
 @pytest.fixture
 def peers(tmp_path: Path) -> Iterator[LiveCluster]:
     (tmp_path / "mine.py").write_text(HANDLERS)
-    cluster = LiveCluster(tmp_path, more=MORE)
+    cluster = LiveCluster(tmp_path, more=EXTRA_CONFIG)
     cluster.start(env={"EFFECTS": str(tmp_path / "effects")})
     try:
         cluster.wait_until_ready()
@@ -76,47 +76,47 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
         cluster.stop()
 
 
-class Killed:
+class PeerKiller:
     """When each process died that was killed, by its number."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self._cluster = cluster
-        self.at: dict[int, float] = {}
+        self.killed_at: dict[int, float] = {}
 
     def kill(self, peer: str) -> None:
         process = self._cluster.processes[peer]
         self._cluster.kill(peer)
-        self.at[process.pid] = time.monotonic()
+        self.killed_at[process.pid] = time.monotonic()
 
-    def bring_back(self, peer: str) -> None:
-        self._cluster.start(peer, env={"EFFECTS": str(self._cluster.folder / "effects")})
+    def restart(self, peer: str) -> None:
+        self._cluster.start(peer, env={"EFFECTS": str(self._cluster.directory / "effects")})
         self._cluster.wait_until_ready(peer)
 
 
 def effects(cluster: LiveCluster, *kinds: str) -> list[Any]:
-    file = cluster.folder / "effects"
+    file = cluster.directory / "effects"
     lines = map(json.loads, file.read_text().splitlines()) if file.exists() else ()
     return [line for line in lines if line["kind"] in kinds]
 
 
-def saga(cluster: LiveCluster, name: str, *last: object) -> str:
+def submit_saga(cluster: LiveCluster, name: str, *last: object) -> str:
     """Its id. Steps that each can be undone, then those."""
     steps: list[object] = []
     for step in range(STEPS):
         args = {"saga": name, "step": step}
         undo = {"handler": "mine.unbook", "args": args}
         steps.append({"handler": "mine.book", "args": args, "ref": f"s{step}", "compensate": undo})
-    status, told = cluster.ask("a", "POST", "/v1/groups", {"mode": "saga", "steps": [*steps, *last], "key": name})
+    status, told = cluster.request("a", "POST", "/v1/groups", {"mode": "saga", "steps": [*steps, *last], "key": name})
     assert status == 201, told
     return str(told["id"])
 
 
-def outcome(cluster: LiveCluster, group: str) -> str:
+def wait_for_outcome(cluster: LiveCluster, group: str) -> str:
     seen: dict[str, Any] = {}
 
     def has_ended() -> bool:
         for peer in cluster.ids:
-            status, told = cluster.ask(peer, "GET", f"/v1/groups/{group}", timeout_s=5.0)
+            status, told = cluster.request(peer, "GET", f"/v1/groups/{group}", timeout_s=5.0)
             if status == 200 and told["outcome"]:
                 seen.update(told)
                 return True
@@ -129,57 +129,57 @@ def outcome(cluster: LiveCluster, group: str) -> str:
 @pytest.mark.slow  # two peers die, sessions have to run out, one peer starts again
 @pytest.mark.timeout(150)
 def test_what_is_scheduled_keeps_its_promises_while_the_leader_and_another_peer_are_killed(peers: LiveCluster) -> None:
-    killed = Killed(peers)
+    killed = PeerKiller(peers)
     rule = {"rule": "every 1s", "overlap": "allow", "catch_up": "all", "task": {"handler": "mine.tick"}}
-    assert peers.ask("a", "PUT", "/v1/schedules/ticking", rule)[0] == 201
-    long = peers.submitted("b", "mine.long", args={"steps": LONG_STEPS})
-    throttle = {"key": "k", "running": AT_ONCE}
-    alone = [peers.submitted("c", "mine.alone", throttle=throttle, key=f"alone-{n}") for n in range(THROTTLED)]
-    good, bad = saga(peers, "good"), saga(peers, "bad", {"handler": "mine.refuse"})
+    assert peers.request("a", "PUT", "/v1/schedules/ticking", rule)[0] == 201
+    long = peers.submit("b", "mine.long", args={"steps": LONG_STEPS})
+    throttle = {"key": "k", "running": MAX_CONCURRENT}
+    alone = [peers.submit("c", "mine.alone", throttle=throttle, key=f"alone-{n}") for n in range(THROTTLED)]
+    good, bad = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
     eventually(lambda: effects(peers, "booked") and effects(peers, "tick"), 15.0, "everything is under way")
 
     leader = peers.leader()
     assert leader is not None
     killed.kill(leader)
     others = [peer for peer in peers.ids if peer != leader]
-    eventually(lambda: peers.ask(others[0], "GET", "/readyz")[0] == 200, 20.0, "another peer leads")
-    killed.bring_back(leader)
+    eventually(lambda: peers.request(others[0], "GET", "/readyz")[0] == 200, 20.0, "another peer leads")
+    killed.restart(leader)
     runs_long = effects(peers, "long")[-1]["pid"]
     second = next((peer for peer in others if peers.processes[peer].pid == runs_long), others[0])
     killed.kill(second)
 
     asked = next(peer for peer in others if peer != second)
-    ends = peers.ends_of(asked, [long, *alone])
+    ends = peers.wait_for_tasks(asked, [long, *alone])
     assert {told["state"] for told in ends.values()} == {"succeeded"}, ends
-    assert (outcome(peers, good), outcome(peers, bad)) == ("done", "undone")
+    assert (wait_for_outcome(peers, good), wait_for_outcome(peers, bad)) == ("done", "undone")
     assert ends[long]["attempt"] > 1
     assert ends[long]["result"] > 0, "it began again from nothing"
-    sagas_are_balanced(peers)
-    each_occasion_has_one_task(peers, asked)
-    the_throttle_holds(peers, killed)
+    assert_sagas_balanced(peers)
+    assert_one_task_per_occurrence(peers, asked)
+    assert_throttle_respected(peers, killed)
 
 
-def sagas_are_balanced(cluster: LiveCluster) -> None:
+def assert_sagas_balanced(cluster: LiveCluster) -> None:
     done = {(one["saga"], one["step"]) for one in effects(cluster, "booked")}
     undone = {(one["saga"], one["step"]) for one in effects(cluster, "unbooked")}
     assert done == {(name, step) for name in ("good", "bad") for step in range(STEPS)}
     assert undone == {("bad", step) for step in range(STEPS)}
 
 
-def each_occasion_has_one_task(cluster: LiveCluster, peer: str) -> None:
-    ticks = cluster.ends_of(peer, sorted({one["task"] for one in effects(cluster, "tick")}))
+def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
+    ticks = cluster.wait_for_tasks(peer, sorted({one["task"] for one in effects(cluster, "tick")}))
     occasions = Counter(told["occasion"] for told in ticks.values())
     assert len(occasions) >= 5
     assert set(occasions.values()) == {1}, "an occasion has two tasks"
 
 
-def the_throttle_holds(cluster: LiveCluster, killed: Killed) -> None:
+def assert_throttle_respected(cluster: LiveCluster, killed: PeerKiller) -> None:
     """What has begun and not ended was over when its process died."""
     over = {(one["task"], one["fence"]): one["at"] for one in effects(cluster, "over")}
     spans = []
     for one in effects(cluster, "begun"):
-        ended_at = over.get((one["task"], one["fence"])) or killed.at[one["pid"]]
+        ended_at = over.get((one["task"], one["fence"])) or killed.killed_at[one["pid"]]
         spans.append((one["at"], ended_at))
     changes = sorted([(begun, 1) for begun, _ in spans] + [(ended, -1) for _, ended in spans])
     most = max(itertools.accumulate(change for _, change in changes))
-    assert most == AT_ONCE, f"{most} ran at once"
+    assert most == MAX_CONCURRENT, f"{most} ran at once"

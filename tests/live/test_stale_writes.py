@@ -18,7 +18,7 @@ from quorate.guards import sql
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
-SOON_S = 60.0
+TIMEOUT_S = 60.0
 LOCKED_S = 0.5
 
 
@@ -32,11 +32,11 @@ class Ledger:
                 database.execute(f"CREATE TABLE {table} {columns}")
 
     def _rows(self, query: str) -> list[tuple[int, int]]:
-        with closing(sqlite3.connect(self.path, timeout=SOON_S)) as database:
+        with closing(sqlite3.connect(self.path, timeout=TIMEOUT_S)) as database:
             return database.execute(query).fetchall()
 
     @property
-    def refused(self) -> list[int]:
+    def rejected(self) -> list[int]:
         """The process of each write that was not taken."""
         return [pid for _, pid in self._rows("SELECT fence, pid FROM refused ORDER BY number")]
 
@@ -52,7 +52,7 @@ class Ledger:
         fences = [fence for fence, _ in self._rows("SELECT fence, pid FROM ledger ORDER BY number")]
         return sum(fence < highest for fence, highest in zip(fences, accumulate(fences, max), strict=True))
 
-    def is_free(self) -> bool:
+    def is_unlocked(self) -> bool:
         """Nobody was frozen within a write."""
         with closing(sqlite3.connect(self.path, timeout=LOCKED_S, isolation_level=None)) as database:
             try:
@@ -62,12 +62,12 @@ class Ledger:
             return True
 
 
-class Field:
+class StandbyGroup:
     """Three candidates, of which one writes."""
 
     def __init__(self, cluster: LiveCluster, ledger: Ledger, how: str) -> None:
         endpoints = ",".join(map(cluster.url, cluster.ids))
-        self._command = [sys.executable, "-m", "tests.live.careless_candidate", endpoints, str(ledger.path), how]
+        self._command = [sys.executable, "-m", "tests.live.naive_standby", endpoints, str(ledger.path), how]
         self._ledger = ledger
         self._candidates: dict[int, subprocess.Popen[bytes]] = {}
         for _ in range(3):
@@ -82,37 +82,37 @@ class Field:
             candidate.kill()
             candidate.wait()
 
-    def bearer(self) -> subprocess.Popen[bytes]:
-        eventually(lambda: self._ledger.last[0], SOON_S, "a first write")
+    def active_process(self) -> subprocess.Popen[bytes]:
+        eventually(lambda: self._ledger.last[0], TIMEOUT_S, "a first write")
         return self._candidates[self._ledger.last[1]]
 
-    def another_writes(self, after: int) -> None:
-        eventually(lambda: self._ledger.last[0] > after, SOON_S, f"a write with a fence above {after}")
+    def wait_for_takeover(self, after: int) -> None:
+        eventually(lambda: self._ledger.last[0] > after, TIMEOUT_S, f"a write with a fence above {after}")
 
     @contextmanager
-    def frozen_bearer(self) -> Iterator[int]:
+    def freeze_active(self) -> Iterator[int]:
         """For longer than its session lives: until another has written. Gives its process id."""
-        bearer, fence = self.bearer(), self._ledger.last[0]
+        bearer, fence = self.active_process(), self._ledger.last[0]
         while True:
             bearer.send_signal(signal.SIGSTOP)
-            if self._ledger.is_free():
+            if self._ledger.is_unlocked():
                 break
             bearer.send_signal(signal.SIGCONT)
         try:
-            self.another_writes(fence)
+            self.wait_for_takeover(fence)
             yield bearer.pid
         finally:
             bearer.send_signal(signal.SIGCONT)
 
-    def a_late_write_is_refused(self) -> None:
-        with self.frozen_bearer() as late:
-            before = self._ledger.refused.count(late)
-        eventually(lambda: self._ledger.refused.count(late) > before, SOON_S, "the write of who was thawed")
+    def assert_stale_write_rejected(self) -> None:
+        with self.freeze_active() as late:
+            before = self._ledger.rejected.count(late)
+        eventually(lambda: self._ledger.rejected.count(late) > before, TIMEOUT_S, "the write of who was thawed")
 
-    def killed_bearer(self) -> None:
-        bearer, fence = self.bearer(), self._ledger.last[0]
+    def kill_active(self) -> None:
+        bearer, fence = self.active_process(), self._ledger.last[0]
         bearer.kill()
-        self.another_writes(fence)
+        self.wait_for_takeover(fence)
         self.start()
 
 
@@ -122,9 +122,9 @@ def opened() -> Iterator[ExitStack]:
         yield stack
 
 
-def a_field(opened: ExitStack, cluster: LiveCluster, folder: Path, how: str) -> tuple[Ledger, Field]:
+def start_standbys(opened: ExitStack, cluster: LiveCluster, folder: Path, how: str) -> tuple[Ledger, StandbyGroup]:
     ledger = Ledger(folder / "ledger.db")
-    field = Field(cluster, ledger, how)
+    field = StandbyGroup(cluster, ledger, how)
     opened.callback(field.close)
     return ledger, field
 
@@ -132,18 +132,18 @@ def a_field(opened: ExitStack, cluster: LiveCluster, folder: Path, how: str) -> 
 def test_no_stale_write_is_taken_though_each_frozen_holder_tries_one(
     shared: LiveCluster, tmp_path: Path, opened: ExitStack
 ) -> None:
-    ledger, field = a_field(opened, shared, tmp_path, "guarded")
+    ledger, field = start_standbys(opened, shared, tmp_path, "guarded")
     for _ in range(2):
-        field.a_late_write_is_refused()
-        field.killed_bearer()
+        field.assert_stale_write_rejected()
+        field.kill_active()
     leader = shared.leader()
     assert leader is not None
     shared.signal(leader, signal.SIGSTOP)  # and now a whole machine, the one that leads the cluster
     try:
-        field.a_late_write_is_refused()
+        field.assert_stale_write_rejected()
     finally:
         shared.signal(leader, signal.SIGCONT)
-    assert len(ledger.refused) >= 3
+    assert len(ledger.rejected) >= 3
     assert ledger.stale == 0
 
 
@@ -151,7 +151,7 @@ def test_without_the_guard_the_same_holders_spoil_the_ledger(
     shared: LiveCluster, tmp_path: Path, opened: ExitStack
 ) -> None:
     """So the test above looks at something that happens."""
-    ledger, field = a_field(opened, shared, tmp_path, "unguarded")
-    with field.frozen_bearer():
+    ledger, field = start_standbys(opened, shared, tmp_path, "unguarded")
+    with field.freeze_active():
         assert ledger.stale == 0
-    eventually(lambda: ledger.stale, SOON_S, "a stale write")
+    eventually(lambda: ledger.stale, TIMEOUT_S, "a stale write")

@@ -13,8 +13,8 @@ import quorate
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
-SOON_S = 60.0
-SAYS_AND_WAITS = "import os, time; print(os.environ['QUORATE_FENCE'], flush=True); time.sleep(600)"
+TIMEOUT_S = 60.0
+PRINT_FENCE_AND_SLEEP = "import os, time; print(os.environ['QUORATE_FENCE'], flush=True); time.sleep(600)"
 
 
 class Candidates:
@@ -32,7 +32,7 @@ class Candidates:
         return candidate
 
     @property
-    def standing(self) -> tuple[int, int]:
+    def election_state(self) -> tuple[int, int]:
         """The fence of the one that is active, 0 if there is none; and how many wait."""
         with quorate.Client(self._environment["QUORATE_ENDPOINTS"]) as client:
             info = client.election("billing/invoices").info()
@@ -40,7 +40,7 @@ class Candidates:
 
     def status(self) -> list[dict[str, object]]:
         asking = self.start("billing", "invoices", "--status", "-o", "json")
-        said, _ = asking.communicate(timeout=SOON_S)
+        said, _ = asking.communicate(timeout=TIMEOUT_S)
         return list(json.loads(said))
 
     def close(self) -> None:
@@ -61,8 +61,14 @@ def test_one_of_three_runs_the_command_and_another_does_when_it_was_killed(
 ) -> None:
     file = tmp_path / "standby.yaml"
     file.write_text("group_id: billing\ntask_id: invoices\nliveness_check_interval: 2\n")
-    started = [candidates.start("--settings", str(file), "--", sys.executable, "-c", SAYS_AND_WAITS) for _ in range(3)]
-    eventually(lambda: candidates.standing[0] and candidates.standing[1] == 2, SOON_S, "one that runs, two that wait")
+    started = [
+        candidates.start("--settings", str(file), "--", sys.executable, "-c", PRINT_FENCE_AND_SLEEP) for _ in range(3)
+    ]
+    eventually(
+        lambda: candidates.election_state[0] and candidates.election_state[1] == 2,
+        TIMEOUT_S,
+        "one that runs, two that wait",
+    )
     active, *waiting = candidates.status()
     assert [active["state"], *(one["state"] for one in waiting)] == ["active", "waiting", "waiting"]
     bearer = next(one for one in started if f":{one.pid} " in str(active["candidate"]))
@@ -70,7 +76,7 @@ def test_one_of_three_runs_the_command_and_another_does_when_it_was_killed(
     # On a busy machine the token may have moved on, and come back, before anybody looked.
     assert str(active["fence"]) in (line.strip() for line in bearer.stdout)
     bearer.kill()
-    eventually(lambda: candidates.standing[0] > int(str(active["fence"])), SOON_S, "another that runs")
+    eventually(lambda: candidates.election_state[0] > int(str(active["fence"])), TIMEOUT_S, "another that runs")
     assert candidates.status()[0]["candidate"] in {one["candidate"] for one in waiting}
 
 
@@ -89,6 +95,6 @@ def test_a_candidate_ends_as_its_command_does_or_says_what_is_wrong(
     candidates: Candidates, arguments: list[str], code: int, said: str
 ) -> None:
     candidate = candidates.start(*arguments)
-    _, errors = candidate.communicate(timeout=SOON_S)
+    _, errors = candidate.communicate(timeout=TIMEOUT_S)
     assert said in errors
     assert candidate.returncode == code, errors

@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from quorate.consensus.frames import Hello
-from quorate.node.transport.greeting import greeting
-from tests.live.processes import ROOT, UP_WITHIN_S, LiveCluster
+from quorate.consensus.protocol.messages import Hello
+from quorate.node.transport.handshake import encode_hello
+from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
 CLOSED = "(?i)reset|closed|alert|eof|broken pipe"
@@ -39,12 +39,14 @@ class TlsCluster(LiveCluster):
         return f"https://127.0.0.1:{self.http_port[peer]}"
 
     def context(self, holder: str | None) -> ssl.SSLContext:
-        return context(self.folder / "certs", holder, self.folder / "certs" / "ca.pem")
+        return context(self.directory / "certs", holder, self.directory / "certs" / "ca.pem")
 
-    def ask(self, peer: str, method: str, path: str, body: object = None, timeout_s: float = 15.0) -> tuple[int, Any]:
-        return self.ask_as("admin", peer, method, path, body, timeout_s)
+    def request(
+        self, peer: str, method: str, path: str, body: object = None, timeout_s: float = 15.0
+    ) -> tuple[int, Any]:
+        return self.request_as("admin", peer, method, path, body, timeout_s)
 
-    def ask_as(
+    def request_as(
         self, holder: str | None, peer: str, method: str, path: str, body: object = None, timeout_s: float = 15.0
     ) -> tuple[int, Any]:
         """As `LiveCluster.ask`. holder: whose certificate is shown, None: nobody's."""
@@ -53,15 +55,15 @@ class TlsCluster(LiveCluster):
         request = urllib.request.Request(self.url(peer) + path, data, headers, method=method)
         try:
             with urllib.request.urlopen(request, timeout=timeout_s, context=self.context(holder)) as answer:
-                return answer.status, decoded(answer.read())
+                return answer.status, decode(answer.read())
         except urllib.error.HTTPError as error:
             with error:
-                return error.code, decoded(error.read())
+                return error.code, decode(error.read())
         except OSError:
             return 0, None
 
 
-def decoded(body: bytes) -> Any:
+def decode(body: bytes) -> Any:
     try:
         return json.loads(body)
     except ValueError:
@@ -99,7 +101,7 @@ def foreign(tmp_path_factory: pytest.TempPathFactory, secured: TlsCluster) -> Pa
 
 
 def test_a_client_with_a_certificate_is_served_under_its_name(secured: TlsCluster) -> None:
-    told = secured.end_of("b", secured.submitted("a", "builtin.echo", args={"x": 1}))
+    told = secured.wait_for_task("b", secured.submit("a", "builtin.echo", args={"x": 1}))
     assert (told["state"], told["principal"]) == ("succeeded", "client/admin")
 
 
@@ -110,8 +112,8 @@ def test_the_command_finds_addresses_and_certificates_in_the_cluster_file(secure
 
 
 def test_without_a_certificate_nothing_is_served(secured: TlsCluster) -> None:
-    assert secured.ask_as(None, "a", "POST", "/v1/tasks", {"handler": "builtin.noop"})[0] in (0, 401)
-    assert secured.ask_as(None, "a", "GET", "/v1/tasks")[0] in (0, 401)
+    assert secured.request_as(None, "a", "POST", "/v1/tasks", {"handler": "builtin.noop"})[0] in (0, 401)
+    assert secured.request_as(None, "a", "GET", "/v1/tasks")[0] in (0, 401)
 
 
 def test_without_tls_nothing_is_served(secured: TlsCluster) -> None:
@@ -124,16 +126,16 @@ def test_a_certificate_of_another_authority_is_refused_though_the_names_are_righ
     secured: TlsCluster, foreign: Path
 ) -> None:
     """On both ports."""
-    stranger = context(foreign, "admin", secured.folder / "certs" / "ca.pem")
+    stranger = context(foreign, "admin", secured.directory / "certs" / "ca.pem")
     with pytest.raises(OSError, match=CLOSED):
         urllib.request.urlopen(f"{secured.url('a')}/v1/tasks", timeout=10, context=stranger)
-    assert not is_greeted(secured, context(foreign, "b", secured.folder / "certs" / "ca.pem"))
+    assert not completes_handshake(secured, context(foreign, "b", secured.directory / "certs" / "ca.pem"))
 
 
-def is_greeted(cluster: TlsCluster, tls: ssl.SSLContext, peer: str = "b") -> bool:
+def completes_handshake(cluster: TlsCluster, tls: ssl.SSLContext, peer: str = "b") -> bool:
     """Whether a hello as `peer` on the Raft port of a is answered."""
     tls.check_hostname = False
-    sent = greeting(Hello(1, "live", "", peer, "0" * 32, 1, {}, 0))
+    sent = encode_hello(Hello(1, "live", "", peer, "0" * 32, 1, {}, 0))
     try:
         with (
             socket.create_connection(("127.0.0.1", cluster.raft_port["a"]), timeout=10) as plain,
@@ -148,10 +150,10 @@ def is_greeted(cluster: TlsCluster, tls: ssl.SSLContext, peer: str = "b") -> boo
 def test_a_client_certificate_does_not_make_a_peer(secured: TlsCluster) -> None:
     """A role is part of a certificate, and so is the id: neither admin nor c may speak as b on the Raft port; and
     nobody comes in without one."""
-    ca = secured.folder / "certs" / "ca.pem"
-    assert not is_greeted(secured, secured.context("admin"))
-    assert not is_greeted(secured, secured.context("c"), peer="b")
-    assert not is_greeted(secured, context(secured.folder, None, ca))
+    ca = secured.directory / "certs" / "ca.pem"
+    assert not completes_handshake(secured, secured.context("admin"))
+    assert not completes_handshake(secured, secured.context("c"), peer="b")
+    assert not completes_handshake(secured, context(secured.directory, None, ca))
     eventually(lambda: "wrong_certificate" in secured.log("a"), 5.0, "it is told in the log")
     assert secured.view("a")["partitions"] == []
 
@@ -163,14 +165,14 @@ def test_new_certificates_are_taken_while_running(secured: TlsCluster) -> None:
     rotated = quorate(secured, "certs", "rotate", str(secured.file))
     assert rotated.returncode == 0, rotated.stderr
     eventually(lambda: serial(secured, "a") != before, 20.0, "a shows its new certificate")
-    assert secured.end_of("c", secured.submitted("a", "builtin.noop"))["state"] == "succeeded"
+    assert secured.wait_for_task("c", secured.submit("a", "builtin.noop"))["state"] == "succeeded"
     after = secured.view("a")
     assert (after["leader"], after["term"]) == (view["leader"], view["term"])
 
     follower = next(peer for peer in secured.ids if peer != view["leader"])
     secured.kill(follower)
     secured.start(follower)
-    eventually(lambda: secured.is_ready(follower), UP_WITHIN_S, secured.log(follower))
+    eventually(lambda: secured.is_ready(follower), START_TIMEOUT_S, secured.log(follower))
     assert not re.search("Traceback|new_files_refused", "".join(map(secured.log, secured.ids)))
 
 
@@ -186,7 +188,7 @@ def serial(cluster: TlsCluster, peer: str) -> object:
 
 def test_a_damaged_certificate_keeps_a_peer_from_starting_in_words(secured: TlsCluster, foreign: Path) -> None:
     """And a running one goes on with its last good one."""
-    pem = secured.folder / "certs" / "c.pem"
+    pem = secured.directory / "certs" / "c.pem"
     good = pem.read_bytes()
     pem.write_bytes((foreign / "c.pem").read_bytes())
     try:
@@ -204,11 +206,11 @@ def test_a_newcomer_joins_with_a_token_and_gets_its_certificate(secured: TlsClus
     made = quorate(secured, "--cluster", str(secured.file), "members", "invite")
     assert made.returncode == 0, made.stderr
     words = made.stdout.split()[1:]
-    elsewhere = [*words[:-1], words[-1][:-43] + "x" * 43, "--folder", str(secured.folder / "elsewhere")]
+    elsewhere = [*words[:-1], words[-1][:-43] + "x" * 43, "--folder", str(secured.directory / "elsewhere")]
     fooled = quorate(secured, *elsewhere)
     assert (fooled.returncode, "The token was not sent" in fooled.stderr) == (1, True), fooled.stderr
 
-    newcomer = secured.folder / "newcomer"
+    newcomer = secured.directory / "newcomer"
     joined = quorate(secured, *words, "--folder", str(newcomer), "--no-start")
     assert joined.returncode == 0, joined.stderr
     peer = joined.stderr.split()[3].rstrip(",")
@@ -216,17 +218,19 @@ def test_a_newcomer_joins_with_a_token_and_gets_its_certificate(secured: TlsClus
     with (newcomer / "log").open("wb") as log:
         process = subprocess.Popen(again, stdout=log, stderr=log, cwd="/", env=secured.environment({}))
     try:
-        eventually(lambda: member(secured, peer).get("session"), UP_WITHIN_S, "it runs tasks")
+        eventually(lambda: member(secured, peer).get("session"), START_TIMEOUT_S, "it runs tasks")
         assert member(secured, peer)["role"] == "nonvoter"
     finally:
         process.kill()
         process.wait()
 
     for file in (newcomer / "certs").glob(f"{peer}.*"):
-        shutil.copy(file, secured.folder / "certs")
-    assert secured.ask_as(peer, "b", "GET", "/v1/tasks")[0] == 200
+        shutil.copy(file, secured.directory / "certs")
+    assert secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 200
     assert quorate(secured, "--cluster", str(secured.file), "members", "remove", peer).returncode == 0
-    eventually(lambda: secured.ask_as(peer, "b", "GET", "/v1/tasks")[0] == 401, 10.0, "its certificate opens nothing")
+    eventually(
+        lambda: secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 401, 10.0, "its certificate opens nothing"
+    )
 
 
 def member(cluster: TlsCluster, peer: str) -> Any:

@@ -13,9 +13,9 @@ from tooz import ToozError
 from tooz.coordination import GroupNotCreated, GroupNotEmpty, get_coordinator
 from tooz.tests import test_coordination, test_partitioner
 
+from quorate.client.coordination.holders import PartyInfo
 from quorate.contrib.tooz import QuorateDriver
-from quorate.contrib.tooz.groups import Groups
-from quorate.coordination.looking import PartyInfo
+from quorate.contrib.tooz.groups import ToozGroups
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
@@ -105,17 +105,17 @@ def test_who_joins_while_a_group_is_deleted_keeps_it(
 ) -> None:
     """Also if nobody was there when the other looked for members."""
     member.create_group(group).get()
-    look = Groups._holders
+    look = ToozGroups._holders
     joined: list[str] = []
 
-    def look_and_let_join(groups: Groups, name: str) -> tuple[PartyInfo, ...]:
+    def look_and_let_join(groups: ToozGroups, name: str) -> tuple[PartyInfo, ...]:
         found = look(groups, name)
         if not joined:
             joined.append(name)
             other.join_group(group).get()
         return found
 
-    monkeypatch.setattr(Groups, "_holders", look_and_let_join)
+    monkeypatch.setattr(ToozGroups, "_holders", look_and_let_join)
     with pytest.raises(GroupNotEmpty):
         member.delete_group(group).get()
     assert joined

@@ -2,25 +2,25 @@
 
 from collections.abc import Callable
 
-from quorate.consensus.commands import Done, Outcome
 from quorate.consensus.peer import Peer
-from quorate.netsim.work import SimWork
-from quorate.netsim.world import World
-from quorate.scheduling.task import NewTask, State, TaskId
+from quorate.consensus.protocol.commands import Done, Outcome
+from quorate.netsim.world.workers import SimWorkers
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import NewTask, State, TaskId
 
 
-class Asked:
+class ReplyRecorder:
     """A request and what was answered."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | None = None
-        self.answers = 0
+        self.reply_count = 0
         self.index = 0
         """Of the log, which the answer reflects."""
 
     def __call__(self, outcome: Outcome, index: int) -> None:
         self.outcome, self.index = outcome, index
-        self.answers += 1
+        self.reply_count += 1
 
     @property
     def answered(self) -> bool:
@@ -59,17 +59,17 @@ def submit(
     deadline_s: float = 10.0,
     held: bool = False,
     args: bytes = b"{}",
-) -> Asked:
+) -> ReplyRecorder:
     peer = world.running(peer_id)
     assert peer is not None
-    asked = Asked()
+    asked = ReplyRecorder()
     task = NewTask(id=peer.new_id(), handler=handler, args=args, key=key, digest=digest, held=held)
     peer.submit([task], peer.now() + deadline_s, asked)
-    world.touch(peer_id)
+    world.wake(peer_id)
     return asked
 
 
-def answered(world: World, asked: Asked, within_s: float = 10.0) -> bool:
+def wait_for_reply(world: World, asked: ReplyRecorder, within_s: float = 10.0) -> bool:
     """The request is answered within so many virtual seconds."""
     return world.run_until(lambda: asked.answered, within_s)
 
@@ -103,7 +103,7 @@ def running(world: World, peer_id: str) -> Peer:
     return peer
 
 
-def work_of(world: World, peer_id: str) -> SimWork:
-    work = world.machines[peer_id].work
-    assert isinstance(work, SimWork), f"{peer_id} does not run"
+def workers_of(world: World, peer_id: str) -> SimWorkers:
+    work = world.hosts[peer_id].work
+    assert isinstance(work, SimWorkers), f"{peer_id} does not run"
     return work

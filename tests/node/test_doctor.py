@@ -18,24 +18,27 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from quorate.consensus.raft import audited
-from quorate.node import certs, doctor, flush_probe, plugins
+from quorate.consensus.raft.core import pysyncobj_adapter
+from quorate.node import doctor
 from quorate.node.config import Address, ClusterConfig
-from quorate.node.config.failing import FailingConfig, RecoveryConfig
+from quorate.node.config.failures import FailuresConfig, RecoveryConfig
 from quorate.node.config.model import PlacementConfig
-from quorate.node.doctor import Finding
-from quorate.node.flush_probe import FlushLatency, flush_latency
-from quorate.node.tls import LiveTls
-from tests.node.certificates import cluster
+from quorate.node.disk import probe
+from quorate.node.disk.probe import FlushLatency, measure_flush_latency
+from quorate.node.doctor import Diagnostic
+from quorate.node.security import certs
+from quorate.node.security.tls import ReloadableTls
+from quorate.node.system import plugins
+from tests.node.security.certificates import cluster
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "cluster.example.yaml"
 
 
-def plain(folder: Path) -> ClusterConfig:
+def plaintext_config(folder: Path) -> ClusterConfig:
     return structs.replace(cluster(folder), tls=None)
 
 
-def found(findings: list[Finding], what: str) -> Finding:
+def found(findings: list[Diagnostic], what: str) -> Diagnostic:
     (finding,) = [each for each in findings if each.what.startswith(what)]
     assert finding.detail
     assert bool(finding.fix) == (finding.level != "ok"), "what is wrong has a fix, what is right needs none"
@@ -48,7 +51,7 @@ def with_address(config: ClusterConfig, number: int, **addresses: Address) -> Cl
     return structs.replace(config, peers=tuple(peers))
 
 
-class Told(BaseHTTPRequestHandler):
+class StubPeerHandler(BaseHTTPRequestHandler):
     """A peer's HTTP as far as the doctor looks at it."""
 
     @staticmethod
@@ -73,13 +76,13 @@ class Told(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def answering(
+def stub_http_server(
     body: bytes | Callable[[], bytes], date: Callable[[], str] = str, context: ssl.SSLContext | None = None
 ) -> Iterator[Address]:
     """Both are called when it is asked, because the doctor has looked at much else by then."""
     told = body if callable(body) else lambda: body
     told_now = {"body": staticmethod(told), "date": staticmethod(date)}
-    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ToldNow", (Told,), told_now))
+    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ToldNow", (StubPeerHandler,), told_now))
     if context is not None:
         server.socket = context.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
@@ -95,7 +98,7 @@ def answering(
 def test_a_sound_file_on_a_sound_machine_has_no_problem(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(EXAMPLE.read_text())
-    findings = doctor.examine(path)
+    findings = doctor.diagnose(path)
     assert [finding for finding in findings if finding.level == "problem"] == []
     for what in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
         assert any(finding.what.startswith(what) for finding in findings), what
@@ -107,10 +110,10 @@ def test_plug_ins_are_shown_and_one_that_cannot_be_used_is_a_problem(
 ) -> None:
     points = {plugins.STRATEGIES.group: [EntryPoint("mine", f"{__name__}:found", plugins.STRATEGIES.group)]}
     monkeypatch.setattr(plugins, "entry_points", lambda group: points.get(group, []))
-    bad = found(doctor.check(plain(tmp_path)), "plug-ins")
+    bad = found(doctor.check(plaintext_config(tmp_path)), "plug-ins")
     assert (bad.level, "cannot be called with 3 arguments" in bad.detail) == ("problem", True)
-    points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.strategies:load", "")]
-    assert found(doctor.check(plain(tmp_path)), "plug-ins quorate.strategies").detail == "mine"
+    points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.placement.strategies:load", "")]
+    assert found(doctor.check(plaintext_config(tmp_path)), "plug-ins quorate.strategies").detail == "mine"
 
 
 @pytest.mark.parametrize(
@@ -119,14 +122,14 @@ def test_plug_ins_are_shown_and_one_that_cannot_be_used_is_a_problem(
         ("placement.strategy", {"placement": PlacementConfig("nowhere")}),
         ("policy", {"policy": "nowhere"}),
         ("storage", {"storage": "nowhere"}),
-        ("failing.recovery.peer_lost", {"failing": FailingConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
+        ("failing.recovery.peer_lost", {"failing": FailuresConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
     ],
 )
 def test_a_plug_in_that_is_named_and_not_installed_here_is_a_problem(
     tmp_path: Path, key: str, named: dict[str, object]
 ) -> None:
     """As it would keep the peer from starting."""
-    findings = doctor.check(structs.replace(plain(tmp_path), **named))
+    findings = doctor.check(structs.replace(plaintext_config(tmp_path), **named))
     (finding,) = [finding for finding in findings if key in finding.what]
     assert (finding.level, "'nowhere'" in finding.detail) == ("problem", True)
 
@@ -134,7 +137,7 @@ def test_a_plug_in_that_is_named_and_not_installed_here_is_a_problem(
 def test_the_problems_of_a_file_are_findings_with_line_key_and_fix(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text("cluster: shop\npeeers: []\n")
-    findings = doctor.examine(path)
+    findings = doctor.diagnose(path)
     assert [finding.level for finding in findings] == ["problem", "problem"]
     assert findings[1].what == f"{path}:2 peeers"
     assert "did you mean `peers`?" in findings[1].fix
@@ -143,11 +146,11 @@ def test_the_problems_of_a_file_are_findings_with_line_key_and_fix(tmp_path: Pat
 def test_warnings_of_the_file_are_findings(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(EXAMPLE.read_text() + "insecure: true\n")
-    assert found(doctor.examine(path), f"{path}:").level == "warning"
+    assert found(doctor.diagnose(path), f"{path}:").level == "warning"
 
 
 def test_a_peer_that_is_not_in_the_list_is_a_problem(tmp_path: Path) -> None:
-    findings = doctor.check(plain(tmp_path), "z")
+    findings = doctor.check(plaintext_config(tmp_path), "z")
     assert "got the peer 'z'" in found(findings, "configuration").detail
 
 
@@ -163,7 +166,7 @@ def test_missing_certificates_are_a_problem_of_each_local_peer(tmp_path: Path) -
 
 def test_a_module_nobody_has_is_a_problem(tmp_path: Path) -> None:
     (tmp_path / "shop_handlers.py").write_text("raise SystemExit('the doctor runs no user code')\n")
-    config = structs.replace(plain(tmp_path), modules=("no_such_module.x", "shop_handlers"))
+    config = structs.replace(plaintext_config(tmp_path), modules=("no_such_module.x", "shop_handlers"))
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
     findings = doctor.check(config, "a")
     assert found(findings, "module no_such_module.x").level == "problem"
@@ -171,16 +174,16 @@ def test_a_module_nobody_has_is_a_problem(tmp_path: Path) -> None:
 
 
 def test_another_engine_than_the_audited_one_is_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audited, "AUDITED", "0" * 64)
-    audited.audited_code.cache_clear()
-    finding = found(doctor.check(plain(tmp_path), "a"), "pysyncobj")
+    monkeypatch.setattr(pysyncobj_adapter, "AUDITED_SHA256", "0" * 64)
+    pysyncobj_adapter.audited_code.cache_clear()
+    finding = found(doctor.check(plaintext_config(tmp_path), "a"), "pysyncobj")
     assert finding.level == "problem"
     assert "reinstall pysyncobj==0.3.17" in finding.fix
 
 
 def test_an_open_file_limit_below_the_connections_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
-    finding = found(doctor.check(plain(tmp_path), "a"), "open-file limit")
+    finding = found(doctor.check(plaintext_config(tmp_path), "a"), "open-file limit")
     assert finding.level == "warning"
     assert "ulimit -n 4256 (up to 4,096 allowed here)" in finding.fix
 
@@ -188,25 +191,25 @@ def test_an_open_file_limit_below_the_connections_is_a_warning(tmp_path: Path, m
 @pytest.mark.parametrize(("free", "level"), [(1 << 40, "ok"), (100 << 20, "warning"), (1 << 20, "problem")])
 def test_little_free_space_is_told(tmp_path: Path, free: int, level: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(1 << 41, 0, free))
-    assert found(doctor.check(plain(tmp_path), "a"), "free space").level == level
+    assert found(doctor.check(plaintext_config(tmp_path), "a"), "free space").level == level
 
 
 def test_a_slow_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doctor, "flush_latency", lambda _: FlushLatency(9.0, 40.0, 200))
-    finding = found(doctor.check(plain(tmp_path), "a"), "flush latency")
+    monkeypatch.setattr(doctor, "measure_flush_latency", lambda _: FlushLatency(9.0, 40.0, 200))
+    finding = found(doctor.check(plaintext_config(tmp_path), "a"), "flush latency")
     assert finding.level == "warning"
     assert "p50 9.00 ms, p99 40.00 ms over 200 flushes" in finding.detail
 
 
 def test_the_flush_is_measured_and_leaves_nothing(tmp_path: Path) -> None:
-    latency = flush_latency(tmp_path)
+    latency = measure_flush_latency(tmp_path)
     assert 0 < latency.p50_ms <= latency.p99_ms
-    assert flush_probe.LEAST_FLUSHES <= latency.flushes <= flush_probe.MOST_FLUSHES
+    assert probe.MIN_FLUSHES <= latency.flushes <= probe.MAX_FLUSHES
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_data_folder_others_may_write_in_is_a_warning(tmp_path: Path) -> None:
-    config = plain(tmp_path)
+    config = plaintext_config(tmp_path)
     folder = config.peers[0].data
     folder.mkdir(parents=True)
     folder.chmod(0o777)
@@ -217,7 +220,7 @@ def test_a_data_folder_others_may_write_in_is_a_warning(tmp_path: Path) -> None:
 
 def test_a_peer_that_does_not_answer_is_a_warning(tmp_path: Path) -> None:
     """Nothing listens there; the cluster may simply not be running yet."""
-    findings = doctor.check(plain(tmp_path), "a")
+    findings = doctor.check(plaintext_config(tmp_path), "a")
     assert {each.what[:12] for each in findings if each.what.startswith("peer ")} == {
         "peer b, Raft",
         "peer b, HTTP",
@@ -230,8 +233,8 @@ def test_a_peer_that_does_not_answer_is_a_warning(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("ahead_s", "level"), [(0, "ok"), (1.5, "warning"), (-1.5, "warning"), (60, "problem")])
 def test_the_clock_of_a_peer_is_compared_with_ours(tmp_path: Path, ahead_s: float, level: str) -> None:
-    with answering(lambda: json.dumps({"wall_ms": (time.time() + ahead_s) * 1000}).encode()) as address:
-        findings = doctor.check(with_address(plain(tmp_path), 1, http=address), "a")
+    with stub_http_server(lambda: json.dumps({"wall_ms": (time.time() + ahead_s) * 1000}).encode()) as address:
+        findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     finding = found(findings, "peer b, HTTP")
     assert finding.level == level
     assert "its clock is" in finding.detail
@@ -241,14 +244,14 @@ def test_the_clock_of_a_peer_is_compared_with_ours(tmp_path: Path, ahead_s: floa
 def test_the_date_header_serves_where_the_body_does_not_tell(tmp_path: Path, body: bytes) -> None:
     for ahead_s, level in ((0, "ok"), (3600, "problem")):
         date = partial(_date_in, ahead_s)
-        with answering(body, date) as address:
-            findings = doctor.check(with_address(plain(tmp_path), 1, http=address), "a")
+        with stub_http_server(body, date) as address:
+            findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
         assert found(findings, "peer b, HTTP").level == level
 
 
 def test_a_peer_that_tells_no_time_is_a_warning(tmp_path: Path) -> None:
-    with answering(b"{}", lambda: "not a date") as address:
-        findings = doctor.check(with_address(plain(tmp_path), 1, http=address), "a")
+    with stub_http_server(b"{}", lambda: "not a date") as address:
+        findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     assert found(findings, "peer b, HTTP").level == "warning"
 
 
@@ -285,8 +288,8 @@ def _wall_ms_now() -> bytes:
 def test_with_tls_a_peer_is_recognised_by_its_certificate(tmp_path: Path) -> None:
     config = cluster(tmp_path)
     certs.create(config, tmp_path)
-    tls = LiveTls(config, "b")
-    with raft_port(tls.raft_server) as raft, answering(_wall_ms_now, context=tls.http_server) as http:
+    tls = ReloadableTls(config, "b")
+    with raft_port(tls.raft_server) as raft, stub_http_server(_wall_ms_now, context=tls.http_server) as http:
         findings = doctor.check(with_address(config, 1, raft=raft, http=http), "a")
     assert found(findings, "peer b, Raft").detail == "reachable, with its own certificate"
     assert found(findings, "peer b, HTTP").level == "ok"
@@ -295,7 +298,7 @@ def test_with_tls_a_peer_is_recognised_by_its_certificate(tmp_path: Path) -> Non
 def test_with_tls_another_peer_at_the_address_is_told(tmp_path: Path) -> None:
     config = cluster(tmp_path)
     certs.create(config, tmp_path)
-    with raft_port(LiveTls(config, "c").raft_server) as raft:
+    with raft_port(ReloadableTls(config, "c").raft_server) as raft:
         findings = doctor.check(with_address(config, 1, raft=raft), "a")
     assert "answers as peer 'c', expected peer 'b'" in found(findings, "peer b, Raft").detail
 
@@ -304,6 +307,6 @@ def test_with_tls_a_stranger_at_the_address_is_told(tmp_path: Path) -> None:
     config, other = cluster(tmp_path / "ours"), cluster(tmp_path / "theirs")
     certs.create(config, tmp_path / "ours")
     certs.create(other, tmp_path / "theirs")
-    with raft_port(LiveTls(other, "b").raft_server) as raft:
+    with raft_port(ReloadableTls(other, "b").raft_server) as raft:
         findings = doctor.check(with_address(config, 1, raft=raft), "a")
     assert "the TLS handshake failed" in found(findings, "peer b, Raft").detail

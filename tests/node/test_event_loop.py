@@ -12,7 +12,7 @@ from quorate.node import process
 def test_without_the_extra_the_plain_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     """What everything is tested on."""
     monkeypatch.setitem(sys.modules, "uvloop", None)
-    assert process._fastest_loop() is asyncio.new_event_loop
+    assert process._loop_factory() is asyncio.new_event_loop
 
 
 def test_with_the_extra_its_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,4 +20,4 @@ def test_with_the_extra_its_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> Non
     extra = ModuleType("uvloop")
     extra.new_event_loop = asyncio.SelectorEventLoop  # type: ignore[attr-defined]  # a stand-in for the real one
     monkeypatch.setitem(sys.modules, "uvloop", extra)
-    assert process._fastest_loop() is asyncio.SelectorEventLoop
+    assert process._loop_factory() is asyncio.SelectorEventLoop

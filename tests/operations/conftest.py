@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.operations.machines import Machines
+from tests.operations.supervised_cluster import SupervisedCluster
 
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[Machines]:
+def machines(tmp_path: Path) -> Iterator[SupervisedCluster]:
     """Running and ready."""
-    machines = Machines(tmp_path)
+    machines = SupervisedCluster(tmp_path)
     try:
         machines.boot()
         yield machines

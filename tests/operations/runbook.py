@@ -10,51 +10,51 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.live.processes import ROOT
-from tests.operations.machines import Machines
+from tests.operations.supervised_cluster import SupervisedCluster
 
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
-WITHIN_S = 400.0
+TIMEOUT_S = 400.0
 """All commands of a page, on a busy machine."""
 
 
 class Step(NamedTuple):
     command: str
-    shown: list[str]
+    expected: list[str]
     """Lines that the page says it prints."""
 
 
-def steps(page: Path) -> list[Step]:
+def parse_steps(page: Path) -> list[Step]:
     found: list[Step] = []
     for block in BLOCK.findall(page.read_text("utf-8")):
         for line in block.replace("\\\n", " ").splitlines():
             if line.startswith("$ "):
                 found.append(Step(line[2:], []))
             else:
-                found[-1].shown.append(line)
+                found[-1].expected.append(line)
     assert found, f"{page} shows no command"
     return found
 
 
-def follow(name: str, machines: Machines) -> None:
+def run_runbook(name: str, machines: SupervisedCluster) -> None:
     """Follow the page of that name, where its cluster file lies. Raises AssertionError naming the first command that
     went otherwise.
     """
-    run = steps(ROOT / "docs" / "operations" / f"{name}.md")
+    run = parse_steps(ROOT / "docs" / "operations" / f"{name}.md")
     script = [f"echo '@@'; {{ {step.command}\n}} || {{ echo '@@'; exit 1; }}" for step in run]
     done = subprocess.run(
         ["bash", "-c", "\n".join(script)],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        cwd=machines.folder,
+        cwd=machines.directory,
         env=machines.environment({}),
-        timeout=WITHIN_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
     printed = done.stdout.split("@@\n")[1:]
     for step, output in zip(run, printed, strict=False):
         told = " ".join(output.split())
-        for line in step.shown:
+        for line in step.expected:
             words = ".*".join(re.escape(" ".join(part.split())) for part in line.split("..."))
             assert re.search(words, told), f"`{step.command}` did not print {line!r}, but:\n{output}"
     assert done.returncode == 0, f"`{run[len(printed) - 2].command}` failed:\n{done.stdout[-3000:]}"

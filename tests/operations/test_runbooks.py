@@ -6,17 +6,17 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from quorate.client import Client
+from quorate.client.sync import Client
 from tests.live.processes import ROOT
-from tests.operations.machines import Machines
-from tests.operations.runbook import follow
+from tests.operations.runbook import run_runbook
+from tests.operations.supervised_cluster import SupervisedCluster
 
 PAGES = sorted(page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if page.stem != "README")
 
 
-DISASTERS = {"recovery": ("b", "c")}
+STOPPED_PEERS = {"recovery": ("b", "c")}
 """Peers that are gone when somebody opens that page."""
-UNNOTICED = ("rolling", "replacement")
+ZERO_DOWNTIME_PAGES = ("rolling", "replacement")
 """Pages that promise that nobody notices."""
 PAUSE_S = 0.05
 """Between two requests of whoever should notice nothing; the commands of the page need the processor, too."""
@@ -25,15 +25,15 @@ PAUSE_S = 0.05
 @pytest.mark.slow  # real processes are started, stopped and waited for
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", PAGES)
-def test_a_runbook_does_what_it_says(page: str, machines: Machines) -> None:
+def test_a_runbook_does_what_it_says(page: str, machines: SupervisedCluster) -> None:
     """Each of its commands succeeds and prints what the page shows."""
-    machines.systemctl("stop", *DISASTERS.get(page, ()))
-    with nobody_notices(machines) if page in UNNOTICED else nullcontext():
-        follow(page, machines)
+    machines.systemctl("stop", *STOPPED_PEERS.get(page, ()))
+    with assert_no_downtime(machines) if page in ZERO_DOWNTIME_PAGES else nullcontext():
+        run_runbook(page, machines)
 
 
 @contextmanager
-def nobody_notices(machines: Machines) -> Iterator[None]:
+def assert_no_downtime(machines: SupervisedCluster) -> Iterator[None]:
     """A client that was told of the peers there are now is refused nothing meanwhile, and gets every result; also the
     last one, when all is done.
     """

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from quorate.client import Client
+from quorate.client.sync import Client
 from tests.quorate.fake_cluster import FakeCluster, fake_cluster
 
 

@@ -15,38 +15,42 @@ from typing import Any
 
 from aiohttp import web
 
-TURNS_TO_ACCEPT = 5
+ACCEPT_ITERATIONS = 5
 """Of the loop: a connection that is being accepted as its port closes is made within these, and then closed as well."""
 
-Answer = tuple[int, dict[str, str], dict[str, Any]]
+ScriptedResponse = tuple[int, dict[str, str], dict[str, Any]]
 ENDED = {"succeeded", "failed", "cancelled"}
-NO_QUORUM: Answer = (503, {"Retry-After": "0"}, {"type": "urn:quorate:problem:no_quorum", "detail": "no majority"})
-UNKNOWN: Answer = (504, {}, {"type": "urn:quorate:problem:unknown", "detail": "no answer in time"})
+NO_QUORUM: ScriptedResponse = (
+    503,
+    {"Retry-After": "0"},
+    {"type": "urn:quorate:problem:no_quorum", "detail": "no majority"},
+)
+UNKNOWN: ScriptedResponse = (504, {}, {"type": "urn:quorate:problem:unknown", "detail": "no answer in time"})
 
 
-def slow_down(seconds: float) -> Answer:
+def slow_down(seconds: float) -> ScriptedResponse:
     return 429, {"Retry-After": f"{seconds:g}"}, {"type": "urn:quorate:problem:overloaded", "detail": "too much"}
 
 
 @dataclass
-class Peer:
+class FakePeer:
     name: str
     url: str = ""
-    asked: list[tuple[str, str, dict[str, str]]] = field(default_factory=list)
+    requests: list[tuple[str, str, dict[str, str]]] = field(default_factory=list)
     """(method, path with query, headers) of every request that came."""
-    script: deque[Answer | str] = field(default_factory=deque)
+    script: deque[ScriptedResponse | str] = field(default_factory=deque)
     """What the next requests meet instead of an answer: an answer given here, or one of: `drop`, `drop-after` (it was
     done), `freeze`."""
 
     def paths(self) -> list[str]:
-        return [f"{method} {path}" for method, path, _ in self.asked]
+        return [f"{method} {path}" for method, path, _ in self.requests]
 
 
 class FakeCluster:
     def __init__(self, peers: int) -> None:
-        self.peers = [Peer(name) for name in "abcde"[:peers]]
+        self.peers = [FakePeer(name) for name in "abcde"[:peers]]
         self.tasks: dict[str, dict[str, Any]] = {}
-        self.let_go: set[str | None] = set()
+        self.ready_keys: set[str | None] = set()
         """Keys of the requests that did."""
         self.keys: dict[str, tuple[str, str]] = {}
         self.events: list[tuple[str, dict[str, Any]]] = []
@@ -66,7 +70,7 @@ class FakeCluster:
     def endpoints(self) -> list[str]:
         return [peer.url for peer in self.peers]
 
-    def do(self, action: Callable[[], None]) -> None:
+    def run_in_loop(self, action: Callable[[], None]) -> None:
         """In the cluster's own thread, done when this returns."""
 
         async def run() -> None:
@@ -76,9 +80,9 @@ class FakeCluster:
         asyncio.run_coroutine_threadsafe(run(), self._loop).result(5)
 
     def finish(self, task: str, **fields: Any) -> None:
-        self.do(lambda: self.tasks[task].update({"state": "succeeded", **fields}))
+        self.run_in_loop(lambda: self.tasks[task].update({"state": "succeeded", **fields}))
 
-    def kill(self, peer: Peer) -> None:
+    def kill(self, peer: FakePeer) -> None:
         """Its port refuses connections, those that are open break."""
         asyncio.run_coroutine_threadsafe(self._stop(peer), self._loop).result(5)
 
@@ -87,9 +91,9 @@ class FakeCluster:
         for peer in self.peers:
             asyncio.run_coroutine_threadsafe(self._serve(peer), self._loop).result(5)
 
-    def replace(self, old: Peer, name: str) -> None:
+    def replace(self, old: FakePeer, name: str) -> None:
         """By a new peer, at a new address."""
-        new = Peer(name)
+        new = FakePeer(name)
         asyncio.run_coroutine_threadsafe(self._serve(new), self._loop).result(5)
         self.peers[self.peers.index(old)] = new
         self.kill(old)
@@ -103,9 +107,9 @@ class FakeCluster:
 
     # --- HTTP ---------------------------------------------------------------------------------------------------------
 
-    async def _serve(self, peer: Peer) -> None:
+    async def _serve(self, peer: FakePeer) -> None:
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
-            peer.asked.append((request.method, request.path_qs, dict(request.headers)))
+            peer.requests.append((request.method, request.path_qs, dict(request.headers)))
             scripted = peer.script.popleft() if peer.script else None
             if isinstance(scripted, tuple):
                 status, headers, body = scripted
@@ -113,9 +117,9 @@ class FakeCluster:
             if scripted == "freeze":
                 await asyncio.Event().wait()
             if scripted == "drop":
-                return _dropped(request)
-            answer = await self._answer(request, peer)
-            return _dropped(request) if scripted == "drop-after" else answer
+                return _drop_connection(request)
+            answer = await self._dispatch(request, peer)
+            return _drop_connection(request) if scripted == "drop-after" else answer
 
         server = web.Server(handle, handler_cancellation=True)
         runner = web.ServerRunner(server, shutdown_timeout=0.01)
@@ -124,15 +128,15 @@ class FakeCluster:
         self._runners[peer.name] = runner  # type: ignore[assignment]  # both kinds of runner are cleaned up alike
         peer.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
 
-    async def _stop(self, peer: Peer) -> None:
+    async def _stop(self, peer: FakePeer) -> None:
         if runner := self._runners.pop(peer.name, None):
             for site in list(runner.sites):
                 await site.stop()
-            for _ in range(TURNS_TO_ACCEPT):
+            for _ in range(ACCEPT_ITERATIONS):
                 await asyncio.sleep(0)
             await runner.cleanup()
 
-    async def _answer(self, request: web.BaseRequest, asked: Peer) -> web.StreamResponse:
+    async def _dispatch(self, request: web.BaseRequest, asked: FakePeer) -> web.StreamResponse:
         parts = request.path.strip("/").split("/")
         match request.method, parts:
             case "POST", ["v1", "tasks"]:
@@ -150,7 +154,7 @@ class FakeCluster:
                 whose = {"cluster": "fake", "peer": asked.name, "incarnation": 1, "ready": True}
                 return web.json_response({**whose, "peers": members})
             case _, ["v1", "tasks", task, *verb]:
-                return await self._one(request, task, "/".join(verb))
+                return await self._handle_task(request, task, "/".join(verb))
         return _problem(404, "not_found", "nothing here")
 
     async def _submit(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -160,24 +164,24 @@ class FakeCluster:
         asked = await request.json()
         many = "tasks" in asked
         for n, task in enumerate(asked["tasks"] if many else [asked]):
-            if refusal := self._refusal(task):
+            if refusal := self._validate(task):
                 at = f"tasks[{n}]." if many else ""
                 return _problem(*refusal[:3], field=at + refusal[3])
         stored = [self._store(task) for task in (asked["tasks"] if many else [asked])]
         if "Prefer" in request.headers:
-            await self._ended(stored[0]["id"], float(request.headers["Prefer"].removeprefix("wait=")))
+            await self._wait_for_end(stored[0]["id"], float(request.headers["Prefer"].removeprefix("wait=")))
         return web.json_response({"tasks": stored} if many else stored[0], status=201)
 
     def _line(self, number: int, line: bytes) -> dict[str, Any]:
         if self.line_script:
             return {"line": number, **self.line_script.popleft()}
         asked = json.loads(line)
-        if refusal := self._refusal(asked):
+        if refusal := self._validate(asked):
             status, kind, detail, where = refusal
             return {"line": number, "status": status, "type": kind, "detail": detail, "field": where}
         return {"line": number, "status": 201, "id": self._store(asked)["id"]}
 
-    def _refusal(self, asked: dict[str, Any]) -> tuple[int, str, str, str] | None:
+    def _validate(self, asked: dict[str, Any]) -> tuple[int, str, str, str] | None:
         if asked["handler"] == "nobody.knows":
             return 400, "bad_field", "no peer has ever registered it", "handler"
         known = self.keys.get(asked.get("key", ""))
@@ -201,13 +205,13 @@ class FakeCluster:
         self.tasks[task] = {"id": task, "attempt": 1, **{k: v for k, v in asked.items() if k != "ref"}, **end}
         return self.tasks[task]
 
-    async def _one(self, request: web.BaseRequest, name: str, verb: str) -> web.StreamResponse:
+    async def _handle_task(self, request: web.BaseRequest, name: str, verb: str) -> web.StreamResponse:
         task = self.tasks.get(name)
         if task is None:
             return _problem(404, "not_found", f"no task {name}")
         match request.method, verb:
             case "GET", "":
-                await self._ended(name, float(request.query.get("wait", "0")))
+                await self._wait_for_end(name, float(request.query.get("wait", "0")))
             case "GET", "events":
                 return web.json_response({"id": name, "events": [{"kind": "submitted", "at": "2026-11-20T18:00:00Z"}]})
             case "GET", "why":
@@ -216,10 +220,10 @@ class FakeCluster:
                 return _problem(409, "already_ended", f"it has {task['state']}")
             case "POST", "cancel":
                 task.update(state="cancelled", reason=(await request.json()).get("reason"))
-            case "POST", "ready" if request.headers.get("Idempotency-Key") in self.let_go:
+            case "POST", "ready" if request.headers.get("Idempotency-Key") in self.ready_keys:
                 pass
             case "POST", "ready" if task["state"] == "held":
-                self.let_go.add(request.headers.get("Idempotency-Key"))
+                self.ready_keys.add(request.headers.get("Idempotency-Key"))
                 later = (await request.json()).get("not_before")
                 task.update(state="scheduled" if later else "running", not_before=later)
             case "POST", "retry" if task["state"] == "failed":
@@ -244,7 +248,7 @@ class FakeCluster:
             for name in [name for name in left if self.tasks[name]["state"] in ENDED]:
                 del left[name]
                 await response.write(json.dumps(self.tasks[name]).encode() + b"\n")
-            if not left or not await self._change(until):
+            if not left or not await self._wait_for_change(until):
                 break
         await response.write(b"".join(json.dumps(self.tasks[name]).encode() + b"\n" for name in left))
         await response.write_eof()
@@ -273,16 +277,16 @@ class FakeCluster:
                 text = f"id: {address}\nevent: task\ndata: {json.dumps(data)}\n\n"
                 await response.write(text.encode())
                 seen, sent = seen + 1, sent + 1
-            await self._change(self._loop.time() + 60)
+            await self._wait_for_change(self._loop.time() + 60)
 
     # --- waiting ------------------------------------------------------------------------------------------------------
 
-    async def _ended(self, task: str, wait_s: float) -> None:
+    async def _wait_for_end(self, task: str, wait_s: float) -> None:
         until = self._loop.time() + wait_s
-        while self.tasks[task]["state"] not in ENDED and await self._change(until):
+        while self.tasks[task]["state"] not in ENDED and await self._wait_for_change(until):
             continue
 
-    async def _change(self, until: float) -> bool:
+    async def _wait_for_change(self, until: float) -> bool:
         """Whether something changed before the time was over."""
         try:
             async with asyncio.timeout_at(until):
@@ -301,7 +305,7 @@ def _problem(status: int, kind: str, detail: str, field: str = "") -> web.Respon
     return web.json_response(body, status=status)
 
 
-def _dropped(request: web.BaseRequest) -> web.StreamResponse:
+def _drop_connection(request: web.BaseRequest) -> web.StreamResponse:
     assert request.transport is not None
     request.transport.abort()
     return web.Response()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.scheduling.handler import BadArguments
+from quorate.scheduling.model.handler import BadArguments
 
 MODULE = """
 from typing import TYPE_CHECKING

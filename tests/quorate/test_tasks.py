@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from quorate.context import NoContext
-from quorate.scheduling.handler import BadArguments
-from quorate.scheduling.task import Retry
+from quorate.context import NoContextError
+from quorate.scheduling.model.handler import BadArguments
+from quorate.scheduling.model.task import Retry
 from quorate.tasks import task
 
 
@@ -72,7 +72,7 @@ def test_arguments_that_do_not_fit_are_refused_where_they_are_written() -> None:
 
 
 def test_submitting_through_the_function_outside_a_handler_is_refused() -> None:
-    with pytest.raises(NoContext):
+    with pytest.raises(NoContextError):
         charge.submit("o-1")
 
 

@@ -59,6 +59,6 @@ def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> Non
     assert not problems
     told = [line.partition(": ") for line in out.splitlines() if "program.py" in line]
     revealed = [words.split('"')[1] for _, _, words in told if "Revealed type is" in words]
-    assert [name.replace("builtins.", "").replace("quorate.handle.", "") for name in revealed] == REVEALED
+    assert [name.replace("builtins.", "").replace("quorate.client.handle.", "") for name in revealed] == REVEALED
     wrong = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
     assert {int(place.rpartition(":")[2]) for place, _, words in told if words.startswith("error")} == wrong

@@ -6,45 +6,51 @@ warehouse, carrier), and only then from the cluster's own answer. A check that f
 
 from collections.abc import Callable
 
-from examples.orders.books import Books, Finding
-from examples.orders.checks.deeds import (
+from examples.orders.checks.books import Books, CheckResult
+from examples.orders.checks.effects import (
     goods_moved_once,
     money_moved_once,
-    never_half,
     parcels_sent_once,
     sagas_ended,
-    shelves_add_up,
+    sales_are_atomic,
     steps_in_order,
+    stock_adds_up,
 )
-from examples.orders.checks.outages import breaker_worked, gateway_spared
+from examples.orders.checks.outages import breaker_worked, gateway_protected
 from examples.orders.checks.reports import reported_once
-from examples.orders.checks.robots import robots_enough
+from examples.orders.checks.robots import throttle_respected
 from examples.orders.checks.sales import sales_add_up
-from examples.orders.checks.tasks import accepted_once, fences_rise, nothing_missing, peers_agree, results_are_evidence
+from examples.orders.checks.tasks import (
+    accepted_once,
+    fences_increase,
+    nothing_missing,
+    peers_agree,
+    results_match_records,
+)
 from examples.orders.checks.waits import vips_ahead
 
-CHECKS: tuple[Callable[[Books], Finding], ...] = (
+CHECKS: tuple[Callable[[Books], CheckResult], ...] = (
     accepted_once,
     nothing_missing,
     peers_agree,
     money_moved_once,
     goods_moved_once,
-    shelves_add_up,
+    stock_adds_up,
     parcels_sent_once,
-    never_half,
+    sales_are_atomic,
     sagas_ended,
     steps_in_order,
-    fences_rise,
-    results_are_evidence,
-    robots_enough,
+    fences_increase,
+    results_match_records,
+    throttle_respected,
     breaker_worked,
-    gateway_spared,
+    gateway_protected,
     reported_once,
     sales_add_up,
     vips_ahead,
 )
 
 
-def check(books: Books) -> list[Finding]:
+def check(books: Books) -> list[CheckResult]:
     """All findings, in the order of a report."""
     return [one(books) for one in CHECKS]

@@ -2,19 +2,19 @@
 
 from typing import NamedTuple
 
-from examples.orders.books import Books
-from examples.orders.course import UNDONE_BY
-from examples.orders.inventory import Movement
-from examples.orders.ledger import Deed, LedgerLine, Motion
+from examples.orders.checks.books import Books
+from examples.orders.expectations import COMPENSATIONS
+from examples.orders.gateway.ledger import LedgerLine, LedgerOutcome, TransferKind
 from examples.orders.order import Kind, Order, Step
-from examples.orders.shipping import Parcel
+from examples.orders.shop.inventory import Movement
+from examples.orders.shop.shipping import Parcel
 
-UNDOES = {compensation: step for step, compensation in UNDONE_BY.items()}
+UNDOES = {compensation: step for step, compensation in COMPENSATIONS.items()}
 
 
 class Evidence(NamedTuple):
     at_ns: int
-    told: str
+    record_id: str
     because: str
 
 
@@ -23,7 +23,7 @@ def evidence_of(books: Books) -> dict[tuple[Step, str], Evidence]:
     evidence: dict[tuple[Step, str], Evidence] = {}
     by_number = {order.number: order for order in books.orders}
     for line in books.ledger:
-        if line.deed in (Deed.MOVED, Deed.VOIDED):
+        if line.outcome in (LedgerOutcome.MOVED, LedgerOutcome.VOIDED):
             name = (_step_of(line, by_number.get(line.order)), line.order)
             evidence.setdefault(name, Evidence(line.at_ns, line.receipt, line.because))
     records: tuple[Movement | Parcel, ...] = (*books.movements, *books.parcels)
@@ -33,6 +33,6 @@ def evidence_of(books: Books) -> dict[tuple[Step, str], Evidence]:
 
 
 def _step_of(line: LedgerLine, order: Order | None) -> Step:
-    if line.motion is Motion.CHARGE:
+    if line.motion is TransferKind.CHARGE:
         return Step.PAY
     return Step.VOID if order is None or order.kind is Kind.SALE else Step.REFUND

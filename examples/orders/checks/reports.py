@@ -2,12 +2,12 @@
 
 from collections import Counter
 
-from examples.orders.books import Books, Finding, finding
+from examples.orders.checks.books import Books, CheckResult, check_result
 
 
-def reported_once(books: Books) -> Finding:
+def reported_once(books: Books) -> CheckResult:
     """Each occasion from the first to the last has one task, and each task filed one report."""
-    occasions = Counter(task.occasion_ms for task in books.report_tasks)
+    occasions = Counter(task.occurrence_ms for task in books.report_tasks)
     wrong = [f"{count} tasks for the occasion {at_ms}" for at_ms, count in occasions.items() if count > 1]
     if occasions:
         due = range(min(occasions), max(occasions) + 1, books.report_every_ms)
@@ -21,6 +21,6 @@ def reported_once(books: Books) -> Finding:
     wrong += [f"{count} reports of task {task}" for task, count in filed.items() if count > 1]
     wrong += [f"no report of task {task}" for task in sorted(due_tasks - filed.keys())]
     wrong += [f"a report of task {task}, which nobody knows" for task in sorted(filed.keys() - due_tasks)]
-    return finding(
+    return check_result(
         "reported once", wrong, f"{len(books.reports):,} reports, one every {books.report_every_ms / 1000:g} s"
     )

@@ -1,29 +1,31 @@
 """The map-reduce over the day, against the orders and against the gateway's ledger."""
 
-from examples.orders.books import Books, Finding, finding
-from examples.orders.ledger import Deed
+from examples.orders.checks.books import Books, CheckResult, check_result
+from examples.orders.gateway.ledger import LedgerOutcome
+from examples.orders.gateway.statement import Sales, add, single_transfer
 from examples.orders.order import Step
-from examples.orders.statement import Sales, add, motion_of
 
 
-def sales_add_up(books: Books) -> Finding:
+def sales_add_up(books: Books) -> CheckResult:
     """What the map-reduce made of the day is what the orders say, and what the gateway's ledger says."""
     by_orders = add(
-        motion_of("charge" if step is Step.PAY else "refund", order.amount_cents)
+        single_transfer("charge" if step is Step.PAY else "refund", order.amount_cents)
         for order in books.orders
-        for step in books.courses[order.number].deeds
+        for step in books.expectations[order.number].effects
         if step in (Step.PAY, Step.VOID, Step.REFUND)
     )
-    by_ledger = add(motion_of(line.motion.value, line.cents) for line in books.ledger if line.deed is Deed.MOVED)
+    by_ledger = add(
+        single_transfer(line.motion.value, line.cents) for line in books.ledger if line.outcome is LedgerOutcome.MOVED
+    )
     wrong = [
-        f"{source} say {_words(due)}, the map-reduce {_words(books.sales)}"
+        f"{source} say {_describe(due)}, the map-reduce {_describe(books.sales)}"
         for source, due in (("the orders", by_orders), ("the lines of the ledger", by_ledger))
         if books.sales != due
     ]
-    return finding("sales add up", wrong, _words(by_ledger))
+    return check_result("sales add up", wrong, _describe(by_ledger))
 
 
-def _words(sales: Sales | None) -> str:
+def _describe(sales: Sales | None) -> str:
     if sales is None:
         return "nothing"
     return (

@@ -4,16 +4,16 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
-from examples.orders.attempts import Begun
-from examples.orders.books import Books, Finding, TaskAnswer, finding, listed
-from examples.orders.chain import is_saga
+from examples.orders.checks.books import Books, CheckResult, TaskRecord, check_result, join_names
 from examples.orders.checks.evidence import evidence_of
-from examples.orders.course import states_of
+from examples.orders.demo.submission import SAGA
+from examples.orders.expectations import allowed_states
 from examples.orders.order import Step, steps_of
-from examples.orders.submission import SAGA
+from examples.orders.shop.attempts import AttemptStart
+from examples.orders.workflows import is_saga
 
 
-def accepted_once(books: Books) -> Finding:
+def accepted_once(books: Books) -> CheckResult:
     """Every saga and every step of a chain was accepted, and a repeat was told the id of the first."""
     ids: dict[tuple[str, str], set[str]] = defaultdict(set)
     for what, number, told in books.acknowledged:
@@ -23,7 +23,7 @@ def accepted_once(books: Books) -> Finding:
     wrong += [f"{number}/{what} has {len(found)} ids" for (what, number), found in ids.items() if len(found) > 1]
     wrong += [f"{number}/{what} accepted but never ordered" for what, number in sorted(ids.keys() - expected)]
     sagas, repeats = sum(what == SAGA for what, _ in ids), len(books.acknowledged) - len(ids)
-    return finding(
+    return check_result(
         "accepted once",
         wrong,
         f"{sagas:,} sagas and {len(ids) - sagas:,} tasks of {len(books.orders):,} orders; "
@@ -38,27 +38,27 @@ def _submitted(books: Books) -> set[tuple[str, str]]:
     }
 
 
-def nothing_missing(books: Books) -> Finding:
+def nothing_missing(books: Books) -> CheckResult:
     """Every task that has to be there is in every peer's answer and has ended as it had to; no other is there."""
     wrong = [] if books.answers else ["no peer was asked"]
     for peer, tasks in books.answers.items():
         wrong += [f"{words}, says {peer}" for words in _missing(books, tasks)]
     failed = sum(task.state == "failed" for task in books.tasks)
-    return finding(
+    return check_result(
         "nothing missing",
         wrong,
-        f"{len(books.tasks):,} tasks, {failed:,} of them failed as they had to, say {listed(sorted(books.answers))}",
+        f"{len(books.tasks):,} tasks, {failed:,} of them failed as they had to, say {join_names(sorted(books.answers))}",
     )
 
 
-def _missing(books: Books, tasks: Iterable[TaskAnswer]) -> Iterator[str]:
+def _missing(books: Books, tasks: Iterable[TaskRecord]) -> Iterator[str]:
     states: dict[tuple[Step, str], list[str]] = defaultdict(list)
     for task in tasks:
         states[task.step, task.number].append(task.state)
     expected = {
         (step, number): allowed
-        for number, course in books.courses.items()
-        for step, allowed in states_of(course).items()
+        for number, course in books.expectations.items()
+        for step, allowed in allowed_states(course).items()
     }
     for (step, number), allowed in expected.items():
         if (step, number) not in states and "" not in allowed:
@@ -74,7 +74,7 @@ def _missing(books: Books, tasks: Iterable[TaskAnswer]) -> Iterator[str]:
             yield f"{number}/{what}: {told} was acknowledged and is lost"
 
 
-def peers_agree(books: Books) -> Finding:
+def peers_agree(books: Books) -> CheckResult:
     """Every peer tells the same of every task: state, attempt, fence, result, times."""
     by_peer = {peer: {task.id: task for task in tasks} for peer, tasks in books.answers.items()}
     wrong = [] if len(by_peer) > 1 else [f"{len(by_peer)} peers were asked, nothing to compare"]
@@ -82,19 +82,19 @@ def peers_agree(books: Books) -> Finding:
         for task_id in sorted(first.keys() | second.keys()):
             mine, other = first.get(task_id), second.get(task_id)
             if mine != other:
-                wrong.append(f"task {task_id}: {one} says {_in_words(mine)}, {two} says {_in_words(other)}")
-    return finding("peers agree", wrong, f"{listed(sorted(by_peer))} tell the same, field by field")
+                wrong.append(f"task {task_id}: {one} says {_describe(mine)}, {two} says {_describe(other)}")
+    return check_result("peers agree", wrong, f"{join_names(sorted(by_peer))} tell the same, field by field")
 
 
-def _in_words(task: TaskAnswer | None) -> str:
+def _describe(task: TaskRecord | None) -> str:
     if task is None:
         return "nothing"
-    return f"{task.state} with fence {task.fence}, result {task.told!r}, ended at {task.ended_ms}"
+    return f"{task.state} with fence {task.fence}, result {task.record_id!r}, ended at {task.ended_ms}"
 
 
-def fences_rise(books: Books) -> Finding:
+def fences_increase(books: Books) -> CheckResult:
     """Of two attempts of one task the later one has the higher fence, and no two share one."""
-    attempts: dict[tuple[Step, str], list[Begun]] = defaultdict(list)
+    attempts: dict[tuple[Step, str], list[AttemptStart]] = defaultdict(list)
     for begun in books.begun:
         attempts[begun.step, begun.number].append(begun)
     wrong = [] if attempts else ["no attempt was logged"]
@@ -108,12 +108,12 @@ def fences_rise(books: Books) -> Finding:
                     f"{number}/{step}: attempt {one.attempt} had fence {one.fence}, "
                     f"attempt {two.attempt} has {two.fence}"
                 )
-    return finding(
+    return check_result(
         "fences rise", wrong, f"{len(books.begun):,} attempts, {again:,} of them not the first of their step"
     )
 
 
-def results_are_evidence(books: Books) -> Finding:
+def results_match_records(books: Books) -> CheckResult:
     """Of each task one attempt counts: the last that began. Its result names the receipt, movement or parcel that is
     there.
     """
@@ -130,6 +130,8 @@ def results_are_evidence(books: Books) -> Finding:
                 f"{task.number}/{task.step}: attempt {task.attempt} with fence {task.fence} counts, "
                 f"the last that began was {last[name][0]} with {last[name][1]}"
             )
-        if name in evidence and evidence[name].told != task.told:
-            wrong.append(f"{task.number}/{task.step} tells {task.told!r}, the records {evidence[name].told!r}")
-    return finding("results are true", wrong, f"{len(books.tasks):,} results name what is in the records")
+        if name in evidence and evidence[name].record_id != task.record_id:
+            wrong.append(
+                f"{task.number}/{task.step} tells {task.record_id!r}, the records {evidence[name].record_id!r}"
+            )
+    return check_result("results are true", wrong, f"{len(books.tasks):,} results name what is in the records")

@@ -3,30 +3,30 @@
 from collections.abc import Iterator
 from statistics import median
 
-from examples.orders.books import Books, Finding
-from examples.orders.chain import BY_ROBOT
+from examples.orders.checks.books import Books, CheckResult
 from examples.orders.order import Step, steps_of
+from examples.orders.workflows import ROBOT_STEPS
 
-VIP_WAIT_AT_MOST = 0.25
+MAX_VIP_WAIT_RATIO = 0.25
 
 
-def vips_ahead(books: Books) -> Finding:
+def vips_ahead(books: Books) -> CheckResult:
     """VIPs' median wait for a robot, from ready to start, is at most a quarter of the others'."""
     vip_orders = {order.number for order in books.orders if order.vip}
     waits: dict[bool, list[int]] = {True: [], False: []}
     for number, wait_ms in _waits(books):
         waits[number in vip_orders].append(wait_ms)
     if not waits[True] or not waits[False]:
-        return Finding(
+        return CheckResult(
             "VIPs ahead",
             ok=False,
-            says=f"nothing to compare: {len(waits[True])} steps of VIPs, {len(waits[False])} of others",
+            detail=f"nothing to compare: {len(waits[True])} steps of VIPs, {len(waits[False])} of others",
         )
     vip_ms, other_ms = median(waits[True]), median(waits[False])
-    return Finding(
+    return CheckResult(
         "VIPs ahead",
-        ok=vip_ms <= VIP_WAIT_AT_MOST * other_ms,
-        says=f"median wait for a robot {vip_ms:,.0f} ms against {other_ms:,.0f} ms"
+        ok=vip_ms <= MAX_VIP_WAIT_RATIO * other_ms,
+        detail=f"median wait for a robot {vip_ms:,.0f} ms against {other_ms:,.0f} ms"
         f" ({len(waits[True]):,} and {len(waits[False]):,} steps)",
     )
 
@@ -46,6 +46,6 @@ def _waits(books: Books) -> Iterator[tuple[str, int]]:
             name = (step, order.number)
             if name not in by_name or name not in first:
                 continue
-            if step in BY_ROBOT:
+            if step in ROBOT_STEPS:
                 yield order.number, max(0, first[name] - max(before_ms, by_name[name].submitted_ms))
             before_ms = by_name[name].ended_ms

@@ -4,41 +4,41 @@ Law: judged by what programs believed, did and were told, beside the story of th
 round of any peer is looked at.
 """
 
-from quorate.netsim.checkers.checker import Checker
-from quorate.netsim.checkers.coordination.barriers import AllPassOrNone
-from quorate.netsim.checkers.coordination.counting import CountedOnce
-from quorate.netsim.checkers.coordination.guarding import GuardKept
-from quorate.netsim.checkers.coordination.holders import AllOrNone, OneAtATime, OneTrustingHolder
-from quorate.netsim.checkers.coordination.lines import NobodyOvertakes
-from quorate.netsim.checkers.coordination.losses import LossToldOnce
-from quorate.netsim.checkers.coordination.outages import OutageSparesSessions
-from quorate.netsim.checkers.coordination.pacing import RateKept
-from quorate.netsim.checkers.coordination.rings import TokenGoesRound
-from quorate.netsim.checkers.coordination.turns import TurnComes
-from quorate.netsim.checkers.coordination.votes import VotesCount
-from quorate.netsim.checkers.ledger import Ledger
-from quorate.netsim.checkers.record import Record
-from quorate.netsim.checkers.story import Story
-from quorate.netsim.world import World
+from quorate.netsim.checkers.coordination.barriers import AtomicBarriers
+from quorate.netsim.checkers.coordination.counters import IdempotentIncrements
+from quorate.netsim.checkers.coordination.fences import FencedWrites
+from quorate.netsim.checkers.coordination.holders import AtomicAcquire, MutualExclusion, OneElected
+from quorate.netsim.checkers.coordination.liveness import WaitersServed
+from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
+from quorate.netsim.checkers.coordination.rate_limiters import RateLimitsEnforced
+from quorate.netsim.checkers.coordination.rings import TokenRotation
+from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
+from quorate.netsim.checkers.coordination.votes import VoteOutcome
+from quorate.netsim.checkers.coordination.wait_queues import WaitQueueOrder
+from quorate.netsim.checkers.core.checker import Checker
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.ledger import Ledger
+from quorate.netsim.world.world import World
 
 
-def of_coordination(world: World, record: Record, story: Story, ledger: Ledger) -> list[Checker]:
-    parties = record.parties
+def coordination_checkers(world: World, record: ClientRecord, story: MergedEventLog, ledger: Ledger) -> list[Checker]:
+    parties = record.coordination
     return [
-        GuardKept(story, parties),
-        AllOrNone(parties),
-        OneAtATime(story),
-        OneTrustingHolder(story, parties),
-        NobodyOvertakes(story, parties),
-        TokenGoesRound(story, parties),
-        AllPassOrNone(story, parties),
-        VotesCount(ledger, parties),
-        RateKept(parties),
-        CountedOnce(parties),
-        LossToldOnce(story),
-        OutageSparesSessions(ledger),
-        TurnComes(world, parties),
+        FencedWrites(story, parties),
+        AtomicAcquire(parties),
+        OneElected(story),
+        MutualExclusion(story, parties),
+        WaitQueueOrder(story, parties),
+        TokenRotation(story, parties),
+        AtomicBarriers(story, parties),
+        VoteOutcome(ledger, parties),
+        RateLimitsEnforced(parties),
+        IdempotentIncrements(parties),
+        LossReportedOnce(story),
+        SessionsSurviveOutage(ledger),
+        WaitersServed(world, parties),
     ]
 
 
-__all__ = ["of_coordination"]
+__all__ = ["coordination_checkers"]

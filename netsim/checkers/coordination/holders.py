@@ -10,41 +10,41 @@ Laws:
 
 from typing import TypeGuard
 
-from quorate.consensus.events import ClientSessionEvent, Event, PlaceEvent
-from quorate.netsim.checkers.checker import Looks
-from quorate.netsim.checkers.parties import Address, Parties
-from quorate.netsim.checkers.story import Story
-from quorate.netsim.machine import Machine
-from quorate.netsim.violation import Violation
+from quorate.consensus.protocol.events import ClientSessionEvent, Event, LockEvent
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, PrimitiveKey
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.host import SimHost
 
-ALONE = frozenset({"election", "ring"})
-
-
-def _is_grant(event: Event) -> TypeGuard[PlaceEvent]:
-    return isinstance(event, PlaceEvent) and event.kind == "granted"
+EXCLUSIVE_KINDS = frozenset({"election", "ring"})
 
 
-class OneTrustingHolder:
+def _is_grant(event: Event) -> TypeGuard[LockEvent]:
+    return isinstance(event, LockEvent) and event.kind == "granted"
+
+
+class MutualExclusion:
     name = "one_trusting_holder"
-    looks = Looks.PROGRAMS
+    trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: Story, parties: Parties) -> None:
-        self._story = story
-        self._parties = parties
+    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
+        self._event_log = story
+        self._record = parties
 
-    def step(self, machine: Machine) -> None:  # noqa: ARG002 - the story is of all
-        grants = [(at, event) for at, _, event in self._story.new if _is_grant(event)]
+    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
+        grants = [(at, event) for at, _, event in self._event_log.new if _is_grant(event)]
         for n, (at, grant) in enumerate(grants, 1):
-            self._judge(at, grant, {(later.life, later.fence) for _, later in grants[n:]})
-        for at, _, event in self._story.new:
+            self._check(at, grant, {(later.lease, later.fence) for _, later in grants[n:]})
+        for at, _, event in self._event_log.new:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
-                trusted = self._parties.sessions.get(event.session)
+                trusted = self._record.sessions.get(event.session)
                 if trusted is not None and trusted():
                     raise Violation(self.name, f"entry {at} ended session {event.session} while it was trusted")
 
-    def _judge(self, at: int, event: PlaceEvent, granted_since: set[tuple[str, int]]) -> None:
-        wishes = self._parties.wishes
-        mine = wishes.get(event.life)
+    def _check(self, at: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
+        wishes = self._record.acquisitions
+        mine = wishes.get(event.lease)
         if mine is None:
             return
         others = [
@@ -54,28 +54,28 @@ class OneTrustingHolder:
             and wish.kind == mine.kind
             and event.name in wish.names
             and granted_since.isdisjoint((wish.session, fence) for fence in wish.fences)
-            and wish.is_believed()
+            and wish.assumes_held()
         ]
         if sum(wish.weight for wish in others) + mine.weight > mine.limit:
             still = ", ".join(wish.session for wish in others)
-            raise Violation(self.name, f"entry {at} gives {mine} to {event.life}, and {still} still trust to hold it")
+            raise Violation(self.name, f"entry {at} gives {mine} to {event.lease}, and {still} still trust to hold it")
 
     def end(self) -> None:
         """Every grant has been judged."""
 
 
-class AllOrNone:
+class AtomicAcquire:
     name = "all_or_none"
-    looks = Looks.STORY
+    trigger = CheckTrigger.EVENTS
 
-    def __init__(self, parties: Parties) -> None:
-        self._given = parties.given
-        self._judged = 0
+    def __init__(self, parties: CoordinationRecord) -> None:
+        self._grants = parties.grants
+        self._checked = 0
 
-    def step(self, machine: Machine) -> None:  # noqa: ARG002 - it shows in what each was told
-        while self._judged < len(self._given):
-            wish, fences = self._given[self._judged]
-            self._judged += 1
+    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - it shows in what each was told
+        while self._checked < len(self._grants):
+            wish, fences = self._grants[self._checked]
+            self._checked += 1
             if len(fences) != len(wish.names) or not all(fences):
                 raise Violation(self.name, f"{wish.session} was told that it holds {wish}, with fences {fences}")
 
@@ -83,18 +83,18 @@ class AllOrNone:
         """Every grant has been judged."""
 
 
-class OneAtATime:
+class OneElected:
     name = "one_at_a_time"
-    looks = Looks.PROGRAMS
+    trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: Story) -> None:
-        self._story = story
-        self._leaders: dict[Address, PlaceEvent] = {}
-        self._fences: dict[Address, int] = {}
+    def __init__(self, story: MergedEventLog) -> None:
+        self._event_log = story
+        self._leaders: dict[PrimitiveKey, LockEvent] = {}
+        self._fences: dict[PrimitiveKey, int] = {}
 
-    def step(self, machine: Machine) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._story.new:
-            if not isinstance(event, PlaceEvent) or event.primitive not in ALONE or event.kind == "proclaimed":
+    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
+        for at, _, event in self._event_log.new:
+            if not isinstance(event, LockEvent) or event.primitive not in EXCLUSIVE_KINDS or event.kind == "proclaimed":
                 continue
             address = event.primitive, event.namespace, event.name
             leader = self._leaders.get(address)
@@ -104,10 +104,10 @@ class OneAtATime:
                 continue
             what = f"{event.primitive} {event.name!r}"
             if leader is not None:
-                raise Violation(self.name, f"entry {at} gives {what} to {event.life} while {leader.life} has it")
+                raise Violation(self.name, f"entry {at} gives {what} to {event.lease} while {leader.lease} has it")
             if event.fence <= self._fences.get(address, 0):
                 raise Violation(
-                    self.name, f"entry {at} gives {what} to {event.life} under fence {event.fence}, an old one"
+                    self.name, f"entry {at} gives {what} to {event.lease} under fence {event.fence}, an old one"
                 )
             self._leaders[address], self._fences[address] = event, event.fence
 

@@ -3,24 +3,24 @@
 Law: from that entry on a session has its whole time once more, counted by the life of the cluster.
 """
 
-from quorate.consensus.commands import BeginSession, Once
-from quorate.consensus.events import ClientSessionEvent
-from quorate.consensus.machine.decoding import read_command
-from quorate.netsim.checkers.ledger import Ledger, Line, Reader
-from quorate.netsim.violation import Violation
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.protocol.commands import IdempotentCommand, OpenClientSession
+from quorate.consensus.protocol.events import ClientSessionEvent
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.scenario.violation import Violation
 
 
-class OutageSparesSessions(Reader):
+class SessionsSurviveOutage(LedgerChecker):
     name = "outage_spares_sessions"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._ttls: dict[str, int] = {}
 
-    def read(self, line: Line) -> None:
+    def read(self, line: LedgerEntry) -> None:
         for said in line.commands:
-            command = read_command(said.command) if isinstance(said, Once) else said
-            if isinstance(command, BeginSession):
+            command = read_command(said.command) if isinstance(said, IdempotentCommand) else said
+            if isinstance(command, OpenClientSession):
                 self._ttls[command.id] = command.ttl_ms
         for event in line.events:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":

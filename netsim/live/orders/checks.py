@@ -1,26 +1,26 @@
 """Whether every order ended as it was promised, and the book balances.
 
-Law: as `quorate.netsim.live.checks`: each check says how much it looked at and every breach it saw, and knows nothing
+Law: as `quorate.netsim.live.checks.guarantees`: each check says how much it looked at and every breach it saw, and knows nothing
 of how peers work. What customers were told is held against the cluster's tasks, and those against the book.
 """
 
 from collections.abc import Callable, Sequence
 
-from quorate.netsim.live import checks
-from quorate.netsim.live.checks import Look, Verdict, verdict
-from quorate.netsim.live.orders.reckoning import Reckoning, line_of, run_of
-from quorate.netsim.live.orders.shop import ACCEPTED, CONTRADICTS, KEPT
+from quorate.netsim.live.checks import guarantees
+from quorate.netsim.live.checks.guarantees import Findings, LiveCheckResult, run_check
+from quorate.netsim.live.orders.index import OrderIndex, line_of, run_of
+from quorate.netsim.live.orders.workload import ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED
 
-PLAIN = (ACCEPTED, KEPT, 429, 503, 504, 0)
+EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 
 
-def what_a_site_accepted_is_the_clusters(orders: Reckoning) -> Look:
+def what_a_site_accepted_is_the_clusters(orders: OrderIndex) -> Findings:
     """Each 202 has become a task, or was refused because its number is another order's."""
-    for receipt, letter in orders.letters:
+    for receipt, letter in orders.outbox_entries:
         key, where = receipt.order.key, f"order {receipt.order.key}, letter {receipt.letter} of {receipt.peer},"
         if letter is None:
             yield f"{where} is in no outbox"
-        elif letter.state == "refused" and len(orders.tried[key]) > 1:
+        elif letter.state == "refused" and len(orders.attempted[key]) > 1:
             yield None if letter.why.startswith("key_reused") else f"{where} was refused: {letter.why}"
         elif letter.state != "taken":
             yield f"{where} is {letter.state} after all has healed: {letter.why}"
@@ -30,64 +30,64 @@ def what_a_site_accepted_is_the_clusters(orders: Reckoning) -> Look:
             yield None if is_there else f"{where} became {letter.became}, and the cluster has {task}"
 
 
-def one_number_is_one_order(orders: Reckoning) -> Look:
+def one_number_is_one_order(orders: OrderIndex) -> Findings:
     """Of two orders under one number one was refused."""
     for key, accepted in orders.accepted.items():
         yield f"two orders were accepted as {key}: {accepted}" if len(accepted) > 1 else None
 
 
-def every_order_was_carried_out(orders: Reckoning) -> Look:
+def every_order_was_carried_out(orders: OrderIndex) -> Findings:
     """Nothing in an order can fail for good."""
     for key, task in orders.tasks.items():
         yield None if task.state == "succeeded" else f"order {key} is {task.state}: {task.error}"
 
 
-def each_order_is_in_the_book_once(orders: Reckoning) -> Look:
+def each_order_is_in_the_book_once(orders: OrderIndex) -> Findings:
     """Or more often, and all but one were undone."""
     for key in orders.tasks:
-        found = orders.standing.get(key, [])
+        found = orders.active_lines.get(key, [])
         yield None if len(found) == 1 else f"order {key} stands {len(found)} times in the book: {found}"
-    for key in orders.standing.keys() - orders.tasks.keys():
-        yield f"the book has {orders.standing[key]}, and the cluster no order {key}"
+    for key in orders.active_lines.keys() - orders.tasks.keys():
+        yield f"the book has {orders.active_lines[key]}, and the cluster no order {key}"
 
 
-def the_book_shows_the_run_that_counts(orders: Reckoning) -> Look:
+def the_book_shows_the_run_that_counts(orders: OrderIndex) -> Findings:
     """The line of an order is the one that its result speaks of."""
     for key, task in orders.tasks.items():
-        for line in orders.standing.get(key, [])[:1]:
+        for line in orders.active_lines.get(key, [])[:1]:
             words = f"order {key} has the result {task.result}, and its line in the book is that of run {line.run}"
             yield None if line.run == line_of(task) else words
 
 
-def the_book_balances(orders: Reckoning) -> Look:
+def the_book_balances(orders: OrderIndex) -> Findings:
     """What the book has taken is what was ordered, to the cent."""
     for key, owed in orders.owed.items():
-        taken = sum(line.cents for line in orders.standing.get(key, ()))
+        taken = sum(line.cents for line in orders.active_lines.get(key, ()))
         yield None if taken in owed else f"order {key} is one of {sorted(owed)} cents, and the book has {taken}"
 
 
-def nothing_that_an_island_did_is_untold(orders: Reckoning) -> Look:
+def nothing_that_an_island_did_is_untold(orders: OrderIndex) -> Findings:
     """Whatever ran without a fence is the result of its order, or on record as a conflict."""
     told = {run_of(task) for task in orders.tasks.values()}
-    for conflict in orders.accounts.told.conflicts:
+    for conflict in orders.observed.told.conflicts:
         told |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
-    for run in orders.accounts.book.runs:
+    for run in orders.observed.book.runs:
         if run.fence is None:
             words = f"run {run.run} of order {run.order_key} on an island is neither its result nor in any conflict"
             yield None if run.run in told else words
 
 
-def what_was_undone_is_on_record(orders: Reckoning) -> Look:
+def what_was_undone_is_on_record(orders: OrderIndex) -> Findings:
     """Each line that was taken back belongs to a conflict that says so."""
-    undone = {one.island.run for one in orders.accounts.told.conflicts if one.outcome == "undone"}
-    for line in orders.accounts.book.lines:
+    undone = {one.island.run for one in orders.observed.told.conflicts if one.outcome == "undone"}
+    for line in orders.observed.book.lines:
         if line.undone:
             yield None if line.run in undone else f"{line} was undone, and no conflict says so"
 
 
-def every_cut_was_reconciled(orders: Reckoning) -> Look:
+def every_cut_was_reconciled(orders: OrderIndex) -> Findings:
     """Each branch and each conflict is settled, and each conflict counted where it belongs."""
-    accounts = orders.accounts
+    accounts = orders.observed
     for peer, untold in accounts.told.untold.items():
         yield f"{peer} has done {untold} things that the cluster has not heard" if untold else None
     for branch in accounts.told.branches:
@@ -98,17 +98,17 @@ def every_cut_was_reconciled(orders: Reckoning) -> Look:
         yield None if conflict.phase == "settled" else f"{conflict} is open after all has healed"
 
 
-def answers_to_orders_are_defined(orders: Reckoning) -> Look:
+def answers_to_orders_are_defined(orders: OrderIndex) -> Findings:
     """No 500, and nothing was refused but another order under the same number."""
-    for request in orders.accounts.evidence.asked:
-        is_reused = request.status == CONTRADICTS and len(orders.tried[request.key]) > 1
-        is_right = request.status in PLAIN or is_reused
+    for request in orders.observed.evidence.asked:
+        is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
+        is_right = request.status in EXPECTED_STATUSES or is_reused
         yield None if is_right else f"{request.via} answered {request.status} to {request.do}: {request.words}"
 
 
-Check = Callable[[Reckoning], Look]
+Check = Callable[[OrderIndex], Findings]
 
-PROMISED: dict[Check, str] = {
+ORDER_CHECKS: dict[Check, str] = {
     what_a_site_accepted_is_the_clusters: "what was answered with 202 is the cluster's when all has healed",
     one_number_is_one_order: "6: the same key with other contents is refused, on whichever side it came second",
     every_order_was_carried_out: "2: every order comes to its end once all has healed",
@@ -120,17 +120,17 @@ PROMISED: dict[Check, str] = {
     every_cut_was_reconciled: "every cut is reconciled, and every conflict settled by its rule",
     answers_to_orders_are_defined: "7: every answer is one of those the API names; none is a fault of ours",
 }
-OF_ALL_WORK: Sequence[checks.Check] = (
-    checks.acknowledged_is_never_lost,
-    checks.repeated_is_never_doubled,
-    checks.one_result_on_all_peers,
-    checks.one_leader_per_term,
-    checks.replicas_agree,
-    checks.peers_stay_up,
+COMMON_CHECKS: Sequence[guarantees.Check] = (
+    guarantees.acknowledged_is_never_lost,
+    guarantees.repeated_is_never_doubled,
+    guarantees.one_result_on_all_peers,
+    guarantees.one_leader_per_term,
+    guarantees.replicas_agree,
+    guarantees.peers_stay_up,
 )
 
 
-def judge(orders: Reckoning) -> list[Verdict]:
+def run_checks(orders: OrderIndex) -> list[LiveCheckResult]:
     """A verdict of every check, in a fixed order."""
-    common = [verdict(check, checks.OF_ANSWERS[check], orders.accounts.evidence) for check in OF_ALL_WORK]
-    return [*(verdict(check, promise, orders) for check, promise in PROMISED.items()), *common]
+    common = [run_check(check, guarantees.RESPONSE_CHECKS[check], orders.observed.evidence) for check in COMMON_CHECKS]
+    return [*(run_check(check, promise, orders) for check, promise in ORDER_CHECKS.items()), *common]

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
-Way = Literal["waits", "runs", "undone"]
+IslandMode = Literal["waits", "runs", "undone"]
 """What an island may do with it: keep it for the cluster; run it, since it is charged by its number and so once; run
 it, since it can be undone."""
 
@@ -17,19 +17,19 @@ KEY_PREFIX = "order-"
 QUEUE = "sites"
 """Of the cluster file: `island: run`."""
 CHARGE, PACK, UNPACK = "orders.charge", "orders.pack", "orders.unpack"
-WAYS: tuple[tuple[Way, float], ...] = (("waits", 0.3), ("runs", 0.35), ("undone", 0.35))
+MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("undone", 0.35))
 SHORT_S, LONG_S = (0.0, 0.3), (8.0, 12.0)
-SHARE_THAT_LASTS = 0.12
+LONG_ORDER_PROBABILITY = 0.12
 """So long that a cut in the middle lets its session end: another peer is given the task meanwhile."""
 RETRY = {"max": 50, "schedule": [0.1, 0.5, 1.0]}
 
 
-class Order(msgspec.Struct, frozen=True):
+class ShopOrder(msgspec.Struct, frozen=True):
     """seconds: what its first attempt takes."""
 
     key: str
     cents: int
-    way: Way
+    way: IslandMode
     seconds: float
 
     @property
@@ -45,14 +45,14 @@ class Order(msgspec.Struct, frozen=True):
         return {**asked, "handler": PACK, "queue": QUEUE, "on_conflict": "compensate", "compensate": undo}
 
 
-def drawn(chance: random.Random, number: str) -> Order:
-    ways, shares = zip(*WAYS, strict=True)
+def generate_order(chance: random.Random, number: str) -> ShopOrder:
+    ways, shares = zip(*MODE_WEIGHTS, strict=True)
     (way,) = chance.choices(ways, shares)
     cents = round(chance.lognormvariate(8.0, 1.0)) + 1  # most between ten and a hundred, some in the thousands
-    seconds = round(chance.uniform(*(LONG_S if chance.random() < SHARE_THAT_LASTS else SHORT_S)), 3)
-    return Order(f"{KEY_PREFIX}{number}", cents, way, seconds)
+    seconds = round(chance.uniform(*(LONG_S if chance.random() < LONG_ORDER_PROBABILITY else SHORT_S)), 3)
+    return ShopOrder(f"{KEY_PREFIX}{number}", cents, way, seconds)
 
 
-def reused(order: Order) -> Order:
+def conflicting_order(order: ShopOrder) -> ShopOrder:
     """Another order under the same number, by mistake: the cluster has to refuse one of them."""
     return msgspec.structs.replace(order, cents=order.cents + 1)

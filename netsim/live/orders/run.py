@@ -7,60 +7,62 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.netsim.live.orders import book
-from quorate.netsim.live.orders.account import account_of
-from quorate.netsim.live.orders.accounts import Accounts, Told, reconciled
-from quorate.netsim.live.orders.checks import judge
+from quorate.netsim.live.cluster.managed import ManagedCluster
+from quorate.netsim.live.harness import LiveRunSettings, prepare_cluster, start_cluster
+from quorate.netsim.live.lifecycle import LiveRunResult, Reporter, build_result, run_interruptibly
+from quorate.netsim.live.orders import ledger
+from quorate.netsim.live.orders.checks import run_checks
+from quorate.netsim.live.orders.evidence import ObservedPartitionState, OrderEvidence, wait_for_reconciliation
+from quorate.netsim.live.orders.index import OrderIndex
 from quorate.netsim.live.orders.order import KEY_PREFIX, QUEUE
-from quorate.netsim.live.orders.reckoning import Reckoning
-from quorate.netsim.live.orders.shop import Shop
-from quorate.netsim.live.own import OwnCluster
-from quorate.netsim.live.plan import cuts
-from quorate.netsim.live.running import Outcome, Say, outcome_of, run_to_the_end
-from quorate.netsim.live.stage import Settings, placed, raised
-from quorate.netsim.live.tally import Tally
+from quorate.netsim.live.orders.summary import summarize
+from quorate.netsim.live.orders.workload import OrderWorkload
+from quorate.netsim.live.plan import plan_partitions
+from quorate.netsim.live.run_log import RunLog
 
-SITES = {"on_partition": "finish", "island": "run", "on_conflict": "keep_first"}
+QUEUE_SETTINGS = {"on_partition": "finish", "island": "run", "on_conflict": "keep_first"}
 """What peers that are cut off do with orders of the queue `order.QUEUE`."""
 WORKERS = {"min": 2, "max": 32}
 """Some orders last; they only wait."""
 
 
-def run(settings: Settings, application: str, cut_s: float, say: Say) -> Outcome:
+def run(settings: LiveRunSettings, application: str, cut_s: float, say: Reporter) -> LiveRunResult:
     """application: the module the peers serve. cut_s: how long each cut lasts.
 
     Raises as `quorate.netsim.live.run.run` does, and settle.CannotTell.
     """
-    with placed(settings, application, {"queues": {QUEUE: SITES}, "workers": WORKERS}) as cluster:
-        return run_to_the_end(_run(settings, cut_s, cluster, Tally(say)))
+    with prepare_cluster(settings, application, {"queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}) as cluster:
+        return run_interruptibly(_run(settings, cut_s, cluster, RunLog(say)))
 
 
-async def _run(settings: Settings, cut_s: float, cluster: OwnCluster, tally: Tally) -> Outcome:
-    async with raised(cluster, tally) as stage:
-        book.begin(cluster.effects / book.FILE)
+async def _run(settings: LiveRunSettings, cut_s: float, cluster: ManagedCluster, tally: RunLog) -> LiveRunResult:
+    async with start_cluster(cluster, tally) as stage:
+        ledger.create(cluster.effects / ledger.FILE)
         words = f"{len(cluster.peers)} peers take orders; cuts of {cut_s:g} s for {settings.seconds:g} s"
-        tally.say(f"{words}, seed {settings.seed}")
-        shop = Shop(stage.asking, settings.seed, settings.rate)
-        await stage.strike(settings.seconds, shop, cuts(settings.seed, cluster.peers, settings.seconds, cut_s))
-        told = await reconciled(stage.asking)
-        tally.say(_in_words(told))
-        evidence = await stage.evidence(shop.asked, KEY_PREFIX)
-    accounts = Accounts(
+        tally.report(f"{words}, seed {settings.seed}")
+        shop = OrderWorkload(stage.http, settings.seed, settings.rate)
+        await stage.run_and_heal(
+            settings.seconds, shop, plan_partitions(settings.seed, cluster.peers, settings.seconds, cut_s)
+        )
+        told = await wait_for_reconciliation(stage.http)
+        tally.report(_describe_reconciliation(told))
+        evidence = await stage.collect_evidence(shop.requests, KEY_PREFIX)
+    accounts = OrderEvidence(
         evidence=evidence,
-        tried=frozenset(shop.tried),
+        tried=frozenset(shop.attempted),
         receipts=shop.receipts,
         told=told,
-        book=book.read(cluster.effects / book.FILE),
+        book=ledger.read(cluster.effects / ledger.FILE),
     )
-    _keep(cluster.folder, accounts)
-    orders = Reckoning(accounts)
-    outcome = outcome_of(
-        settings.seed, cluster.peers, cluster.net.means, ("partition",), evidence, judge(orders), tally
+    _save_evidence(cluster.directory, accounts)
+    orders = OrderIndex(accounts)
+    outcome = build_result(
+        settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), tally
     )
-    return msgspec.structs.replace(outcome, attempts=len(accounts.book.runs), account=account_of(orders))
+    return msgspec.structs.replace(outcome, attempts=len(accounts.book.runs), account=summarize(orders))
 
 
-def _in_words(told: Told) -> str:
+def _describe_reconciliation(told: ObservedPartitionState) -> str:
     """How long it took after each cut."""
     taken_s = sorted(branch.seconds["total"] or 0.0 for branch in told.branches)
     if not told.is_settled or not taken_s:
@@ -71,6 +73,6 @@ def _in_words(told: Told) -> str:
     )
 
 
-def _keep(folder: Path, accounts: Accounts) -> None:
+def _save_evidence(folder: Path, accounts: OrderEvidence) -> None:
     """Beside the peers' logs and data and the book: all that was judged."""
     (folder / "accounts.json").write_bytes(msgspec.json.encode(accounts))

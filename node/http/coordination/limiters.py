@@ -11,51 +11,50 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from quorate.consensus.commands import Done, Refused, TakeTurn
-from quorate.consensus.commands.limiters import MAX_RATE
-from quorate.node.http.call import Call
-from quorate.node.http.coordination.parties import address_of
-from quorate.node.http.decode import decode
-from quorate.node.http.model import MAX_WAIT_S
-from quorate.node.http.once import once
-from quorate.node.http.problems import Problem, from_outcome
-from quorate.node.http.service import Service
-from quorate.node.http.told import encode
+from quorate.consensus.protocol.commands import Done, Refused, ReservePermits
+from quorate.consensus.protocol.commands.rate_limiters import MAX_RATE
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.coordination.owners import parse_address
+from quorate.node.http.request import HttpRequest, make_idempotent
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.task_info import encode
+from quorate.node.wire.model import MAX_WAIT_S
 
-Deeds = Annotated[int, Meta(ge=1, le=MAX_RATE, description=f"a whole number from 1 to {MAX_RATE:,}")]
+PermitCount = Annotated[int, Meta(ge=1, le=MAX_RATE, description=f"a whole number from 1 to {MAX_RATE:,}")]
 
 
-class TurnAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RateLimitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`count` deeds, of which `rate` are let through in `per` seconds, and `burst` at once (as many as `rate` if it is
     not said). Everybody who uses the limiter names the same. `wait`: seconds."""
 
-    rate: Deeds
+    rate: PermitCount
     per: Annotated[float, Meta(ge=0.001, le=86_400, description="seconds, 0.001 to 86,400")] = 1
-    burst: Deeds | None = None
-    count: Deeds = 1
+    burst: PermitCount | None = None
+    count: PermitCount = 1
     wait: Annotated[float, Meta(ge=0, le=MAX_WAIT_S, description=f"seconds, 0 to {MAX_WAIT_S:g}")] = 0
 
 
-class TurnTold(msgspec.Struct):
+class RateLimitInfo(msgspec.Struct):
     """`waited`: seconds that the answer was held back."""
 
     name: str
     waited: float
 
 
-async def take(service: Service, call: Call) -> web.StreamResponse:
-    _, namespace, name = address_of(call, "limiter", call.query("namespace"))
-    asked = decode(await call.json_body(), TurnAsked)
+async def acquire_permits(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(call, "limiter", call.query("namespace"))
+    asked = decode(await call.json_body(), RateLimitRequest)
     burst = asked.burst or asked.rate
     wait_ms = round(asked.wait * 1_000)
-    command = TakeTurn(namespace, name, asked.count, asked.rate, round(asked.per * 1_000), burst, wait_ms)
-    outcome = await service.asking.outcome_of(once(call, command), call.timeout_s())
+    command = ReservePermits(namespace, name, asked.count, asked.rate, round(asked.per * 1_000), burst, wait_ms)
+    outcome = await service.gateway.try_propose(make_idempotent(call, command), call.timeout_s())
     if isinstance(outcome, Refused) and outcome.reason == "too_fast":
         detail = f"{name!r} would let it through in {int(outcome.detail) / 1_000:g} s; wait for it, or come back then"
-        raise Problem(409, "too_fast", detail, field="wait")
+        raise ProblemError(409, "too_fast", detail, field="wait")
     if not isinstance(outcome, Done):
-        raise from_outcome(outcome)
+        raise problem_from_outcome(outcome)
     machine = service.peer.machine
     wait_s = max(0, int(outcome.value[0]) - machine.elapsed) / 1_000
     await asyncio.sleep(wait_s)
-    return service.answers.json(encode(TurnTold(name, wait_s)), index=machine.index)
+    return service.responses.json(encode(RateLimitInfo(name, wait_s)), index=machine.index)

@@ -10,105 +10,99 @@ from typing import Final
 
 from aiohttp import web
 
-from quorate.consensus.commands import BeginSession, EndSession, Unknown
-from quorate.consensus.machine.coordination.records import ClientSession, Place
-from quorate.node.http.call import Call
-from quorate.node.http.coordination.model import (
-    SessionAsked,
-    SessionPlaceTold,
-    SessionTold,
-    SessionWholeTold,
-)
-from quorate.node.http.coordination.parties import keyed_session, session_named
-from quorate.node.http.decode import decode
-from quorate.node.http.model import NothingAsked
-from quorate.node.http.once import once
-from quorate.node.http.problems import Problem, from_outcome
-from quorate.node.http.reading import read_point
-from quorate.node.http.service import Service
-from quorate.node.http.told import encode
+from quorate.consensus.fsm.records.locks import ClientSession, LockTicket
+from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSession, Unknown
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.coordination.owners import keyed_session_id, resolve_session
+from quorate.node.http.request import HttpRequest, make_idempotent
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.get import prepare_read
+from quorate.node.http.tasks.task_info import encode
+from quorate.node.wire.lock_model import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
+from quorate.node.wire.model import EmptyRequest
 
-HOLDS_TOLD: Final = 1_000
+MAX_LISTED_ACQUISITIONS: Final = 1_000
 
 
-async def open_session(service: Service, call: Call) -> web.StreamResponse:
+async def open_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
     """The same Idempotency-Key is the same session, renewed; 404 once it has ended.
 
     A copy that reaches the log late must not open it again: the next renewal would be done, and its client would trust
     locks that others hold by then.
     """
     call.query()
-    asked = decode(await call.json_body(), SessionAsked)
+    asked = decode(await call.json_body(), SessionRequest)
     key = call.idempotency_key()
-    session = keyed_session(call.principal, key) if key else str(service.peer.new_id())
-    command = BeginSession(session, round(asked.ttl * 1000), asked.label, call.principal)
+    session = keyed_session_id(call.principal, key) if key else str(service.peer.new_id())
+    command = OpenClientSession(session, round(asked.ttl * 1000), asked.label, call.principal)
     deadline = service.peer.now() + call.timeout_s()
-    index = await service.asking.call(once(call, command), call.timeout_s())
+    index = await service.gateway.propose(make_idempotent(call, command), call.timeout_s())
     if key:
-        index = await _renewed(service, session, deadline)
+        index = await _renew_after_open(service, session, deadline)
     headers = {"Location": f"/v1/sessions/{session}"}
-    return service.answers.json(encode(_told(service, session)), status=201, index=index, headers=headers)
+    return service.responses.json(encode(_render_session(service, session)), status=201, index=index, headers=headers)
 
 
-async def _renewed(service: Service, session: str, deadline: float) -> int:
+async def _renew_after_open(service: HttpService, session: str, deadline: float) -> int:
     """It has been opened, so no answer may say that nothing was done."""
     try:
-        return await service.asking.renew(session, max(0.0, deadline - service.peer.now()))
-    except Problem as problem:
+        return await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
+    except ProblemError as problem:
         if problem.status == HTTPStatus.NOT_FOUND:
             raise
-        raise from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
+        raise problem_from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
 
 
-async def get_session(service: Service, call: Call) -> web.StreamResponse:
+async def get_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
     asked = call.query("consistency")
-    session = await _own(service, call)
-    index, headers = await read_point(service, call, asked.get("consistency"))
-    told = _told(service, session)
+    session = await _session_from_path(service, call)
+    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    told = _render_session(service, session)
     holds = [
-        SessionPlaceTold(place.kind, place.namespace, place.name, place.owner, place.fence or None, place.keys)
-        for place in service.peer.machine.coordination.held_by(session, HOLDS_TOLD)
+        AcquisitionInfo(place.kind, place.namespace, place.name, place.owner, place.fence or None, place.keys)
+        for place in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    whole = SessionWholeTold(told.id, told.ttl, told.label, told.expires_in, told.places, holds)
-    return service.answers.json(encode(whole), index=index, headers=headers)
+    whole = SessionDetailInfo(told.id, told.ttl, told.label, told.expires_in, told.places, holds)
+    return service.responses.json(encode(whole), index=index, headers=headers)
 
 
-async def renew_session(service: Service, call: Call) -> web.StreamResponse:
+async def renew_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
     call.query()
-    decode(await call.optional_json_body(), NothingAsked)
-    session = await _own(service, call)
-    index = await service.asking.renew(session, call.timeout_s())
-    return service.answers.json(encode(_told(service, session)), index=index)
+    decode(await call.optional_json_body(), EmptyRequest)
+    session = await _session_from_path(service, call)
+    index = await service.gateway.renew_session(session, call.timeout_s())
+    return service.responses.json(encode(_render_session(service, session)), index=index)
 
 
-async def end_session(service: Service, call: Call) -> web.StreamResponse:
+async def close_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
     """Whether or not it was there. All that it holds is free."""
     call.query()
-    index = await service.asking.call(EndSession(await _own(service, call)), call.timeout_s())
-    return service.answers.json(b"", status=204, index=index)
+    index = await service.gateway.propose(CloseClientSession(await _session_from_path(service, call)), call.timeout_s())
+    return service.responses.json(b"", status=204, index=index)
 
 
-async def _own(service: Service, call: Call) -> str:
-    return await session_named(service, call, call.argument)
+async def _session_from_path(service: HttpService, call: HttpRequest) -> str:
+    return await resolve_session(service, call, call.path_param)
 
 
-def _told(service: Service, session: str) -> SessionTold:
+def _render_session(service: HttpService, session: str) -> SessionInfo:
     coordination = service.peer.machine.coordination
     known = coordination.sessions.get(session)
     if known is None or known.state != "live":
         raise no_session(session)
-    return SessionTold(
-        session, known.ttl_ms / 1000, known.label, expires_in(service, known), coordination.place_count_of(session)
+    return SessionInfo(
+        session, known.ttl_ms / 1000, known.label, expires_in(service, known), coordination.ticket_count_of(session)
     )
 
 
-def expires_in(service: Service, session: ClientSession, held: Sequence[Place] = ()) -> float:
+def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
     """Seconds, unless it is renewed; no longer than each of `held` may be held at all."""
     machine = service.peer.machine
-    ends = [machine.coordination.ends_at(session), *[place.until for place in held if place.hold_ms]]
+    ends = [machine.coordination.expires_at(session), *[place.until for place in held if place.hold_ms]]
     return max(0, min(ends) - machine.elapsed) / 1000
 
 
-def no_session(session: str) -> Problem:
+def no_session(session: str) -> ProblemError:
     detail = f"there is no session {session} (any more): whatever it held is free"
-    return Problem(404, "no_session", detail, field="session")
+    return ProblemError(404, "no_session", detail, field="session")

@@ -17,30 +17,30 @@ from tooz.coordination import (
     MemberNotJoined,
 )
 
-from quorate.contrib.tooz.beating import BeatingClient, as_tooz
-from quorate.contrib.tooz.groups import Groups
+from quorate.client.coordination.grants import Leadership
+from quorate.client.coordination.specs import DEFAULT_NAMESPACE, election_spec
+from quorate.contrib.tooz.codec import decode_capabilities, decode_name, encode_capabilities, encode_name
+from quorate.contrib.tooz.groups import ToozGroups
+from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
 from quorate.contrib.tooz.lock import QuorateLock
-from quorate.contrib.tooz.names import bytes_of, packed, text_of, unpacked
-from quorate.coordination.grants import Leadership
-from quorate.coordination.wanted import DEFAULT, an_election
-from quorate.errors import Conflict, Lost
+from quorate.errors import ConflictError, LeaseLostError
 
 T = TypeVar("T")
 TIMEOUT_S = 30.0
-BEATS = 3
+HEARTBEATS_PER_TIMEOUT = 3
 """In each timeout, if heartbeats come as late as `heartbeat` asks for."""
-ACCESS = ("token", "ca", "cert", "key")
-OPTIONS = {"timeout", "namespace", *ACCESS}
+CREDENTIAL_OPTIONS = ("token", "ca", "cert", "key")
+OPTIONS = {"timeout", "namespace", *CREDENTIAL_OPTIONS}
 
 
-class Running(NamedTuple):
+class _DriverState(NamedTuple):
     """What a coordinator has from its start to its stop."""
 
-    process: int
-    client: BeatingClient
-    groups: Groups
+    pid: int
+    client: HeartbeatClient
+    groups: ToozGroups
     thread: ThreadPoolExecutor
-    led: dict[str, Leadership]
+    leaderships: dict[str, Leadership]
     """By group."""
 
 
@@ -60,8 +60,8 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
     )
 
     def __init__(self, member_id: bytes | str, parsed_url: Any, options: dict[str, Any]) -> None:
-        member = text_of(member_id)
-        super().__init__(bytes_of(member), parsed_url, options)
+        member = encode_name(member_id)
+        super().__init__(decode_name(member), parsed_url, options)
         said = utils.collapse(options)
         if unknown := sorted(said.keys() - OPTIONS):
             raise ToozError(f"{', '.join(unknown)}: no option of quorate://; it knows {', '.join(sorted(OPTIONS))}")
@@ -70,100 +70,102 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         except ValueError as error:
             raise ToozError(f"timeout: got {said['timeout']!r}, expected seconds", cause=error) from error
         self._endpoints = parsed_url.netloc or None
-        self._access = {name: str(said[name]) for name in ACCESS if name in said}
-        self._namespace = str(said.get("namespace", DEFAULT))
+        self._credentials = {name: str(said[name]) for name in CREDENTIAL_OPTIONS if name in said}
+        self._namespace = str(said.get("namespace", DEFAULT_NAMESPACE))
         self._member = member
-        self._running: Running | None = None
+        self._state: _DriverState | None = None
 
     # --- from start to stop -------------------------------------------------------------------------------------------
 
     def _start(self) -> None:
-        with as_tooz():
-            client = BeatingClient(self._endpoints, self._timeout_s, self._access)
+        with translate_errors():
+            client = HeartbeatClient(self._endpoints, self._timeout_s, self._credentials)
             try:
-                client.begin()
+                client.open_session()
             except BaseException:
                 client.close()
                 raise
-        groups, thread = Groups(client, self._namespace, self._member), ThreadPoolExecutor(1, "quorate-tooz")
-        self._running = Running(os.getpid(), client, groups, thread, {})
+        groups, thread = ToozGroups(client, self._namespace, self._member), ThreadPoolExecutor(1, "quorate-tooz")
+        self._state = _DriverState(os.getpid(), client, groups, thread, {})
 
     def _stop(self) -> None:
         """All that this member still holds is free at once."""
-        running, self._running = self._now(), None
+        running, self._state = self._require_started(), None
         running.thread.shutdown()
         running.client.close()
 
-    def _now(self) -> Running:
+    def _require_started(self) -> _DriverState:
         """Raises ToozError if there is nothing that runs here."""
-        if self._running is None:
+        if self._state is None:
             raise ToozError("the coordinator is not started")
-        if self._running.process != os.getpid():
+        if self._state.pid != os.getpid():
             raise ToozError("the coordinator was started by the process that forked this one, which needs its own")
-        return self._running
+        return self._state
 
     def heartbeat(self) -> float:
         """Seconds until the next one is due. Raises ToozError if this one came too late: the groups, locks and
         leaderships of before are gone."""
-        with as_tooz():
-            if not self._now().client.beat():
+        with translate_errors():
+            if not self._require_started().client.heartbeat():
                 silence = f"{self._member} was not heard for {self._timeout_s:g} s"
                 raise ToozError(f"{silence}: the groups, locks and leaderships that it had are gone")
-        return self._timeout_s / BEATS
+        return self._timeout_s / HEARTBEATS_PER_TIMEOUT
 
     # --- groups -------------------------------------------------------------------------------------------------------
 
     def create_group(self, group_id: bytes) -> CoordinatorResult[None]:
-        return self._ask(lambda groups: groups.create(text_of(group_id)))
+        return self._submit(lambda groups: groups.create(encode_name(group_id)))
 
     def get_groups(self) -> CoordinatorResult[list[bytes]]:
-        return self._ask(lambda groups: [bytes_of(group) for group in groups.every()])
+        return self._submit(lambda groups: [decode_name(group) for group in groups.list_names()])
 
     def delete_group(self, group_id: bytes) -> CoordinatorResult[None]:
-        return self._ask(lambda groups: groups.delete(text_of(group_id)))
+        return self._submit(lambda groups: groups.delete(encode_name(group_id)))
 
     def join_group(self, group_id: bytes, capabilities: dict[str, Any] | None = None) -> CoordinatorResult[None]:
-        def join(groups: Groups) -> None:
-            groups.join(text_of(group_id), packed(capabilities))
+        def join(groups: ToozGroups) -> None:
+            groups.join(encode_name(group_id), encode_capabilities(capabilities))
             self._joined_groups.add(group_id)
 
-        return self._ask(join)
+        return self._submit(join)
 
     def leave_group(self, group_id: bytes) -> CoordinatorResult[None]:
-        def leave(groups: Groups) -> None:
+        def leave(groups: ToozGroups) -> None:
             self._joined_groups.discard(group_id)
-            groups.leave(text_of(group_id))
+            groups.leave(encode_name(group_id))
 
-        return self._ask(leave)
+        return self._submit(leave)
 
     def update_capabilities(self, group_id: bytes, capabilities: dict[str, Any]) -> CoordinatorResult[None]:
-        return self._ask(lambda groups: groups.say(text_of(group_id), packed(capabilities)))
+        return self._submit(
+            lambda groups: groups.update_value(encode_name(group_id), encode_capabilities(capabilities))
+        )
 
     # --- members ------------------------------------------------------------------------------------------------------
 
     def get_members(self, group_id: bytes) -> CoordinatorResult[set[bytes]]:
-        return self._ask(lambda groups: set(map(bytes_of, groups.members(text_of(group_id)))))
+        return self._submit(lambda groups: set(map(decode_name, groups.members(encode_name(group_id)))))
 
     def get_members_with_capabilities(self, group_id: bytes) -> CoordinatorResult[dict[bytes, Any]]:
-        def told(groups: Groups) -> dict[bytes, Any]:
-            members = groups.members(text_of(group_id))
-            return {bytes_of(name): unpacked(member.value) for name, member in members.items()}
+        def told(groups: ToozGroups) -> dict[bytes, Any]:
+            members = groups.members(encode_name(group_id))
+            return {decode_name(name): decode_capabilities(member.value) for name, member in members.items()}
 
-        return self._ask(told)
+        return self._submit(told)
 
     def get_member_capabilities(self, group_id: bytes, member_id: bytes) -> CoordinatorResult[Any]:
-        return self._ask(lambda groups: _info(groups, group_id, member_id)["capabilities"])
+        return self._submit(lambda groups: _member_info(groups, group_id, member_id)["capabilities"])
 
     def get_member_info(self, group_id: bytes, member_id: bytes) -> CoordinatorResult[dict[str, Any]]:
         """`capabilities` and `created_at`, when it joined."""
-        return self._ask(lambda groups: _info(groups, group_id, member_id))
+        return self._submit(lambda groups: _member_info(groups, group_id, member_id))
 
-    def _ask(self, work: Callable[[Groups], T]) -> CoordinatorResult[T]:
+    def _submit(self, work: Callable[[ToozGroups], T]) -> CoordinatorResult[T]:
         """In the one thread of this coordinator: one after the other, also if nobody waits for the answer."""
-        running = self._now()
+        running = self._require_started()
 
         def run() -> T:
-            with as_tooz():
+            with translate_errors():
                 return work(running.groups)
 
         return CoordinatorResult(running.thread.submit(run))
@@ -177,16 +179,16 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return results
 
     def run_elect_coordinator(self) -> None:
-        running = self._now()
+        running = self._require_started()
         for group_id, hooks in list(self._hooks_elected_leader.items()):
-            group = text_of(group_id)
-            if group in running.led and not running.led[group].lost:
+            group = encode_name(group_id)
+            if group in running.leaderships and not running.leaderships[group].lost:
                 continue
-            wanted = an_election(group, None, self._namespace, 0, priority=0, region="", prefer=())
-            with as_tooz():
+            wanted = election_spec(group, None, self._namespace, 0, priority=0, region="", prefer=())
+            with translate_errors():
                 try:
-                    running.led[group] = running.client.take(wanted, self._member, 0)
-                except Conflict as conflict:
+                    running.leaderships[group] = running.client.acquire(wanted, self._member, 0)
+                except ConflictError as conflict:
                     if conflict.kind != "held":
                         raise
                     continue
@@ -194,34 +196,34 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
         """Whether this member led until now."""
-        leadership = self._now().led.pop(text_of(group_id), None)
+        leadership = self._require_started().leaderships.pop(encode_name(group_id), None)
         if leadership is None:
             return False
-        with as_tooz():
+        with translate_errors():
             try:
                 leadership.release()
-            except Lost:
+            except LeaseLostError:
                 return False
         return True
 
     def get_leader(self, group_id: bytes) -> CoordinatorResult[Any]:
         """Its member's id; None while there is none."""
 
-        def leader(_: Groups) -> bytes | None:
-            party = self._now().client.election(text_of(group_id), namespace=self._namespace).leader()
-            return None if party is None else bytes_of(party.owner)
+        def leader(_: ToozGroups) -> bytes | None:
+            party = self._require_started().client.election(encode_name(group_id), namespace=self._namespace).leader()
+            return None if party is None else decode_name(party.owner)
 
-        return self._ask(leader)
+        return self._submit(leader)
 
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def get_lock(self, name: bytes) -> QuorateLock:
-        return QuorateLock(name, lambda: self._now().client, self._namespace, self._member)
+        return QuorateLock(name, lambda: self._require_started().client, self._namespace, self._member)
 
 
-def _info(groups: Groups, group_id: bytes, member_id: bytes) -> dict[str, Any]:
-    group, name = text_of(group_id), text_of(member_id)
+def _member_info(groups: ToozGroups, group_id: bytes, member_id: bytes) -> dict[str, Any]:
+    group, name = encode_name(group_id), encode_name(member_id)
     member = groups.members(group).get(name)
     if member is None:
         raise MemberNotJoined(group, name)
-    return {"capabilities": unpacked(member.value), "created_at": member.since}
+    return {"capabilities": decode_capabilities(member.value), "created_at": member.since}

@@ -9,13 +9,13 @@ from collections.abc import Callable
 
 from tooz import locking, utils
 
-from quorate.contrib.tooz.beating import BeatingClient, as_tooz
-from quorate.contrib.tooz.names import text_of
-from quorate.coordination.grants import Grant
-from quorate.coordination.wanted import a_lock
-from quorate.errors import Conflict, Lost
+from quorate.client.coordination.grants import Grant
+from quorate.client.coordination.specs import lock_spec
+from quorate.contrib.tooz.codec import encode_name
+from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
+from quorate.errors import ConflictError, LeaseLostError
 
-SHOWN = 100
+MAX_OWNER_LENGTH = 100
 """Of a member's name, as the owner of a lock."""
 
 _numbers = itertools.count(1)
@@ -24,23 +24,23 @@ _numbers = itertools.count(1)
 class QuorateLock(locking.Lock):
     """client: raises ToozError while the coordinator is not started."""
 
-    def __init__(self, name: bytes, client: Callable[[], BeatingClient], namespace: str, member: str) -> None:
+    def __init__(self, name: bytes, client: Callable[[], HeartbeatClient], namespace: str, member: str) -> None:
         super().__init__(name)
         self._client = client
         self._namespace = namespace
-        self._member = member[:SHOWN]
+        self._member = member[:MAX_OWNER_LENGTH]
         self._grants: list[Grant] = []
         """More than one only of a shared lock."""
 
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """blocking: False for `now or not at all`, a number for so many seconds."""
         does_wait, wait_s = utils.convert_blocking(blocking, timeout)
-        wanted = a_lock([text_of(self.name)], self._namespace, 0, shared, priority=0, delay=0)
+        wanted = lock_spec([encode_name(self.name)], self._namespace, 0, shared, priority=0, delay=0)
         owner = f"{self._member} #{next(_numbers)}"
-        with as_tooz():
+        with translate_errors():
             try:
-                self._grants.append(self._client().take(wanted, owner, wait_s if does_wait else 0))
-            except Conflict as conflict:
+                self._grants.append(self._client().acquire(wanted, owner, wait_s if does_wait else 0))
+            except ConflictError as conflict:
                 if conflict.kind != "held":
                     raise
                 return False
@@ -52,20 +52,20 @@ class QuorateLock(locking.Lock):
             grant = self._grants.pop()
         except IndexError:
             return False
-        with as_tooz():
+        with translate_errors():
             try:
                 grant.release()
-            except Lost:
+            except LeaseLostError:
                 return False
         return True
 
     def break_(self) -> bool:
         """Take it from whoever holds it, which is remembered."""
-        with as_tooz():
+        with translate_errors():
             try:
-                lock = self._client().lock(text_of(self.name), namespace=self._namespace)
-                return bool(lock.break_open(f"by {self._member}, through tooz"))
-            except Conflict:
+                lock = self._client().lock(encode_name(self.name), namespace=self._namespace)
+                return bool(lock.force_release(f"by {self._member}, through tooz"))
+            except ConflictError:
                 return False
 
     def is_still_owner(self) -> bool:

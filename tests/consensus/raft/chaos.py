@@ -1,14 +1,14 @@
 """Random trouble for a lab world, from its seed."""
 
-from quorate.consensus.members import Change
-from quorate.consensus.ports import PeerId
-from tests.consensus.raft.lab import World
+from quorate.consensus.protocol.members import ConfChange
+from quorate.consensus.protocol.ports import PeerId
+from tests.consensus.raft.lab import LabCluster
 
 
-class Chaos:
+class LabChaos:
     """Clients, and faults at random moments, until `quiet`."""
 
-    def __init__(self, world: World, *, faults: tuple[str, ...], every_s: float, client_s: float) -> None:
+    def __init__(self, world: LabCluster, *, faults: tuple[str, ...], every_s: float, client_s: float) -> None:
         self.world = world
         self.faults = faults
         self.every_s = every_s
@@ -44,7 +44,7 @@ class Chaos:
         getattr(self, f"_{fault}")(peer)
         world.after(rng.expovariate(1 / self.every_s), self._fault)
 
-    def _down_for_a_while(self, peer: PeerId, *, power: bool) -> None:
+    def _crash_and_restart(self, peer: PeerId, *, power: bool) -> None:
         world = self.world
         if not world.nodes[peer].up:
             return
@@ -56,20 +56,20 @@ class Chaos:
             self.world.restart(peer)
 
     def _kill(self, peer: PeerId) -> None:
-        self._down_for_a_while(peer, power=False)
+        self._crash_and_restart(peer, power=False)
 
     def _power(self, peer: PeerId) -> None:
-        self._down_for_a_while(peer, power=True)
+        self._crash_and_restart(peer, power=True)
 
     def _blackout(self, peer: PeerId) -> None:
         for each in self.world.ids:
-            self._down_for_a_while(each, power=True)
+            self._crash_and_restart(each, power=True)
 
     def _drop(self, peer: PeerId) -> None:
         self.world.drop(peer, self.world.rng.choice([other for other in self.world.ids if other != peer]))
 
     def _isolate(self, peer: PeerId) -> None:
-        self.world.part((peer,), [other for other in self.world.ids if other != peer])
+        self.world.partition((peer,), [other for other in self.world.ids if other != peer])
         self.world.after(self.world.rng.uniform(0.3, 4.0), self.world.heal)
 
     def _one_way(self, peer: PeerId) -> None:
@@ -77,7 +77,7 @@ class Chaos:
         deaf = self.world.rng.random() < 0.5
         for other in self.world.ids:
             if other != peer:
-                self.world.cut.add((other, peer) if deaf else (peer, other))
+                self.world.blocked.add((other, peer) if deaf else (peer, other))
         self.world.after(self.world.rng.uniform(0.3, 3.0), self.world.heal)
 
     def _slow_disk(self, peer: PeerId) -> None:
@@ -101,13 +101,13 @@ class Chaos:
         node = self.world.nodes[peer]
         if node.up:
             node.r.snapshot_now()
-            node.touch()
+            node.schedule_step()
 
     def _transfer(self, peer: PeerId) -> None:
         node = self.world.nodes[peer]
         if node.up:
             node.r.transfer(None)
-            node.touch()
+            node.schedule_step()
 
     def _wipe(self, peer: PeerId) -> None:
         """A lost disk, but never while another one is not counted yet: a majority of the disks survives."""
@@ -123,8 +123,8 @@ class Chaos:
         """Somebody wants it in, out, or without a vote."""
         for node in self.world.up():
             if node.r.leading:
-                node.r.change(Change(peer, self.world.rng.choice(("voter", "voter", "nonvoter", None))))
-                node.touch()
+                node.r.change(ConfChange(peer, self.world.rng.choice(("voter", "voter", "nonvoter", None))))
+                node.schedule_step()
 
     def heal(self) -> None:
         """No more faults; everybody is back, everything is fast."""
@@ -137,22 +137,22 @@ class Chaos:
             if not node.up:
                 world.restart(node.peer)
         world.run(4.0)
-        self._take_everybody_in()
+        self._add_all_members()
 
-    def _take_everybody_in(self) -> None:
+    def _add_all_members(self) -> None:
         """Whoever is out would not hold the same at the end."""
         world = self.world
         until = world.now + 60.0
-        while outside := sorted(set(world.ids) - world.settle(60.0).r.config.members.keys()):
+        while outside := sorted(set(world.ids) - world.wait_for_leader(60.0).r.config.members.keys()):
             assert world.now < until, f"{outside} did not become members"
-            world.settle().r.change(Change(outside[0], "voter"))
+            world.wait_for_leader().r.change(ConfChange(outside[0], "voter"))
             world.run(0.2)
 
     def converge(self) -> None:
         """Within a minute a fresh entry is applied by everybody, and all hold the same."""
         world = self.world
         self.heal()
-        world.settle(60.0)
+        world.wait_for_leader(60.0)
         self._number += 1
         last = b"last %d" % self._number
         world.until(lambda: world.propose(last), 30.0, "a leader that takes an entry")

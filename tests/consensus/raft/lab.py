@@ -8,18 +8,18 @@ import heapq
 import random
 from collections.abc import Callable, Sequence
 
-from quorate.consensus.codec import decode_message, encode_message
-from quorate.consensus.frames import RaftMessage
-from quorate.consensus.ports import PeerId
+from quorate.consensus.protocol.codec import decode_message, encode_message
+from quorate.consensus.protocol.messages import RaftMessage
+from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft, RaftSettings
 from tests.consensus.raft.lab_disk import LabDisk
-from tests.consensus.raft.toy import Toy, ToyWalk
+from tests.consensus.raft.toy import ToyMachine, ToySnapshot
 
 SMALL = RaftSettings(
     snapshot_entries=60,
     snapshot_bytes=20_000,
     keep_entries=10,
-    walk_bytes=200,
+    snapshot_step_bytes=200,
     segment_bytes=4_096,
     append_bytes=400,
     inflight_bytes=4_000,
@@ -33,21 +33,21 @@ SMALL = RaftSettings(
 NAMES = [*"abcdefgh", *(f"p{number}" for number in range(8, 40))]
 
 
-class Violation(AssertionError):
+class RaftViolationError(AssertionError):
     """A promise of Raft was seen broken."""
 
 
-class Node:
+class LabNode:
     """One peer: its disk outlives its process."""
 
-    def __init__(self, world: "World", peer: PeerId) -> None:
+    def __init__(self, world: "LabCluster", peer: PeerId) -> None:
         self.world = world
         self.peer = peer
         self.disk = LabDisk(random.Random(f"{world.seed} disk {peer}"))
         self.raft: Raft | None = None
-        self.toy = Toy()
-        self.life = 0
-        self.incoming: Toy | None = None
+        self.toy = ToyMachine()
+        self.incarnation = 0
+        self.incoming: ToyMachine | None = None
         self.hold_applying = False
         self.flush_s = (0.0002, 0.002)
         self.failed: BaseException | None = None
@@ -68,10 +68,10 @@ class Node:
 
     def start(self) -> None:
         world = self.world
-        self.life += 1
-        self.toy = Toy()
+        self.incarnation += 1
+        self.toy = ToyMachine()
         self.disk.batches.clear()
-        rng = random.Random(f"{world.seed} raft {self.peer} {self.life}")
+        rng = random.Random(f"{world.seed} raft {self.peer} {self.incarnation}")
         raft = Raft(
             me=self.peer,
             listed=world.voters,
@@ -83,13 +83,13 @@ class Node:
             send=self._send,
             apply=self._apply,
             can_apply=lambda: not self.hold_applying,
-            begin_walk=lambda: ToyWalk(self.toy.items),
+            begin_snapshot=lambda: ToySnapshot(self.toy.items),
             install_begin=self._install_begin,
             install_feed=self._install_feed,
             install_finish=self._install_finish,
             state_hash=lambda: (len(self.toy.items) // 10 * 10, self.digest_at_ten()),
             on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
-            found=self.found,
+            force_bootstrap=self.found,
             address=f"{self.peer}:7101",
         )
         recovery = raft.open()
@@ -101,10 +101,10 @@ class Node:
         self.raft = raft
         self.recovery = recovery
         self._kick_disk()
-        self.touch()
+        self.schedule_step()
 
     def digest_at_ten(self) -> bytes:
-        part = Toy()
+        part = ToyMachine()
         part.items = self.toy.items[: len(self.toy.items) // 10 * 10]
         return part.digest()
 
@@ -118,7 +118,7 @@ class Node:
         self.toy.items.append((index, term, entry))
 
     def _install_begin(self) -> None:
-        self.incoming = Toy()
+        self.incoming = ToyMachine()
 
     def _install_feed(self, chunk: bytes) -> None:
         assert self.incoming is not None
@@ -127,19 +127,19 @@ class Node:
     def _install_finish(self, index: int, term: int) -> None:
         assert self.incoming is not None
         if index < (self.toy.items[-1][0] if self.toy.items else 0):
-            raise Violation(f"{self.peer} goes back to {index}")
+            raise RaftViolationError(f"{self.peer} goes back to {index}")
         self.toy, self.incoming = self.incoming, None
 
     # --- the shell
 
-    def touch(self) -> None:
+    def schedule_step(self) -> None:
         if not self._step_due and self.raft is not None:
             self._step_due = True
-            life = self.life
+            life = self.incarnation
             self.world.after(0.0, lambda: self._step(life))
 
     def _step(self, life: int) -> None:
-        if life != self.life or self.raft is None:
+        if life != self.incarnation or self.raft is None:
             return
         self._step_due = False
         self.raft.step()
@@ -152,9 +152,9 @@ class Node:
                 self.world.at(wake, lambda: self._woken(life))
 
     def _woken(self, life: int) -> None:
-        if life == self.life:
+        if life == self.incarnation:
             self._wake = float("inf")
-            self.touch()
+            self.schedule_step()
 
     _disk_busy = False
 
@@ -162,23 +162,23 @@ class Node:
         if self._disk_busy or not self.disk.batches:
             return
         self._disk_busy = True
-        life = self.life
+        life = self.incarnation
         self.world.after(self.world.rng.uniform(*self.flush_s), lambda: self._flushed(life))
 
     def _flushed(self, life: int) -> None:
-        if life != self.life or self.raft is None:
+        if life != self.incarnation or self.raft is None:
             return
         self._disk_busy = False
         ticket = self.disk.finish_batch()
         self.raft.flushed(ticket)
         self._kick_disk()
-        self.touch()
+        self.schedule_step()
 
     def down(self, *, power: bool) -> None:
         if self.raft is None:
             return
         self.raft = None
-        self.life += 1
+        self.incarnation += 1
         self._disk_busy = self._step_due = False
         self._wake = float("inf")
         if power:
@@ -190,7 +190,7 @@ class Node:
                 self.world.drop(self.peer, other)
 
 
-class World:
+class LabCluster:
     """Is itself the clock of its peers. `spares`: machines beyond those that found the cluster."""
 
     def __init__(self, seed: int, peers: int = 3, settings: RaftSettings = SMALL, spares: int = 0) -> None:
@@ -203,10 +203,10 @@ class World:
         self.voters: tuple[PeerId, ...] = tuple("abcde"[:peers])
         """Who founds it."""
         self.ids: tuple[PeerId, ...] = (*self.voters, *(NAMES[at] for at in range(peers, peers + spares)))
-        self.nodes = {peer: Node(self, peer) for peer in self.ids}
+        self.nodes = {peer: LabNode(self, peer) for peer in self.ids}
         self.delay_s = (0.0005, 0.005)
         self.reconnect_s = (0.02, 0.3)
-        self.cut: set[tuple[PeerId, PeerId]] = set()
+        self.blocked: set[tuple[PeerId, PeerId]] = set()
         self._open: set[frozenset[PeerId]] = set()
         self._epoch: dict[frozenset[PeerId], int] = {}
         self._last: dict[tuple[PeerId, PeerId], float] = {}
@@ -215,7 +215,7 @@ class World:
         self.refused: list[str] = []
         self.filter: Callable[[PeerId, PeerId, RaftMessage], bool] = lambda _frm, _to, _message: True
         self.acked: dict[bytes, int] = {}
-        self.asked: dict[PeerId, list[tuple[int, int, bytes]]] = {peer: [] for peer in self.ids}
+        self.proposed: dict[PeerId, list[tuple[int, int, bytes]]] = {peer: [] for peer in self.ids}
         self.connect_retry = True
 
     # --- clock
@@ -250,7 +250,7 @@ class World:
 
     # --- peers
 
-    def start(self, *peers: PeerId) -> "World":
+    def start(self, *peers: PeerId) -> "LabCluster":
         for peer in peers or self.voters:
             self.nodes[peer].start()
         for one in self.ids:
@@ -259,15 +259,15 @@ class World:
                     self._reconnect(one, other)
         return self
 
-    def up(self) -> list[Node]:
+    def up(self) -> list[LabNode]:
         return [node for node in self.nodes.values() if node.up]
 
-    def leader(self) -> Node | None:
+    def leader(self) -> LabNode | None:
         """The one that is ready to serve, if there is exactly one such."""
         found = [node for node in self.up() if node.r.ready_to_serve]
         return max(found, key=lambda node: node.r.term) if found else None
 
-    def settle(self, within_s: float = 30.0) -> Node:
+    def wait_for_leader(self, within_s: float = 30.0) -> LabNode:
         self.until(lambda: self.leader() is not None, within_s, "a leader")
         leader = self.leader()
         assert leader is not None
@@ -300,10 +300,10 @@ class World:
 
     def _arrive(self, frm: PeerId, to: PeerId, message: object, pair: frozenset[PeerId], epoch: int) -> None:
         node = self.nodes[to]
-        if self._epoch.get(pair, 0) != epoch or (frm, to) in self.cut or node.raft is None:
+        if self._epoch.get(pair, 0) != epoch or (frm, to) in self.blocked or node.raft is None:
             return
         node.raft.receive(frm, message)  # type: ignore[arg-type]  # only Raft messages travel here
-        node.touch()
+        node.schedule_step()
 
     def drop(self, one: PeerId, other: PeerId) -> None:
         """The connection breaks; what is on its way is lost. It comes back by itself."""
@@ -315,7 +315,7 @@ class World:
                 node = self.nodes[peer]
                 if node.raft is not None:
                     node.raft.disconnected(gone)
-                    node.touch()
+                    node.schedule_step()
         if self.connect_retry:
             self.after(self.rng.uniform(*self.reconnect_s), lambda: self._reconnect(one, other))
 
@@ -324,8 +324,8 @@ class World:
         first, second = self.nodes[one], self.nodes[other]
         if pair in self._open or first.raft is None or second.raft is None:
             return
-        blocked = (one, other) in self.cut or (other, one) in self.cut
-        if blocked or not (first.raft.can_greet and second.raft.can_greet):
+        blocked = (one, other) in self.blocked or (other, one) in self.blocked
+        if blocked or not (first.raft.can_send_hello and second.raft.can_send_hello):
             self.after(0.05, lambda: self._reconnect(one, other))
             return
         reasons = (first.raft.on_hello(second.raft.hello()), second.raft.on_hello(first.raft.hello()))
@@ -337,39 +337,39 @@ class World:
         self._open.add(pair)
         for node, peer in ((first, other), (second, one)):
             node.r.connected(peer)
-            node.touch()
+            node.schedule_step()
 
-    def part(self, *sides: Sequence[PeerId]) -> None:
+    def partition(self, *sides: Sequence[PeerId]) -> None:
         """Nothing passes between the sides; their connections break."""
         for one in self.ids:
             for other in self.ids:
                 apart = not any(one in side and other in side for side in sides)
                 if one != other and apart:
-                    self.cut.add((one, other))
+                    self.blocked.add((one, other))
                     if one < other:
                         self.drop(one, other)
 
     def heal(self) -> None:
-        self.cut.clear()
+        self.blocked.clear()
 
     # --- what must hold
 
-    def check_leader(self, node: Node) -> None:
+    def check_leader(self, node: LabNode) -> None:
         raft = node.r
         if raft.role != "leader":
             return
         first = self.leaders.setdefault(raft.term, node.peer)
         if first != node.peer:
-            raise Violation(f"two leaders in term {raft.term}: {first} and {node.peer}")
+            raise RaftViolationError(f"two leaders in term {raft.term}: {first} and {node.peer}")
 
-    def check_applied(self, node: Node, index: int, term: int, entry: bytes) -> None:
+    def check_applied(self, node: LabNode, index: int, term: int, entry: bytes) -> None:
         seen = self.committed.setdefault(index, (term, entry))
         if seen != (term, entry):
-            raise Violation(f"{node.peer} applies {term}, {entry!r} at {index}; another peer applied {seen}")
+            raise RaftViolationError(f"{node.peer} applies {term}, {entry!r} at {index}; another peer applied {seen}")
         last = node.toy.items[-1][0] if node.toy.items else 0
         if index <= last:
-            raise Violation(f"{node.peer} applies {index} after {last}")
-        for asked in self.asked[node.peer]:
+            raise RaftViolationError(f"{node.peer} applies {index} after {last}")
+        for asked in self.proposed[node.peer]:
             if asked == (index, term, entry):
                 self.acked.setdefault(entry, index)
 
@@ -378,11 +378,11 @@ class World:
         leader = self.leader()
         return leader is not None and self.propose_at(leader, entry)
 
-    def propose_at(self, node: Node, entry: bytes) -> bool:
+    def propose_at(self, node: LabNode, entry: bytes) -> bool:
         if not node.r.propose(entry):
             return False
-        self.asked[node.peer].append((node.r.last_index, node.r.term, entry))
-        node.touch()
+        self.proposed[node.peer].append((node.r.last_index, node.r.term, entry))
+        node.schedule_step()
         return True
 
     def check_all(self) -> None:
@@ -391,14 +391,14 @@ class World:
         longest = max(items.values(), key=len)
         for peer, own in items.items():
             if own != longest:
-                raise Violation(f"{peer} differs: {len(own)} of {len(longest)} entries")
+                raise RaftViolationError(f"{peer} differs: {len(own)} of {len(longest)} entries")
         held = [entry for _, _, entry in longest]
         lost = sorted(self.acked.keys() - set(held))
         if lost:
-            raise Violation(f"{len(lost)} acknowledged entries lost: {lost[:3]}")
+            raise RaftViolationError(f"{len(lost)} acknowledged entries lost: {lost[:3]}")
         if len(set(held)) != len(held):
-            raise Violation("an entry was applied twice")
+            raise RaftViolationError("an entry was applied twice")
         for node in self.up():
             counters = node.r.counters
             if counters["contradictions"] or counters["two_leaders"]:
-                raise Violation(f"{node.peer} saw what cannot be: {counters}")
+                raise RaftViolationError(f"{node.peer} saw what cannot be: {counters}")

@@ -4,7 +4,7 @@ import random
 from collections import deque
 from collections.abc import Sequence
 
-from quorate.consensus.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 
 SECTOR = 512
 

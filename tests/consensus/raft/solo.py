@@ -5,40 +5,40 @@ from typing import TypeVar
 
 import msgspec
 
-from quorate.consensus.frames import (
-    Append,
-    AppendReply,
-    Heard,
+from quorate.consensus.protocol.members import initial_config
+from quorate.consensus.protocol.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    BootstrapStatus,
     Hello,
     PreVote,
     PreVoteReply,
     RaftMessage,
     RequestVote,
-    Vote,
+    RequestVoteReply,
 )
-from quorate.consensus.members import founding
-from quorate.consensus.raft import Raft, RaftSettings, Recovery
-from quorate.consensus.raft.log import REGULAR
-from quorate.consensus.snapshot import SnapshotHeader, SnapshotWriter
+from quorate.consensus.raft import Raft, RaftSettings, StartupRecovery
+from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.lab_disk import LabDisk
-from tests.consensus.raft.toy import Toy, ToyWalk
+from tests.consensus.raft.toy import ToyMachine, ToySnapshot
 
 M = TypeVar("M", bound=RaftMessage)
 
 
-class Solo:
+class SoloRaft:
     def __init__(self, peers: int = 3, disk: LabDisk | None = None, settings: RaftSettings = SMALL) -> None:
         self.voters = tuple("abcde"[:peers])
         self.now = 100.0
         self.disk = disk or LabDisk(random.Random(1))
         self.sent: list[tuple[str, RaftMessage]] = []
-        self.toy = Toy()
-        self.incoming = Toy()
+        self.toy = ToyMachine()
+        self.incoming = ToyMachine()
         self.installs = 0
         self.poison = b""
         self.apply_s = 0.0
-        self.stops: list[float] = []
+        self.stalls: list[float] = []
         """Seconds for which the process stands still at the next looks at the clock, the last one first."""
         self.raft = Raft(
             me="a",
@@ -51,21 +51,21 @@ class Solo:
             send=lambda to, message: self.sent.append((to, message)),
             apply=self._apply,
             can_apply=lambda: True,
-            begin_walk=lambda: ToyWalk(self.toy.items),
+            begin_snapshot=lambda: ToySnapshot(self.toy.items),
             install_begin=self._begin,
             install_feed=self._feed,
             install_finish=self._finish,
             state_hash=lambda: (0, b""),
             on_hashes=lambda _index, _hashes: None,
-            found=False,
+            force_bootstrap=False,
         )
-        self.recovery: Recovery = self.raft.open()
+        self.recovery: StartupRecovery = self.raft.open()
         for chunk in self.recovery.snapshot_chunks:
             self.toy.load(chunk)
         self.settle()
 
     def monotonic(self) -> float:
-        self.now += self.stops.pop() if self.stops else 1e-6
+        self.now += self.stalls.pop() if self.stalls else 1e-6
         return self.now
 
     def wall_ms(self) -> int:
@@ -80,7 +80,7 @@ class Solo:
             raise ValueError("poison")
 
     def _begin(self) -> None:
-        self.incoming = Toy()
+        self.incoming = ToyMachine()
 
     def _feed(self, chunk: bytes) -> None:
         self.incoming.load(chunk)
@@ -91,21 +91,21 @@ class Solo:
 
     # --- driving
 
-    def founded(self) -> "Solo":
+    def bootstrapped(self) -> "SoloRaft":
         """With b, c ... on disks named after them, all connected."""
         disks = {peer: f"disk of {peer}" for peer in self.voters} | {"a": self.raft.disk_id}
         for peer in self.voters[1:]:
             hello = Hello(1, "lab", "", peer, disks[peer], 1, disks, 0)
             assert self.raft.on_hello(hello) is None
             self.raft.connected(peer)
-            self.raft.receive(peer, Heard("", disks[peer], disks))
+            self.raft.receive(peer, BootstrapStatus("", disks[peer], disks))
         self.settle()
-        assert self.raft.founded
+        assert self.raft.bootstrapped
         return self
 
-    def greeted(self) -> "Solo":
+    def reconnected(self) -> "SoloRaft":
         """After a restart: the others are there again."""
-        founding, disks = self.raft.hello().founding, self.raft.hello().map
+        founding, disks = self.raft.hello().bootstrap_id, self.raft.hello().disks
         for peer in self.voters[1:]:
             assert self.raft.on_hello(Hello(1, "lab", founding, peer, disks[peer], 1, disks, 0)) is None
             self.raft.connected(peer)
@@ -133,7 +133,7 @@ class Solo:
         self, frm: str, term: int, previous: tuple[int, int], items: list[bytes], commit: int = 1, *, probe: int = 0
     ) -> None:
         entries = [(REGULAR + item, previous[0] + 1 + place, term) for place, item in enumerate(items)]
-        self.deliver(frm, Append(term, *previous, commit, 0, probe, entries))
+        self.deliver(frm, AppendEntries(term, *previous, commit, 0, probe, entries))
 
     def become_leader(self) -> None:
         self.now += 5.0
@@ -144,20 +144,20 @@ class Solo:
         self.settle()
         assert self.take(RequestVote)[-1].term == asked
         for peer in self.voters[1 : len(self.voters) // 2 + 1]:
-            self.deliver(peer, Vote(asked, granted=True))
+            self.deliver(peer, RequestVoteReply(asked, granted=True))
         self.settle()
         assert self.raft.role == "leader"
 
     def acknowledge(self, frm: str, match: int, *, term: int | None = None, epoch: int | None = None) -> None:
         """As that follower would: `epoch` None echoes the newest one sent to it."""
         if epoch is None:
-            epoch = max(message.epoch for to, message in self.sent if to == frm and isinstance(message, Append))
+            epoch = max(message.epoch for to, message in self.sent if to == frm and isinstance(message, AppendEntries))
         term = self.raft.term if term is None else term
-        probe = max((message.probe for _, message in self.sent if isinstance(message, Append)), default=0)
-        self.deliver(frm, AppendReply(term, True, match, frm in self.voters, epoch, probe, 0, 0, b""))
+        probe = max((message.probe for _, message in self.sent if isinstance(message, AppendEntries)), default=0)
+        self.deliver(frm, AppendEntriesReply(term, True, match, frm in self.voters, epoch, probe, 0, 0, b""))
 
     def reject(self, frm: str, go_on_after: int, *, epoch: int) -> None:
-        self.deliver(frm, AppendReply(self.raft.term, False, go_on_after, True, epoch, 0, 0, 0, b""))
+        self.deliver(frm, AppendEntriesReply(self.raft.term, False, go_on_after, True, epoch, 0, 0, 0, b""))
 
     # --- looking
 
@@ -178,6 +178,6 @@ class Solo:
 def snapshot_file(index: int, term: int, items: list[tuple[int, int, bytes]], disks: dict[str, str]) -> bytes:
     """A snapshot as a leader would send it."""
     writer = SnapshotWriter()
-    parts = [writer.begin(SnapshotHeader("lab", index, term, founding(disks)))]
+    parts = [writer.begin(SnapshotHeader("lab", index, term, initial_config(disks)))]
     parts += [writer.chunk(msgspec.msgpack.encode(items[at : at + 5])) for at in range(0, len(items), 5)]
     return b"".join([*parts, writer.end()])

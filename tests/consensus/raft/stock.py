@@ -13,14 +13,14 @@ from pysyncobj.config import SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from quorate.consensus.raft.audited import audited_code
+from quorate.consensus.raft.core.pysyncobj_adapter import audited_code
 
 logging.getLogger("pysyncobj.syncobj").setLevel(logging.CRITICAL + 1)
 
 NAMES = "abcde"
 
 
-class Clock:
+class StockClock:
     def __init__(self) -> None:
         self.now = 100.0
 
@@ -54,7 +54,7 @@ class StockPeer:
         module = ModuleType("pysyncobj.syncobj")
         module.__package__ = "pysyncobj"
         self.module: Any = module
-        self.clock = Clock()
+        self.clock = StockClock()
         exec(audited_code(), vars(module))  # noqa: S102 - the audited source, as in the product
         vars(module).update(monotonicTime=self.clock.monotonic, random=random.Random(1))
         self.outbox = _Outbox()

@@ -5,8 +5,8 @@ from itertools import pairwise
 import pytest
 
 from tests.consensus.raft import solo
-from tests.consensus.raft.solo import Solo
-from tests.consensus.raft.toy import ToyWalk
+from tests.consensus.raft.solo import SoloRaft
+from tests.consensus.raft.toy import ToySnapshot
 
 SLICE_S = 0.002
 
@@ -17,14 +17,14 @@ def test_a_snapshot_has_a_fifth_of_the_time_and_ends_though_nothing_else_happens
     """Whoever waits for this peer meanwhile waits for one slice at most, and not for one after the other."""
     sliced: list[float] = []
 
-    class SlowWalk(ToyWalk):
+    class SlowWalk(ToySnapshot):
         def chunk(self, limit_bytes: int) -> bytes | None:
             alone.now += SLICE_S
             sliced.append(alone.now)
             return super().chunk(limit_bytes)
 
-    monkeypatch.setattr(solo, "ToyWalk", SlowWalk)
-    alone = Solo(peers=1)
+    monkeypatch.setattr(solo, "ToySnapshot", SlowWalk)
+    alone = SoloRaft(peers=1)
     for number in range(50):
         assert alone.raft.propose(b"%d" % number)
         alone.settle()

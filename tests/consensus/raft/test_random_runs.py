@@ -9,18 +9,18 @@ import random
 
 import pytest
 
-from tests.consensus.raft.chaos import Chaos
-from tests.consensus.raft.lab import World
+from tests.consensus.raft.chaos import LabChaos
+from tests.consensus.raft.lab import LabCluster
 
 NETWORK = ("kill", "drop", "isolate", "one_way", "slow_net", "transfer")
 DISKS = ("kill", "power", "blackout", "compact", "slow_disk", "drop")
 EVERYTHING = (*NETWORK, *DISKS, "wipe")
 
 
-def run(seed: int, faults: tuple[str, ...], peers: int, seconds: float = 40.0) -> World:
+def run(seed: int, faults: tuple[str, ...], peers: int, seconds: float = 40.0) -> LabCluster:
     rng = random.Random(f"profile {seed}")
-    world = World(seed, peers).start()
-    chaos = Chaos(world, faults=faults, every_s=rng.choice((0.3, 0.7, 1.5)), client_s=rng.choice((0.1, 0.3)))
+    world = LabCluster(seed, peers).start()
+    chaos = LabChaos(world, faults=faults, every_s=rng.choice((0.3, 0.7, 1.5)), client_s=rng.choice((0.1, 0.3)))
     world.run(seconds)
     chaos.converge()
     assert sum(chaos.done.values()) > 4
@@ -55,9 +55,9 @@ def test_a_run_is_a_function_of_its_seed() -> None:
 
 
 def test_all_peers_killed_at_once_again_and_again_lose_nothing() -> None:
-    world = World(7).start()
+    world = LabCluster(7).start()
     for _ in range(12):
-        world.settle()
+        world.wait_for_leader()
         for number in range(20):
             world.propose(b"%d at %f" % (number, world.now))
             world.run(0.004)
@@ -65,7 +65,7 @@ def test_all_peers_killed_at_once_again_and_again_lose_nothing() -> None:
             world.kill(peer, power=True)
         for peer in world.voters:
             world.restart(peer)
-    world.settle()
+    world.wait_for_leader()
     world.run(2.0)
     assert len(world.acked) > 100
     world.check_all()
@@ -73,10 +73,10 @@ def test_all_peers_killed_at_once_again_and_again_lose_nothing() -> None:
 
 def test_a_leader_is_replaced_within_two_seconds_of_its_death() -> None:
     for seed in range(10):
-        world = World(seed).start()
-        leader = world.settle()
+        world = LabCluster(seed).start()
+        leader = world.wait_for_leader()
         world.run(0.5)
         world.kill(leader.peer)
         died = world.now
-        world.settle(10.0)
+        world.wait_for_leader(10.0)
         assert world.now - died < 2.0, f"seed {seed}"

@@ -5,7 +5,7 @@ import hashlib
 import msgspec
 
 
-class Toy:
+class ToyMachine:
     """A replicated list, and every index at which something was applied."""
 
     def __init__(self) -> None:
@@ -18,7 +18,7 @@ class Toy:
         return hashlib.blake2b(msgspec.msgpack.encode(self.items), digest_size=8).digest()
 
 
-class ToyWalk:
+class ToySnapshot:
     def __init__(self, items: list[tuple[int, int, bytes]]) -> None:
         self._items = list(items)
         self._at = 0

@@ -17,7 +17,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 def test_the_bulk_example_does_what_the_page_says(client: quorate.Client) -> None:
-    assert bulk.play(client) == {
+    assert bulk.run(client) == {
         "matched": 5,
         "reprioritized": 3,
         "cancelled": 5,
@@ -28,7 +28,7 @@ def test_the_bulk_example_does_what_the_page_says(client: quorate.Client) -> Non
 
 
 def test_the_why_example_does_what_the_page_says(client: quorate.Client) -> None:
-    held, blocked, ready = why.play(client)
+    held, blocked, ready = why.run(client)
     assert held.startswith("held (None): It was submitted")
     assert "It waits for 1 of the 1 tasks it comes after (1 held)" in blocked
     assert ready.startswith("ready (no_suitable_peer): No live peer is suitable: a (region = atlantis).")

@@ -20,7 +20,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 def test_steps_in_turn_hand_on_what_they_return(client: quorate.Client) -> None:
-    assert example.steps_in_turn(client) == 11
+    assert example.sequential_steps(client) == 11
 
 
 def test_items_stream_through_stages(client: quorate.Client) -> None:
@@ -40,12 +40,12 @@ def test_a_saga_whose_last_step_fails_is_undone(client: quorate.Client) -> None:
     assert (info.outcome, info.verdict, info.saga and info.saga["undone"]) == ("undone", "failed", 1)
     refund = client.groups.handle(info.id).members()[-1]
     assert client.task(refund.id).result == "refunded o-1 (p-o-1-999)"
-    with pytest.raises(quorate.GroupFailed, match="step step-2 has failed: RuntimeError"):
+    with pytest.raises(quorate.GroupFailedError, match="step step-2 has failed: RuntimeError"):
         client.groups.handle(info.id).result()
 
 
 def test_a_group_grows_by_what_its_members_submit_and_from_outside(client: quorate.Client) -> None:
-    info = example.growing(client)
+    info = example.open_group(client)
     assert (info.outcome, info.members, info.progress) == ("done", 5, 100.0)
 
 

@@ -10,7 +10,7 @@ from tests.live.processes import LiveCluster
 def test_the_example_does_what_the_page_says(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", locks.HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        assert locks.play(client, tmp_path / "ledger.db") == {
+        assert locks.run(client, tmp_path / "ledger.db") == {
             "balance": 10,
             "with the first fence again": False,
             "while somebody holds the books": "held",

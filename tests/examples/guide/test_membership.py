@@ -13,7 +13,7 @@ from tests.live.processes import LiveCluster
 def test_the_membership_example_does_what_the_page_says(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer, quorate.Client([peer.url]) as client:
-        told = membership.play(client)
+        told = membership.run(client)
         shell = [sys.executable, "-m", "quorate.cli", "--endpoints", peer.url]
         look = shlex.join([*shell, "-o", "json", "memberships", "show", "workers"])
         join = [*shell, "memberships", "join", "workers", "--member", "w9", "--", "sh", "-c", f"{look}; exit 3"]

@@ -9,12 +9,12 @@ import quorate
 from examples.guide import placement as example
 from examples.guide.plugins import warm_cache
 from quorate.cli.app import main
-from quorate.scheduling.candidate import Candidate, Load, Wanted
-from quorate.scheduling.strategies import Placing
-from quorate.scheduling.task import TaskId
+from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
+from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.live.processes import LiveCluster
 
-SAID = {
+PEER_SETTINGS = {
     "a": "region: eu-west, resources: {cpu: 2, licences: 3}, labels: {zone: '1'}",
     "b": "region: eu-west, resources: {cpu: 2}, cost: 2",
     "c": "region: eu-central, resources: {cpu: 2}, capabilities: [disk]",
@@ -25,12 +25,12 @@ SAID = {
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     cluster = LiveCluster(tmp_path_factory.mktemp("placement"))
     text = cluster.file.read_text()
-    for peer, said in SAID.items():
+    for peer, said in PEER_SETTINGS.items():
         text = text.replace(f"data: data/{peer}}}", f"data: data/{peer}, {said}}}")
     cluster.file.write_text(text)
-    cluster.start(*SAID)
+    cluster.start(*PEER_SETTINGS)
     try:
-        cluster.wait_until_ready(*SAID)
+        cluster.wait_until_ready(*PEER_SETTINGS)
         yield cluster
     finally:
         cluster.stop()
@@ -38,12 +38,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 @pytest.fixture(scope="module")
 def client(cluster: LiveCluster) -> Iterator[quorate.Client]:
-    with quorate.Client([cluster.url(peer) for peer in SAID]) as client:
+    with quorate.Client([cluster.url(peer) for peer in PEER_SETTINGS]) as client:
         yield client
 
 
 def test_the_placement_example_does_what_the_page_says(client: quorate.Client) -> None:
-    assert example.play(client) == {
+    assert example.run(client) == {
         "regions": ["eu-west"],
         "licences held by": ["a"],
         "rather in": "eu-central",
@@ -94,7 +94,7 @@ def test_what_means_nothing_is_refused_with_exit_code_1(
 
 
 def test_the_strategy_of_the_plugin_page_prefers_peers_that_hold_the_queues_data() -> None:
-    wanted = Wanted(TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 1, "h", "default", "video", 0, {}, (), (), "")
+    wanted = PlacementRequest(TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 1, "h", "default", "video", 0, {}, (), (), "")
     labels = {"a": {}, "b": {"cache": "audio,video"}, "c": {"cache": "audio"}}
-    peers = [Candidate(peer, "", (), labels[peer], {}, {}, 0, 4, 0, Load()) for peer in "abc"]
-    assert Placing(own={"warm-cache": warm_cache}).rank("warm-cache", wanted, peers) == ("b", "a", "c")
+    peers = [Candidate(peer, "", (), labels[peer], {}, {}, 0, 4, 0, PeerLoad()) for peer in "abc"]
+    assert PlacementPolicy(plugins={"warm-cache": warm_cache}).rank("warm-cache", wanted, peers) == ("b", "a", "c")

@@ -18,7 +18,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 def test_a_new_version_is_tried_promoted_and_a_broken_one_taken_back_by_itself(client: quorate.Client) -> None:
-    seen = rollouts.play(client)
+    seen = rollouts.run(client)
     assert seen["before"] == {"exact": 40}
     canary = seen["canary"]
     assert set(canary) == {"exact", "discounted"}

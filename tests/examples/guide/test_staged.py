@@ -7,11 +7,11 @@ import pytest
 
 import quorate
 from examples.guide import checkpoints, principals, staged
-from quorate.node import tokens
-from quorate.scheduling.handler import Declared
+from quorate.node.security import tokens
+from quorate.scheduling.model.handler import HandlerDefinition
 from tests.live.processes import LiveCluster
 
-HANDLERS: list[Declared] = [*staged.HANDLERS, *checkpoints.HANDLERS]
+HANDLERS: list[HandlerDefinition] = [*staged.HANDLERS, *checkpoints.HANDLERS]
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +22,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 def test_deposits_made_at_once_are_all_counted_and_a_failed_one_leaves_nothing(client: quorate.Client) -> None:
-    assert staged.play(client) == {
+    assert staged.run(client) == {
         "balance": 10,
         "written by one of them": True,
         "event": {"cents": 1},
@@ -31,7 +31,7 @@ def test_deposits_made_at_once_are_all_counted_and_a_failed_one_leaves_nothing(c
 
 
 def test_an_import_goes_on_where_it_was_and_where_it_was_sent(client: quorate.Client) -> None:
-    assert checkpoints.play(client) == {
+    assert checkpoints.run(client) == {
         "went on": {"begun_at": 6, "sum": 45},
         "saved": [6, 5, 4],
         "sent back": {"begun_at": 4, "sum": 45},
@@ -48,7 +48,7 @@ def test_principals_do_what_they_may(tmp_path: Path) -> None:
         quorate.Client([peer.url], token=shop) as first,
         quorate.Client([peer.url], token=reader) as second,
     ):
-        told = principals.play(first, second)
+        told = principals.run(first, second)
     assert told == [
         "kept",
         "namespace: principal 'shop' may not submit in namespace 'default', only in shop",

@@ -23,7 +23,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 def test_the_second_candidate_goes_on_where_the_first_ended(client: quorate.Client, tmp_path: Path) -> None:
-    assert standby.play(client, tmp_path) == {
+    assert standby.run(client, tmp_path) == {
         "the second wrote while the first did": False,
         "both wrote": True,
         "one after the other": True,
@@ -31,7 +31,7 @@ def test_the_second_candidate_goes_on_where_the_first_ended(client: quorate.Clie
 
 
 def test_each_resource_takes_only_what_its_present_holder_sends(client: quorate.Client, tmp_path: Path) -> None:
-    assert fences.play(client, tmp_path) == {
+    assert fences.run(client, tmp_path) == {
         "database": [True, False, False],
         "file": [True, False, False],
         "service": ["201 Created", "412 Refused", "428 Refused"],
@@ -50,4 +50,4 @@ def test_the_settings_on_the_page_are_settings(tmp_path: Path) -> None:
 
 def test_the_sql_on_the_page_is_what_the_guard_says() -> None:
     (shown,) = re.findall(r"```sql\n(CREATE TABLE.*?)```", (PAGES / "fences.md").read_text("utf-8"), re.DOTALL)
-    assert "".join(shown.split()) == "".join(f"{sql.TABLE};{sql.ADMIT};".split())
+    assert "".join(shown.split()) == "".join(f"{sql.TABLE};{sql.UPSERT_FENCE};".split())

@@ -10,7 +10,7 @@ from tests.live.processes import LiveCluster
 def test_the_tooz_example_does_what_the_page_says(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer:
-        told = tooz_driver.play(peer.url.replace("http://", "quorate://"))
+        told = tooz_driver.run(peer.url.replace("http://", "quorate://"))
     assert told == {
         "members": {b"host-1": {"zone": "a"}, b"host-2": {"zone": "b"}},
         "leader": b"host-1",

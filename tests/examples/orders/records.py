@@ -1,18 +1,18 @@
 """Books that balance, as the demo's processes would have written them; tests plant one error each."""
 
-from examples.orders.attempts import Begun, Ended
-from examples.orders.books import Books, Interruption, Outage, ReportTask, SagaAnswer, TaskAnswer
-from examples.orders.chain import ROBOTS, is_saga
-from examples.orders.checks.deeds import MOTIONS
-from examples.orders.course import Course, Obstacle, course_of, goods_moved
-from examples.orders.faults import Fault
-from examples.orders.inventory import Movement
-from examples.orders.ledger import Deed, LedgerLine, Motion
+from examples.orders.checks.books import Books, Interruption, Outage, ReportTask, SagaRecord, TaskRecord
+from examples.orders.checks.effects import TRANSFERS
+from examples.orders.demo.submission import SAGA
+from examples.orders.expectations import Expectation, Obstacle, expectation_of, goods_moved
+from examples.orders.gateway.faults import Fault
+from examples.orders.gateway.ledger import LedgerLine, LedgerOutcome, TransferKind
+from examples.orders.gateway.statement import Sales, add, single_transfer
 from examples.orders.order import Kind, Order, Step, stock_change
-from examples.orders.reports import Report
-from examples.orders.shipping import Parcel
-from examples.orders.statement import Sales, add, motion_of
-from examples.orders.submission import SAGA
+from examples.orders.shop.attempts import AttemptEnd, AttemptStart
+from examples.orders.shop.inventory import Movement
+from examples.orders.shop.reports import Report
+from examples.orders.shop.shipping import Parcel
+from examples.orders.workflows import ROBOTS, is_saga
 
 SALE = Order("1001", "2011-01-04T09:00", "12000", "France", 10, 2_500)
 VIP_SALE = Order("1002", "2011-01-04T09:01", "12001", "France", 4, 9_900, vip=True)
@@ -49,29 +49,31 @@ class _Writer:
         self.ledger: list[LedgerLine] = []
         self.movements: list[Movement] = []
         self.parcels: list[Parcel] = []
-        self.tasks: list[TaskAnswer] = []
-        self.begun: list[Begun] = []
-        self.ended: list[Ended] = []
+        self.tasks: list[TaskRecord] = []
+        self.begun: list[AttemptStart] = []
+        self.ended: list[AttemptEnd] = []
         self._fence = 0
 
-    def write(self, order: Order, course: Course) -> None:
+    def write(self, order: Order, course: Expectation) -> None:
         told: dict[Step, str] = {}
         before, at_ms = "", 0
-        for step in (*course.done, *filter(None, [course.fails]), *course.undone):
+        for step in (*course.done, *filter(None, [course.fails]), *course.compensations):
             undoes = {Step.VOID: Step.PAY, Step.PUT_BACK: Step.RESERVE, Step.RECALL: Step.SHIP}.get(step)
             because = before if undoes is None else told[undoes]
             failed = step is course.fails
             ready_ms, at_ms, self._fence = at_ms, at_ms + STEP_MS, self._fence + 1
             before = told[step] = "" if failed else self._record(order, course, step, because, at_ms)
             self._task(order, step, "failed" if failed else "succeeded", ready_ms, at_ms, before)
-        for step in course.left_out:
-            self.tasks.append(TaskAnswer(f"id-{order.number}-{step}", step, order.number, "failed", 0, 0, 0, 0, ""))
+        for step in course.skipped:
+            self.tasks.append(TaskRecord(f"id-{order.number}-{step}", step, order.number, "failed", 0, 0, 0, 0, ""))
 
-    def _record(self, order: Order, course: Course, step: Step, because: str, at_ms: int) -> str:
+    def _record(self, order: Order, course: Expectation, step: Step, because: str, at_ms: int) -> str:
         number, fence, at_ns = order.number, self._fence, at_ms * 1_000_000
-        if step in MOTIONS:
+        if step in TRANSFERS:
             told, cents = f"receipt-{fence}", order.amount_cents
-            line = LedgerLine(at_ns, MOTIONS[step], number, number, cents, because, Deed.MOVED, Fault.NONE, told)
+            line = LedgerLine(
+                at_ns, TRANSFERS[step], number, number, cents, because, LedgerOutcome.MOVED, Fault.NONE, told
+            )
             self.ledger.append(line)
         elif step in goods_moved(order, course):
             told, change = f"movement-{fence}", goods_moved(order, course)[step]
@@ -85,14 +87,14 @@ class _Writer:
         number, fence, at_ns = order.number, self._fence, at_ms * 1_000_000
         wait_ms = VIP_WAIT_MS if order.vip else OTHER_WAIT_MS
         group = saga_id(number) if is_saga(order) else ""
-        self.tasks.append(TaskAnswer(f"id-{number}-{step}", step, number, state, 0, at_ms, 1, fence, told, group=group))
-        self.begun.append(Begun(at_ns, ready_ms + wait_ms, "a", PID, step, number, 1, fence))
+        self.tasks.append(TaskRecord(f"id-{number}-{step}", step, number, state, 0, at_ms, 1, fence, told, group=group))
+        self.begun.append(AttemptStart(at_ns, ready_ms + wait_ms, "a", PID, step, number, 1, fence))
         error = "SoldOut" if state == "failed" else ""
-        self.ended.append(Ended(at_ns + RUN_MS * 1_000_000, step, number, fence, error))
+        self.ended.append(AttemptEnd(at_ns + RUN_MS * 1_000_000, step, number, fence, error))
 
 
 def _sales(ledger: list[LedgerLine]) -> Sales:
-    return add(motion_of(line.motion.value, line.cents) for line in ledger if line.deed is Deed.MOVED)
+    return add(single_transfer(line.motion.value, line.cents) for line in ledger if line.outcome is LedgerOutcome.MOVED)
 
 
 def balanced_books() -> Books:
@@ -102,11 +104,11 @@ def balanced_books() -> Books:
     writer = _Writer()
     closing = dict(OPENING)
     for order in ORDERS:
-        course = course_of(order, OBSTACLES.get(order.number, Obstacle.NONE))
+        course = expectation_of(order, OBSTACLES.get(order.number, Obstacle.NONE))
         writer.write(order, course)
         closing[order.country] += stock_change(order) if course.fails is None else 0
     turned_away = LedgerLine(
-        OUTAGE.began_ns + 1, Motion.CHARGE, "2001", "2001", 100, "", Deed.REFUSED, Fault.OUTAGE, ""
+        OUTAGE.began_ns + 1, TransferKind.CHARGE, "2001", "2001", 100, "", LedgerOutcome.REFUSED, Fault.OUTAGE, ""
     )
     acknowledged = [(SAGA, order.number, saga_id(order.number)) for order in ORDERS if is_saga(order)]
     acknowledged += [(str(task.step), task.number, task.id) for task in writer.tasks if not task.group and task.attempt]
@@ -123,7 +125,7 @@ def balanced_books() -> Books:
         parcels=tuple(writer.parcels),
         answers=dict.fromkeys(("a", "b", "c"), tasks),
         sagas=tuple(
-            SagaAnswer(saga_id(order.number), order.number, "undone" if order.number in OBSTACLES else "done")
+            SagaRecord(saga_id(order.number), order.number, "undone" if order.number in OBSTACLES else "done")
             for order in ORDERS
             if is_saga(order)
         ),

@@ -9,11 +9,11 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from examples.orders import api
-from examples.orders.api import DemoFailed, Peers
-from examples.orders.chain import tasks_of
-from examples.orders.cluster_file import PeerPlace
-from examples.orders.probe import Acknowledgement, Probe
+from examples.orders.demo import api
+from examples.orders.demo.api import ClusterApi, DemoError
+from examples.orders.demo.cluster_file import DemoPeer
+from examples.orders.demo.probe import Acknowledgement, Probe
+from examples.orders.workflows import tasks_of
 from tests.examples.orders.records import SALE
 
 Answer = Callable[[int, list[dict[str, object]]], web.Response]
@@ -53,17 +53,17 @@ def first_line_refused(_: int, tasks: list[dict[str, object]]) -> web.Response:
     return web.Response(text=json.dumps({"status": 422, "title": "key_reused"}))
 
 
-Serve = Callable[..., Awaitable[Peers]]
+Serve = Callable[..., Awaitable[ClusterApi]]
 
 
 @pytest.fixture
 async def serve(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Serve]:
-    monkeypatch.setattr(api, "ASK_AGAIN_AFTER_S", 0.0)
+    monkeypatch.setattr(api, "RETRY_DELAY_S", 0.0)
     monkeypatch.setattr(api, "GIVE_UP_AFTER_S", 5.0)
     servers: list[TestServer] = []
-    clients: list[Peers] = []
+    clients: list[ClusterApi] = []
 
-    async def start(*fakes: FakePeer) -> Peers:
+    async def start(*fakes: FakePeer) -> ClusterApi:
         places = []
         for number, fake in enumerate(fakes):
             app = web.Application()
@@ -71,8 +71,8 @@ async def serve(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Serve]:
             server = TestServer(app)
             await server.start_server()
             servers.append(server)
-            places.append(PeerPlace("abc"[number], "", f"127.0.0.1:{server.port}", Path()))
-        clients.append(Peers(tuple(places)))
+            places.append(DemoPeer("abc"[number], "", f"127.0.0.1:{server.port}", Path()))
+        clients.append(ClusterApi(tuple(places)))
         return clients[-1]
 
     yield start
@@ -104,7 +104,7 @@ async def test_a_peer_asked_later_is_asked_again(serve: Serve) -> None:
 async def test_what_is_refused_for_good_ends_the_demo(serve: Serve) -> None:
     refusing, untouched = FakePeer(first_line_refused), FakePeer(accepted)
     peers = await serve(refusing, untouched)
-    with pytest.raises(DemoFailed, match="key_reused"):
+    with pytest.raises(DemoError, match="key_reused"):
         await peers.submit(tasks_of(SALE), first="a")
     assert untouched.bodies == []
 
@@ -114,9 +114,9 @@ async def test_only_a_write_that_began_later_shows_that_the_cluster_leads(serve:
     writer = Probe(await serve(FakePeer(accepted)))
     died_s = time.monotonic()
     writer.acknowledgements.append(Acknowledgement(died_s - 1.0, died_s + 0.5))
-    assert await writer.led_again(died_s, within_s=0.05) is None
+    assert await writer.measure_failover(died_s, within_s=0.05) is None
     writer.acknowledgements += [
         Acknowledgement(died_s + 0.2, died_s + 1.5),
         Acknowledgement(died_s + 0.1, died_s + 1.3),
     ]
-    assert await writer.led_again(died_s, within_s=5.0) == pytest.approx(1.3)
+    assert await writer.measure_failover(died_s, within_s=5.0) == pytest.approx(1.3)

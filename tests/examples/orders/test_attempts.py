@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from examples.orders.attempts import AttemptLog, AttemptReader
 from examples.orders.order import Step
+from examples.orders.shop.attempts import AttemptLog, AttemptReader
 
 
 def test_attempts_are_running_between_their_two_lines(tmp_path: Path) -> None:

@@ -5,15 +5,10 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from examples.orders.books import Books
 from examples.orders.checks import check
-from examples.orders.ledger import Deed, LedgerLine
-from tests.examples.orders.planting import (
-    all_say,
-    charge_of,
-    failed,
-    one_says,
-)
+from examples.orders.checks.books import Books
+from examples.orders.gateway.ledger import LedgerLine, LedgerOutcome
+from tests.examples.orders.mutations import charge_of, failed_checks, with_tasks_on_all_peers, with_tasks_on_one_peer
 from tests.examples.orders.records import (
     CANCELLATION,
     GIFT,
@@ -28,39 +23,41 @@ def test_books_that_balance_pass_every_check() -> None:
     """Also with a repeated submission, a gift that nobody pays, a cancellation, a write-off, sales that were undone at
     each step, and a gateway that was down.
     """
-    assert failed(balanced_books()) == set()
+    assert failed_checks(balanced_books()) == set()
 
 
 def without_task(books: Books) -> Books:
-    return all_say(books, *books.tasks[1:])
+    return with_tasks_on_all_peers(books, *books.tasks[1:])
 
 
 def without_task_on_one_peer(books: Books) -> Books:
-    return one_says(books, *books.tasks[1:])
+    return with_tasks_on_one_peer(books, *books.tasks[1:])
 
 
 def other_fence_on_one_peer(books: Books) -> Books:
-    return one_says(books, msgspec.structs.replace(books.tasks[0], fence=99), *books.tasks[1:])
+    return with_tasks_on_one_peer(books, msgspec.structs.replace(books.tasks[0], fence=99), *books.tasks[1:])
 
 
-def only_one_peer_asked(books: Books) -> Books:
+def one_peer_queried(books: Books) -> Books:
     return msgspec.structs.replace(books, answers={"a": books.tasks})
 
 
-def nobody_asked(books: Books) -> Books:
+def no_peer_queried(books: Books) -> Books:
     return msgspec.structs.replace(books, answers={})
 
 
 def failed_task(books: Books) -> Books:
-    return all_say(books, msgspec.structs.replace(books.tasks[0], state="failed"), *books.tasks[1:])
+    return with_tasks_on_all_peers(books, msgspec.structs.replace(books.tasks[0], state="failed"), *books.tasks[1:])
 
 
-def task_nobody_ordered(books: Books) -> Books:
-    return all_say(books, *books.tasks, msgspec.structs.replace(books.tasks[0], id="id-x", number="9999", told="x"))
+def unexpected_task(books: Books) -> Books:
+    return with_tasks_on_all_peers(
+        books, *books.tasks, msgspec.structs.replace(books.tasks[0], id="id-x", number="9999", record_id="x")
+    )
 
 
 def task_twice(books: Books) -> Books:
-    return all_say(books, *books.tasks, msgspec.structs.replace(books.tasks[0], id="id-x"))
+    return with_tasks_on_all_peers(books, *books.tasks, msgspec.structs.replace(books.tasks[0], id="id-x"))
 
 
 def earlier_attempt_counted(books: Books) -> Books:
@@ -70,7 +67,9 @@ def earlier_attempt_counted(books: Books) -> Books:
 
 
 def result_without_record(books: Books) -> Books:
-    return all_say(books, msgspec.structs.replace(books.tasks[0], told="receipt-other"), *books.tasks[1:])
+    return with_tasks_on_all_peers(
+        books, msgspec.structs.replace(books.tasks[0], record_id="receipt-other"), *books.tasks[1:]
+    )
 
 
 def acknowledged_id_lost(books: Books) -> Books:
@@ -84,7 +83,7 @@ def repeat_made_a_second_task(books: Books) -> Books:
     step, number, _ = books.acknowledged[0]
     acknowledged = (*books.acknowledged, (step, number, "id-second"))
     second = msgspec.structs.replace(books.tasks[0], id="id-second")
-    return all_say(msgspec.structs.replace(books, acknowledged=acknowledged), *books.tasks, second)
+    return with_tasks_on_all_peers(msgspec.structs.replace(books, acknowledged=acknowledged), *books.tasks, second)
 
 
 def never_acknowledged(books: Books) -> Books:
@@ -109,7 +108,7 @@ def never_charged(books: Books) -> Books:
 
 def only_refused(books: Books) -> Books:
     def refuse(line: LedgerLine) -> LedgerLine:
-        return msgspec.structs.replace(line, deed=Deed.REFUSED) if line.order == SALE.number else line
+        return msgspec.structs.replace(line, outcome=LedgerOutcome.REFUSED) if line.order == SALE.number else line
 
     return msgspec.structs.replace(books, ledger=tuple(refuse(line) for line in books.ledger))
 
@@ -166,7 +165,7 @@ def shipped_on_another_reservation(books: Books) -> Books:
     return msgspec.structs.replace(books, parcels=parcels)
 
 
-def fence_fell(books: Books) -> Books:
+def fence_decreased(books: Books) -> Books:
     first = books.begun[0]
     again = msgspec.structs.replace(first, attempt=2, fence=first.fence - 1)
     return msgspec.structs.replace(books, begun=(*books.begun, again))
@@ -199,12 +198,12 @@ def no_vips(books: Books) -> Books:
         (without_task, {"nothing missing"}),
         (without_task_on_one_peer, {"nothing missing", "peers agree"}),
         (other_fence_on_one_peer, {"peers agree"}),
-        (only_one_peer_asked, {"peers agree"}),
-        (nobody_asked, {"nothing missing", "peers agree", "results are true", "VIPs ahead"}),
+        (one_peer_queried, {"peers agree"}),
+        (no_peer_queried, {"nothing missing", "peers agree", "results are true", "VIPs ahead"}),
         (earlier_attempt_counted, {"results are true"}),
         (result_without_record, {"results are true"}),
         (failed_task, {"nothing missing"}),
-        (task_nobody_ordered, {"nothing missing"}),
+        (unexpected_task, {"nothing missing"}),
         (task_twice, {"nothing missing"}),
         (acknowledged_id_lost, {"nothing missing"}),
         (repeat_made_a_second_task, {"accepted once", "nothing missing"}),
@@ -222,7 +221,7 @@ def no_vips(books: Books) -> Books:
         (never_sent, {"parcels sent once", "never half", "steps in order"}),
         (shipped_before_reserved, {"steps in order"}),
         (shipped_on_another_reservation, {"steps in order"}),
-        (fence_fell, {"fences rise", "results are true"}),
+        (fence_decreased, {"fences rise", "results are true"}),
         (one_attempt_on_two_peers, {"fences rise"}),
         (nothing_logged, {"fences rise", "robots enough", "VIPs ahead"}),
         (vips_waited, {"VIPs ahead"}),
@@ -232,13 +231,13 @@ def no_vips(books: Books) -> Books:
 )
 def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
     """...by the checks that should see it, and by no other."""
-    assert failed(plant(balanced_books())) == seen_by
+    assert failed_checks(plant(balanced_books())) == seen_by
 
 
 def test_a_finding_names_the_order() -> None:
     """Whoever reads the report can look for it in the records."""
     finding = next(one for one in check(charged_twice(balanced_books())) if one.name == "money moved once")
-    assert finding.says == f"{SALE.number}: 2 times charge"
+    assert finding.detail == f"{SALE.number}: 2 times charge"
 
 
 def test_the_wait_ends_when_the_handler_first_ran() -> None:
@@ -259,4 +258,4 @@ def test_the_wait_ends_when_the_handler_first_ran() -> None:
         if one.number == VIP_SALE.number
     )
     twice = msgspec.structs.replace(books, begun=(*again, *books.begun), ended=(*ended, *books.ended))
-    assert failed(all_say(twice, *counted)) == set()
+    assert failed_checks(with_tasks_on_all_peers(twice, *counted)) == set()

@@ -5,12 +5,10 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from examples.orders.books import Books, Interruption, ReportTask
-from examples.orders.faults import Fault
+from examples.orders.checks.books import Books, Interruption, ReportTask
+from examples.orders.gateway.faults import Fault
 from examples.orders.order import Step
-from tests.examples.orders.planting import (
-    failed,
-)
+from tests.examples.orders.mutations import failed_checks
 from tests.examples.orders.records import (
     CROWD,
     OUTAGE,
@@ -29,7 +27,7 @@ def one_robot_too_many(books: Books) -> Books:
     return msgspec.structs.replace(books, begun=(again, *books.begun), ended=ended)
 
 
-def robot_never_let_go(books: Books) -> Books:
+def robot_never_released(books: Books) -> Books:
     kept = tuple(one for one in books.ended if (one.number, one.step) != (SALE.number, Step.RESERVE))
     return msgspec.structs.replace(books, ended=kept)
 
@@ -73,12 +71,12 @@ def gateway_hammered(books: Books) -> Books:
     return msgspec.structs.replace(books, ledger=(*books.ledger, *late))
 
 
-def nobody_came_in_the_outage(books: Books) -> Books:
+def no_requests_during_outage(books: Books) -> Books:
     kept = tuple(line for line in books.ledger if line.fault is not Fault.OUTAGE)
     return msgspec.structs.replace(books, ledger=kept)
 
 
-def occasion_missed(books: Books) -> Books:
+def occurrence_missed(books: Books) -> Books:
     gone = books.report_tasks[1]
     return msgspec.structs.replace(
         books,
@@ -87,16 +85,19 @@ def occasion_missed(books: Books) -> Books:
     )
 
 
-def occasion_twice(books: Books) -> Books:
+def occurrence_twice(books: Books) -> Books:
     again = msgspec.structs.replace(books.report_tasks[1], id="report-again")
     report = msgspec.structs.replace(books.reports[1], task="report-again")
     return msgspec.structs.replace(books, report_tasks=(*books.report_tasks, again), reports=(*books.reports, report))
 
 
-def occasion_of_its_own(books: Books) -> Books:
+def unscheduled_occurrence(books: Books) -> Books:
     return msgspec.structs.replace(
         books,
-        report_tasks=(*books.report_tasks, ReportTask("report-x", books.report_tasks[0].occasion_ms + 7, "succeeded")),
+        report_tasks=(
+            *books.report_tasks,
+            ReportTask("report-x", books.report_tasks[0].occurrence_ms + 7, "succeeded"),
+        ),
         reports=(*books.reports, msgspec.structs.replace(books.reports[0], task="report-x")),
     )
 
@@ -109,7 +110,7 @@ def report_filed_twice(books: Books) -> Books:
     return msgspec.structs.replace(books, reports=(*books.reports, books.reports[0]))
 
 
-def report_of_nobody(books: Books) -> Books:
+def report_of_unknown_task(books: Books) -> Books:
     return msgspec.structs.replace(
         books, reports=(*books.reports, msgspec.structs.replace(books.reports[0], task="report-x"))
     )
@@ -137,20 +138,20 @@ def no_sum(books: Books) -> Books:
     ("plant", "seen_by"),
     [
         (one_robot_too_many, {"robots enough"}),
-        (robot_never_let_go, {"robots enough"}),
+        (robot_never_released, {"robots enough"}),
         (robots_idle, {"robots enough"}),
         (breaker_never_opened, {"breaker worked"}),
         (breaker_never_tried, {"breaker worked"}),
         (breaker_stayed_open, {"breaker worked"}),
         (never_down, {"breaker worked", "gateway spared"}),
         (gateway_hammered, {"gateway spared"}),
-        (nobody_came_in_the_outage, {"gateway spared"}),
-        (occasion_missed, {"reported once"}),
-        (occasion_twice, {"reported once"}),
-        (occasion_of_its_own, {"reported once"}),
+        (no_requests_during_outage, {"gateway spared"}),
+        (occurrence_missed, {"reported once"}),
+        (occurrence_twice, {"reported once"}),
+        (unscheduled_occurrence, {"reported once"}),
         (report_not_filed, {"reported once"}),
         (report_filed_twice, {"reported once"}),
-        (report_of_nobody, {"reported once"}),
+        (report_of_unknown_task, {"reported once"}),
         (report_failed, {"reported once"}),
         (no_reports, {"reported once"}),
         (sum_is_short, {"sales add up"}),
@@ -160,12 +161,12 @@ def no_sum(books: Books) -> Books:
 )
 def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
     """...by the checks that should see it, and by no other."""
-    assert failed(plant(balanced_books())) == seen_by
+    assert failed_checks(plant(balanced_books())) == seen_by
 
 
 def test_who_is_frozen_lets_go_of_its_robot_at_that_moment() -> None:
     """And whoever gets the order then is not one too many."""
-    books = robot_never_let_go(balanced_books())
+    books = robot_never_released(balanced_books())
     frozen = next(one for one in books.begun if (one.number, one.step) == (SALE.number, Step.RESERVE))
     stopped = Interruption(PID, frozen.at_ns + 1)
-    assert failed(msgspec.structs.replace(books, interruptions=(stopped,))) == set()
+    assert failed_checks(msgspec.structs.replace(books, interruptions=(stopped,))) == set()

@@ -11,28 +11,29 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
-from examples.orders import faults, gateway
-from examples.orders.faults import SHARES, Fault, Verdict, verdict
-from examples.orders.gateway import Gateway
-from examples.orders.gateway_client import fetch_statement
-from examples.orders.ledger import Deed, Ledger, LedgerLine, Motion, read_ledger
-from examples.orders.statement import add, motion_of
+from examples.orders.gateway import faults
+from examples.orders.gateway import server as gateway_server
+from examples.orders.gateway.client import fetch_statement
+from examples.orders.gateway.faults import FAULT_RATES, Fault, FaultPlan, plan_fault
+from examples.orders.gateway.ledger import Ledger, LedgerLine, LedgerOutcome, TransferKind, read_ledger
+from examples.orders.gateway.server import Gateway
+from examples.orders.gateway.statement import add, single_transfer
 
 PAYMENT = {"order": "1001", "cents": 2_500}
-Ask = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
+Post = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
 
 
-def scripted(*sightings: Fault) -> Callable[[int, str, int], Verdict]:
+def scripted(*sightings: Fault) -> Callable[[int, str, int], FaultPlan]:
     """The first requests of each key suffer these, in turn; later ones nothing."""
 
-    def told(_seed: int, _key: str, sighting: int) -> Verdict:
-        return Verdict(sightings[sighting - 1] if sighting <= len(sightings) else Fault.NONE, 0.0)
+    def told(_seed: int, _key: str, sighting: int) -> FaultPlan:
+        return FaultPlan(sightings[sighting - 1] if sighting <= len(sightings) else Fault.NONE, 0.0)
 
     return told
 
 
 @asynccontextmanager
-async def asking(path: Path, *, key_check: bool = True) -> AsyncIterator[Ask]:
+async def gateway_client(path: Path, *, key_check: bool = True) -> AsyncIterator[Post]:
     ledger = Ledger(path)
     async with TestClient(TestServer(Gateway(ledger, seed=1, key_check=key_check).app())) as client:
 
@@ -44,63 +45,67 @@ async def asking(path: Path, *, key_check: bool = True) -> AsyncIterator[Ask]:
     ledger.close()
 
 
-def deeds(lines: list[LedgerLine]) -> list[Deed]:
-    return [line.deed for line in lines]
+def outcomes(lines: list[LedgerLine]) -> list[LedgerOutcome]:
+    return [line.outcome for line in lines]
 
 
 async def test_a_repeat_gets_the_first_receipt_and_moves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted())
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted())
+    async with gateway_client(tmp_path / "ledger") as ask:
         first, again = await ask(), await ask()
     assert (first[0], again[0]) == (201, 200)
     assert first[1] == again[1]
-    assert deeds(read_ledger(tmp_path / "ledger")) == [Deed.MOVED, Deed.REPEATED]
+    assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.MOVED, LedgerOutcome.REPEATED]
 
 
 async def test_without_the_key_check_a_repeat_is_charged_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted())
-    async with asking(tmp_path / "ledger", key_check=False) as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted())
+    async with gateway_client(tmp_path / "ledger", key_check=False) as ask:
         first, again = await ask(), await ask()
     assert first[1] != again[1]
-    assert deeds(read_ledger(tmp_path / "ledger")) == [Deed.MOVED, Deed.MOVED]
+    assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.MOVED, LedgerOutcome.MOVED]
 
 
 async def test_the_same_key_with_other_contents_is_refused_and_moves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted())
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted())
+    async with gateway_client(tmp_path / "ledger") as ask:
         await ask()
         assert (await ask({"order": "1001", "cents": 1}))[0] == 422
         assert (await ask(where="/refunds"))[0] == 422
-    assert deeds(read_ledger(tmp_path / "ledger")) == [Deed.MOVED, Deed.REFUSED, Deed.REFUSED]
+    assert outcomes(read_ledger(tmp_path / "ledger")) == [
+        LedgerOutcome.MOVED,
+        LedgerOutcome.REFUSED,
+        LedgerOutcome.REFUSED,
+    ]
 
 
 @pytest.mark.parametrize(("fault", "status"), [(Fault.ERROR, 500), (Fault.BUSY, 503)])
 async def test_a_failure_moves_nothing_and_is_written_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Fault, status: int
 ) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted(fault))
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted(fault))
+    async with gateway_client(tmp_path / "ledger") as ask:
         assert (await ask())[0] == status
         assert (await ask())[0] == 201
     lines = read_ledger(tmp_path / "ledger")
-    assert deeds(lines) == [Deed.REFUSED, Deed.MOVED]
+    assert outcomes(lines) == [LedgerOutcome.REFUSED, LedgerOutcome.MOVED]
     assert lines[0].fault is fault
 
 
 async def test_a_lost_answer_has_charged_and_the_repeat_finds_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted(Fault.LOST_ANSWER))
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.LOST_ANSWER))
+    async with gateway_client(tmp_path / "ledger") as ask:
         with pytest.raises(aiohttp.ServerDisconnectedError):
             await ask()
         status, told = await ask()
     first, again = read_ledger(tmp_path / "ledger")
-    assert (first.deed, again.deed, status) == (Deed.MOVED, Deed.REPEATED, 200)
+    assert (first.outcome, again.outcome, status) == (LedgerOutcome.MOVED, LedgerOutcome.REPEATED, 200)
     assert told["receipt"] == first.receipt
 
 
@@ -118,7 +123,7 @@ async def test_a_lost_answer_has_charged_and_the_repeat_finds_out(
 )
 async def test_what_is_no_payment_is_refused(tmp_path: Path, body: object, key: str) -> None:
     """It never becomes a line: no money was asked to move."""
-    async with asking(tmp_path / "ledger") as ask:
+    async with gateway_client(tmp_path / "ledger") as ask:
         assert (await ask(body, key))[0] == 400
     assert read_ledger(tmp_path / "ledger") == []
 
@@ -131,50 +136,52 @@ def test_a_ledger_is_never_continued(tmp_path: Path) -> None:
 
 
 def test_faults_depend_on_seed_key_and_sighting_alone() -> None:
-    one = [verdict(1, f"o-{number}", 1) for number in range(500)]
-    assert one == [verdict(1, f"o-{number}", 1) for number in range(500)]
-    assert one != [verdict(2, f"o-{number}", 1) for number in range(500)]
-    assert one != [verdict(1, f"o-{number}", 2) for number in range(500)]
+    one = [plan_fault(1, f"o-{number}", 1) for number in range(500)]
+    assert one == [plan_fault(1, f"o-{number}", 1) for number in range(500)]
+    assert one != [plan_fault(2, f"o-{number}", 1) for number in range(500)]
+    assert one != [plan_fault(1, f"o-{number}", 2) for number in range(500)]
 
 
 def test_faults_come_in_their_shares() -> None:
-    seen = Counter(verdict(3, f"o-{number}", 1).fault for number in range(20_000))
-    for fault, share in SHARES.items():
+    seen = Counter(plan_fault(3, f"o-{number}", 1).fault for number in range(20_000))
+    for fault, share in FAULT_RATES.items():
         assert seen[fault] / 20_000 == pytest.approx(share, rel=0.3)
 
 
 def test_a_stall_outlasts_every_callers_patience() -> None:
     """Otherwise it would only be slow."""
-    from examples.orders.gateway_client import PATIENCE_S
+    from examples.orders.gateway.client import TIMEOUT_S
 
-    assert faults.SLOW_S[1] < PATIENCE_S < faults.STALL_S
+    assert faults.SLOW_S[1] < TIMEOUT_S < faults.STALL_S
 
 
 async def test_a_void_gives_back_what_was_charged_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted())
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted())
+    async with gateway_client(tmp_path / "ledger") as ask:
         await ask()
         first = await ask(key="1001/voids", where="/voids")
         again = await ask(key="1001/voids", where="/voids")
     assert (first[0], again[0], first[1]) == (201, 200, again[1])
-    moved = [(line.motion, line.cents) for line in read_ledger(tmp_path / "ledger") if line.deed is Deed.MOVED]
-    assert moved == [(Motion.CHARGE, 2_500), (Motion.REFUND, 2_500)]
+    moved = [
+        (line.motion, line.cents) for line in read_ledger(tmp_path / "ledger") if line.outcome is LedgerOutcome.MOVED
+    ]
+    assert moved == [(TransferKind.CHARGE, 2_500), (TransferKind.REFUND, 2_500)]
 
 
 async def test_a_void_before_the_charge_keeps_it_from_ever_being_made(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Such as one that was still on its way when its caller was given up."""
-    monkeypatch.setattr(gateway, "verdict", scripted())
-    async with asking(tmp_path / "ledger") as ask:
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted())
+    async with gateway_client(tmp_path / "ledger") as ask:
         assert (await ask(key="1001/voids", where="/voids"))[0] == 201
         assert (await ask())[0] == 409
-    assert deeds(read_ledger(tmp_path / "ledger")) == [Deed.VOIDED, Deed.REFUSED]
+    assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.VOIDED, LedgerOutcome.REFUSED]
 
 
 async def test_in_an_outage_everybody_is_turned_away_and_written_down(tmp_path: Path) -> None:
     """Also whoever has a key that is known."""
-    async with asking(tmp_path / "ledger") as ask:
+    async with gateway_client(tmp_path / "ledger") as ask:
         status, told = await ask(where="/outage?seconds=60")
         assert (status, told["ends_ns"] - told["began_ns"]) == (200, 60_000_000_000)
         assert [(await ask())[0], (await ask(where="/voids"))[0]] == [503, 503]
@@ -183,7 +190,7 @@ async def test_in_an_outage_everybody_is_turned_away_and_written_down(tmp_path: 
 
 @pytest.mark.parametrize("query", ["", "?seconds=soon", "?seconds=-1", "?seconds=nan", "?seconds=9999"])
 async def test_an_outage_says_for_how_long(tmp_path: Path, query: str) -> None:
-    async with asking(tmp_path / "ledger") as ask:
+    async with gateway_client(tmp_path / "ledger") as ask:
         status, told = await ask(where=f"/outage{query}")
     assert status == 400
     assert "seconds" in told["detail"]
@@ -192,7 +199,7 @@ async def test_an_outage_says_for_how_long(tmp_path: Path, query: str) -> None:
 async def test_the_parts_of_the_statement_are_what_the_ledger_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway, "verdict", scripted(Fault.BUSY))
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.BUSY))
     ledger = Ledger(tmp_path / "ledger")
     server = TestServer(Gateway(ledger, seed=1, key_check=True).app())
     async with TestClient(server) as client:
@@ -204,7 +211,7 @@ async def test_the_parts_of_the_statement_are_what_the_ledger_says(
         parts = [await asyncio.to_thread(fetch_statement, address, part, 7) for part in range(7)]
     ledger.close()
     lines = read_ledger(tmp_path / "ledger")
-    moved = add(motion_of(line.motion.value, line.cents) for line in lines if line.deed is Deed.MOVED)
+    moved = add(single_transfer(line.motion.value, line.cents) for line in lines if line.outcome is LedgerOutcome.MOVED)
     assert add(parts) == moved
     assert (moved["charges"], moved["refunds"]) == (30, 20)
     assert sum(part["charges"] > 0 for part in parts) > 1

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import msgspec
 
-from examples.orders.books import Books, Finding
-from examples.orders.checks.deeds import money_moved_once
-from examples.orders.gateway_client import GatewayDown, request_payment
-from examples.orders.ledger import Deed, read_ledger
+from examples.orders.checks.books import Books, CheckResult
+from examples.orders.checks.effects import money_moved_once
+from examples.orders.gateway.client import GatewayDown, request_payment
+from examples.orders.gateway.ledger import LedgerOutcome, read_ledger
 from examples.orders.order import Order
 from examples.orders.processes import Processes, gateway_command
-from quorate.netsim.live.ports import free_ports
+from quorate.netsim.live.network.ports import free_ports
 from tests.examples.orders.records import balanced_books
 from tests.polling import eventually
 
@@ -38,7 +38,7 @@ def answers(port: int) -> bool:
         connection.close()
 
 
-def books_after_paying(folder: Path, *, key_check: bool) -> tuple[Finding, Books]:
+def books_after_paying(folder: Path, *, key_check: bool) -> tuple[CheckResult, Books]:
     (port,) = free_ports(1)
     ledger = folder / "ledger.ndjson"
     with Processes(folder / "logs") as processes:
@@ -53,12 +53,12 @@ def books_after_paying(folder: Path, *, key_check: bool) -> tuple[Finding, Books
 def test_with_the_key_check_every_order_is_charged_once(tmp_path: Path) -> None:
     """Though answers were lost and callers asked again."""
     finding, books = books_after_paying(tmp_path, key_check=True)
-    assert finding.ok, finding.says
-    assert sum(line.deed is Deed.REPEATED for line in books.ledger) > 0
+    assert finding.ok, finding.detail
+    assert sum(line.outcome is LedgerOutcome.REPEATED for line in books.ledger) > 0
 
 
 def test_without_the_key_check_the_books_fail(tmp_path: Path) -> None:
     """So the check can fail, and it is the key that keeps it from failing."""
     finding, _ = books_after_paying(tmp_path, key_check=False)
     assert not finding.ok
-    assert "times charge" in finding.says
+    assert "times charge" in finding.detail

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from examples.orders.order import Kind, Order, Step, steps_of
-from examples.orders.retail import Oddities, read_retail
+from examples.orders.retail import Anomalies, read_retail
 
 PER_INVOICE = "InvoiceNo,InvoiceDate,CustomerID,Country,Quantity,UnitPrice"
 PER_ITEM = "InvoiceNo,StockCode,Description,Quantity,InvoiceDate,UnitPrice,CustomerID,Country"
 
 
-def read(folder: Path, heading: str, *rows: str) -> tuple[list[Order], Oddities]:
+def read(folder: Path, heading: str, *rows: str) -> tuple[list[Order], Anomalies]:
     path = folder / "retail.csv"
     path.write_text("\n".join((heading, *rows)) + "\n", encoding="latin-1")
     return read_retail(path)

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from examples.orders.fenced import StaleFence
-from examples.orders.inventory import Inventory, NoSuchWarehouse, SoldOut
 from examples.orders.order import Step
-from examples.orders.reports import Reports
-from examples.orders.shipping import Shipping, Undeliverable
+from examples.orders.shop.fenced_store import StaleFenceError
+from examples.orders.shop.inventory import Inventory, NoSuchWarehouse, SoldOut
+from examples.orders.shop.reports import Reports
+from examples.orders.shop.shipping import Shipping, Undeliverable
 
 
 @pytest.fixture
 def inventory(tmp_path: Path) -> Iterator[Inventory]:
     inventory = Inventory(tmp_path / "inventory.sqlite")
-    inventory.open_with({"France": 100}, sold_out=["gone"])
+    inventory.initialize({"France": 100}, sold_out=["gone"])
     yield inventory
     inventory.close()
 
@@ -42,7 +42,7 @@ def test_a_stale_holder_moves_nothing(inventory: Inventory) -> None:
     with pytest.raises(NoSuchWarehouse):
         inventory.move(Step.RESERVE, "1", "Atlantis", -10, "", fence=2)
     inventory.move(Step.RESERVE, "2", "France", -10, "", fence=5)
-    with pytest.raises(StaleFence, match="fence 4, but 5"):
+    with pytest.raises(StaleFenceError, match="fence 4, but 5"):
         inventory.move(Step.RESERVE, "2", "France", -10, "", fence=4)
     assert inventory.stock() == {"France": 90}
 
@@ -82,7 +82,7 @@ def test_an_order_has_one_parcel(shipping: Shipping) -> None:
 
 def test_a_stale_holder_sends_nothing(shipping: Shipping) -> None:
     shipping.send(Step.SHIP, "1", "France", "", fence=2)
-    with pytest.raises(StaleFence):
+    with pytest.raises(StaleFenceError):
         shipping.send(Step.SHIP, "1", "France", "", fence=1)
     assert len(shipping.parcels()) == 1
 
@@ -98,7 +98,7 @@ def test_goods_go_back_once_and_stay_there(inventory: Inventory) -> None:
     inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     back = inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=2)
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=3) == back
-    with pytest.raises(StaleFence):
+    with pytest.raises(StaleFenceError):
         inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=9)
     assert inventory.stock() == {"France": 100}
     assert [movement.change for movement in inventory.movements()] == [-10, 10]
@@ -106,13 +106,13 @@ def test_goods_go_back_once_and_stay_there(inventory: Inventory) -> None:
 
 def test_undoing_what_never_happened_changes_nothing_and_keeps_it_from_happening(inventory: Inventory) -> None:
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "", fence=2) == ""
-    with pytest.raises(StaleFence):
+    with pytest.raises(StaleFenceError):
         inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
 def test_what_the_carrier_cannot_do_is_refused_for_good_at_that_step_only(shipping: Shipping) -> None:
-    shipping.open_with([("1", Step.SIGN)])
+    shipping.initialize([("1", Step.SIGN)])
     sent = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     with pytest.raises(Undeliverable, match="sign"):
         shipping.send(Step.SIGN, "1", "France", sent, fence=2)
@@ -125,7 +125,7 @@ def test_a_report_is_filed_once_for_its_task(tmp_path: Path) -> None:
     reports = Reports(tmp_path / "reports.sqlite")
     reports.file("task", 3, fence=2)
     reports.file("task", 4, fence=5)
-    with pytest.raises(StaleFence):
+    with pytest.raises(StaleFenceError):
         reports.file("task", 5, fence=4)
     assert [(report.task, report.parcels) for report in reports.all()] == [("task", 3)]
     reports.close()

@@ -6,17 +6,17 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from examples.orders.__main__ import ORDERS_LEAST
-from examples.orders.api import Peers
-from examples.orders.run import DOWN_AT, FREEZE_AT, KILL_AT, TO_FREEZE, UNTIL_DOWN, UNTIL_KILLED
-from examples.orders.submission import BATCH_ORDERS, ORDERS_UNDER_WAY, Submission
+from examples.orders.__main__ import MIN_ORDERS
+from examples.orders.demo.api import ClusterApi
+from examples.orders.demo.run import DOWN_AT, FREEZE_AT, KILL_AT, TO_FREEZE, UNTIL_DOWN, UNTIL_KILLED
+from examples.orders.demo.submission import BATCH_ORDERS, MAX_ORDERS_IN_FLIGHT, Submission
 from tests.examples.orders.records import SALE
 
-TOTAL = 3 * ORDERS_UNDER_WAY
+TOTAL = 3 * MAX_ORDERS_IN_FLIGHT
 ORDERS = [msgspec.structs.replace(SALE, number=str(number)) for number in range(TOTAL)]
 
 
-class TakesAll:
+class AcceptingApi:
     """In place of `Peers`: acknowledges every task at once."""
 
     base = dict.fromkeys(("a", "b", "c"), "")
@@ -32,8 +32,8 @@ class TakesAll:
 
 async def submitted_after(share: float, done: int) -> int:
     """How many come in until nothing more does."""
-    submission = Submission(cast(Peers, TakesAll()), ORDERS, lambda: done)
-    submission.let_in(share)
+    submission = Submission(cast(ClusterApi, AcceptingApi()), ORDERS, lambda: done)
+    submission.admit(share)
     running = asyncio.create_task(submission.run())
     before = -1
     while submission.orders_submitted > before:
@@ -45,7 +45,7 @@ async def submitted_after(share: float, done: int) -> int:
 
 
 async def test_no_more_are_under_way_than_the_limit() -> None:
-    assert await submitted_after(1.0, done=0) == ORDERS_UNDER_WAY
+    assert await submitted_after(1.0, done=0) == MAX_ORDERS_IN_FLIGHT
 
 
 async def test_no_more_come_in_than_were_let_in() -> None:
@@ -62,10 +62,10 @@ async def test_all_come_in_once_all_are_let_in() -> None:
 )
 def test_nobody_waits_for_orders_that_were_not_let_in(let_in: float, waited_for: float) -> None:
     """A batch that does not fit stays outside as a whole, and a repeated order makes batches short."""
-    assert let_in * ORDERS_LEAST - BATCH_ORDERS >= waited_for * ORDERS_LEAST
+    assert let_in * MIN_ORDERS - BATCH_ORDERS >= waited_for * MIN_ORDERS
 
 
 def test_there_are_new_orders_at_the_moment_of_a_freeze_and_when_the_peer_is_back() -> None:
     """Otherwise fast peers would have done everything before they are hit, and the freeze would prove nothing."""
-    assert TO_FREEZE * ORDERS_LEAST >= BATCH_ORDERS
+    assert TO_FREEZE * MIN_ORDERS >= BATCH_ORDERS
     assert 1 - UNTIL_KILLED - TO_FREEZE >= 0.1

@@ -11,18 +11,18 @@ ROOT = Path(__file__).resolve().parents[3]
 EXAMPLE = ROOT / "examples" / "simulated_orders"
 TUTORIAL = ROOT / "docs" / "tutorial-testing.md"
 SEEDS = 50
-MENDED = 10
+FENCED_SEEDS = 10
 """The tutorial plays fifty of these too; what each would show, a few show."""
 
 
-def pytest_told(*args: str) -> str:
+def run_pytest(*args: str) -> str:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *args]
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT).stdout
 
 
 def test_fifty_seeds_find_the_mistake_and_tell_the_second_deed_and_how_to_repeat_it() -> None:
     """The seed that is told fails again, with the same digest."""
-    told = pytest_told(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
+    told = run_pytest(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
     assert "1 failed" in told, told
     assert re.search(r"assert 2 == 1", told)
     assert re.search(r"fault: [abc] (stopped|cut off)", told)
@@ -30,19 +30,19 @@ def test_fifty_seeds_find_the_mistake_and_tell_the_second_deed_and_how_to_repeat
     digest = re.search(r"\(digest \w{32}\)", told)
     assert repeat is not None
     assert digest is not None
-    assert digest[0] in pytest_told(repeat[1], "--quorate-seed", repeat[2])
+    assert digest[0] in run_pytest(repeat[1], "--quorate-seed", repeat[2])
 
 
 def test_the_moment_written_down_as_a_test_fails_on_every_seed() -> None:
-    assert "5 failed" in pytest_told(str(EXAMPLE), "-k", "naive and frozen", "--quorate-seeds", "5")
+    assert "5 failed" in run_pytest(str(EXAMPLE), "-k", "naive and frozen", "--quorate-seeds", "5")
 
 
 @pytest.mark.slow  # twenty simulated clusters under chaos
 @pytest.mark.timeout(400)
 def test_mended_with_the_fence_it_keeps_its_word_on_every_seed() -> None:
-    told = pytest_told(str(EXAMPLE), "-k", "mended and every", "--quorate-seeds", str(MENDED))
-    assert f"{MENDED} passed" in told, told
-    assert "5 passed" in pytest_told(str(EXAMPLE), "-k", "mended and frozen", "--quorate-seeds", "5")
+    told = run_pytest(str(EXAMPLE), "-k", "mended and every", "--quorate-seeds", str(FENCED_SEEDS))
+    assert f"{FENCED_SEEDS} passed" in told, told
+    assert "5 passed" in run_pytest(str(EXAMPLE), "-k", "mended and frozen", "--quorate-seeds", "5")
 
 
 def test_the_tutorial_shows_the_code_that_is_run(tmp_path: Path) -> None:
@@ -50,7 +50,7 @@ def test_the_tutorial_shows_the_code_that_is_run(tmp_path: Path) -> None:
     first, *others = re.findall(r"```python\n(.*?)```", TUTORIAL.read_text("utf-8"), re.DOTALL)
     alone = tmp_path / "test_first.py"
     alone.write_text(first, "utf-8")
-    told = pytest_told(str(alone), "--rootdir", str(tmp_path), "--quorate-seeds", "3")
+    told = run_pytest(str(alone), "--rootdir", str(tmp_path), "--quorate-seeds", "3")
     assert "3 passed" in told, told
     sources = "\n\n".join(path.read_text("utf-8") for path in sorted(EXAMPLE.glob("*.py")))
     assert len(others) == 4

@@ -6,21 +6,21 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from quorate.netsim.live import checks
-from quorate.netsim.live.evidence import Asked, Evidence, Incident, TaskFact, history_lines
-from quorate.netsim.live.linear import NAME as LINEARIZABLE
-from quorate.netsim.live.linear import judge_history
-from tests.netsim.live.good import PEERS, asked, effect, good, task, view
+from quorate.netsim.live.checks import guarantees
+from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, history_lines
+from quorate.netsim.live.checks.linearizability import NAME as LINEARIZABLE
+from quorate.netsim.live.checks.linearizability import check_history
+from tests.netsim.live.sample_evidence import PEERS, effect, recorded_request, status_sample, task, valid_evidence
 
 Tamper = Callable[[Evidence], Evidence]
 
 
-def broken(evidence: Evidence) -> set[str]:
-    verdicts = [*checks.judge(evidence), judge_history(history_lines(evidence))]
+def failed_checks(evidence: Evidence) -> set[str]:
+    verdicts = [*guarantees.run_checks(evidence), check_history(history_lines(evidence))]
     return {verdict.check for verdict in verdicts if verdict.breaches}
 
 
-def with_tasks(evidence: Evidence, of: Mapping[str, TaskFact | None], peers: tuple[str, ...] = PEERS) -> Evidence:
+def with_tasks(evidence: Evidence, of: Mapping[str, ObservedTask | None], peers: tuple[str, ...] = PEERS) -> Evidence:
     """Tasks told otherwise by these peers; None: not told at all."""
     tasks = {peer: dict(told) for peer, told in evidence.tasks.items()}
     for peer in peers:
@@ -32,11 +32,11 @@ def with_tasks(evidence: Evidence, of: Mapping[str, TaskFact | None], peers: tup
     return structs.replace(evidence, tasks=tasks)
 
 
-def with_asked(evidence: Evidence, *more: Asked) -> Evidence:
+def with_requests(evidence: Evidence, *more: RecordedRequest) -> Evidence:
     return structs.replace(evidence, asked=[*evidence.asked, *more])
 
 
-def with_views(evidence: Evidence, *more: object) -> Evidence:
+def with_samples(evidence: Evidence, *more: object) -> Evidence:
     return structs.replace(evidence, views=[*evidence.views, *more])
 
 
@@ -67,7 +67,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a repeated submission was told another task",
-        lambda e: with_asked(e, asked(4, "submit", "k1", 90, task="t2", state="ready")),
+        lambda e: with_requests(e, recorded_request(4, "submit", "k1", 90, task="t2", state="ready")),
         {"repeated_is_never_doubled", LINEARIZABLE},
     ),
     (
@@ -92,19 +92,27 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a look does not find what was acknowledged before",
-        lambda e: with_asked(e, asked(5, "look", "k1", 90, "refused", status=404, task="t1")),
+        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "refused", status=404, task="t1")),
         {"what_was_acknowledged_is_seen", LINEARIZABLE},
     ),
     (
         "an end that was told is taken back",
-        lambda e: with_asked(e, asked(5, "look", "k1", 90, task="t1", state="running", fence=1)),
+        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, task="t1", state="running", fence=1)),
         {"an_end_is_never_taken_back", LINEARIZABLE},
     ),
-    ("a second leader of a term", lambda e: with_views(e, view("b", 2.5, "leader")), {"one_leader_per_term"}),
-    ("another state at the same index", lambda e: with_views(e, view("b", 2.5, state="x")), {"replicas_agree"}),
+    (
+        "a second leader of a term",
+        lambda e: with_samples(e, status_sample("b", 2.5, "leader")),
+        {"one_leader_per_term"},
+    ),
+    (
+        "another state at the same index",
+        lambda e: with_samples(e, status_sample("b", 2.5, state="x")),
+        {"replicas_agree"},
+    ),
     (
         "a peer that stays behind",
-        lambda e: structs.replace(e, final=[*e.final[:2], view("c", 3.0, index=11, state="h11")]),
+        lambda e: structs.replace(e, final=[*e.final[:2], status_sample("c", 3.0, index=11, state="h11")]),
         {"replicas_agree"},
     ),
     (
@@ -112,7 +120,11 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         lambda e: structs.replace(e, final=[structs.replace(one, quarantined="differs") for one in e.final]),
         {"replicas_agree"},
     ),
-    ("a 500", lambda e: with_asked(e, asked(5, "look", "k1", 90, "unknown", status=500)), {"answers_are_defined"}),
+    (
+        "a 500",
+        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "unknown", status=500)),
+        {"answers_are_defined"},
+    ),
     ("a peer that ended by itself", incident("peers_stay_up"), {"peers_stay_up"}),
     ("a damaged peer that started", incident("damage_is_refused"), {"damage_is_refused"}),
     (
@@ -144,7 +156,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 
 
 def test_the_evidence_of_a_good_run_passes_and_every_check_has_looked_at_something() -> None:
-    verdicts = [*checks.judge(good()), judge_history(history_lines(good()))]
+    verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
     assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
     assert all(verdict.looked_at for verdict in verdicts)
 
@@ -153,27 +165,29 @@ def test_the_evidence_of_a_good_run_passes_and_every_check_has_looked_at_somethi
 def test_what_was_tampered_with_is_seen_by_the_check_it_concerns_and_by_no_stranger(
     tamper: Tamper, seen_by: set[str]
 ) -> None:
-    assert broken(tamper(good())) == seen_by
+    assert failed_checks(tamper(valid_evidence())) == seen_by
 
 
 def test_every_check_has_a_tampering_that_it_sees() -> None:
-    every = {check.__name__ for check in (*checks.OF_ANSWERS, *checks.OF_EFFECTS)} | {LINEARIZABLE}
+    every = {check.__name__ for check in (*guarantees.RESPONSE_CHECKS, *guarantees.EFFECT_CHECKS)} | {LINEARIZABLE}
     assert set().union(*(seen_by for _, _, seen_by in TAMPERED)) == every
 
 
 def test_where_handlers_leave_no_trace_their_checks_say_so_instead_of_passing() -> None:
-    verdicts = {verdict.check: verdict for verdict in checks.judge(structs.replace(good(), effects=None))}
+    verdicts = {
+        verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
+    }
     assert verdicts["fences_rise"].looked_at is None
     assert verdicts["results_belong_to_attempts_that_ran"].looked_at is None
 
 
 def test_a_check_that_fails_everywhere_tells_the_first_and_the_number_of_the_rest() -> None:
-    requests = [asked(n, "submit", f"k{n}", 100 + n, task=f"t{n}") for n in range(10, 60)]
-    (verdict,) = [one for one in checks.judge(with_asked(good(), *requests)) if one.breaches]
+    requests = [recorded_request(n, "submit", f"k{n}", 100 + n, task=f"t{n}") for n in range(10, 60)]
+    (verdict,) = [one for one in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if one.breaches]
     assert verdict.check == "acknowledged_is_never_lost"
-    assert len(verdict.breaches) == checks.MAX_TOLD + 1
+    assert len(verdict.breaches) == guarantees.MAX_REPORTED_VIOLATIONS + 1
     assert verdict.breaches[-1] == "... and 30 more"
 
 
 def test_evidence_can_be_written_and_read_again() -> None:
-    assert msgspec.json.decode(msgspec.json.encode(good()), type=Evidence) == good()
+    assert msgspec.json.decode(msgspec.json.encode(valid_evidence()), type=Evidence) == valid_evidence()

@@ -7,29 +7,35 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from quorate.netsim.live.orders import book, checks
-from quorate.netsim.live.orders.account import account_of
-from quorate.netsim.live.orders.accounts import Accounts, Letter
-from quorate.netsim.live.orders.reckoning import Reckoning
-from quorate.netsim.live.plan import cuts
-from tests.netsim.live.good import PEERS, asked
-from tests.netsim.live.orders import good, with_letter, with_line, with_task, with_told
+from quorate.netsim.live.orders import checks, ledger
+from quorate.netsim.live.orders.evidence import ObservedOutboxEntry, OrderEvidence
+from quorate.netsim.live.orders.index import OrderIndex
+from quorate.netsim.live.orders.summary import summarize
+from quorate.netsim.live.plan import plan_partitions
+from tests.netsim.live.sample_evidence import PEERS, recorded_request
+from tests.netsim.live.sample_orders import (
+    valid_evidence,
+    with_line,
+    with_outbox_entry,
+    with_partition_state,
+    with_task,
+)
 
-Tamper = Callable[[Accounts], Accounts]
+Tamper = Callable[[OrderEvidence], OrderEvidence]
 
 
-def broken(accounts: Accounts) -> set[str]:
-    return {verdict.check for verdict in checks.judge(Reckoning(accounts)) if verdict.breaches}
+def failed_checks(accounts: OrderEvidence) -> set[str]:
+    return {verdict.check for verdict in checks.run_checks(OrderIndex(accounts)) if verdict.breaches}
 
 
-def with_runs(accounts: Accounts, *more: book.Run) -> Accounts:
+def with_runs(accounts: OrderEvidence, *more: ledger.LedgerRun) -> OrderEvidence:
     return structs.replace(accounts, book=structs.replace(accounts.book, runs=[*accounts.book.runs, *more]))
 
 
 TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "an outbox drops a letter, and with it the order",
-        lambda a: with_task(with_letter(a, 2, None), "t-o3", None),
+        lambda a: with_task(with_outbox_entry(a, 2, None), "t-o3", None),
         {
             "what_a_site_accepted_is_the_clusters",
             "each_order_is_in_the_book_once",
@@ -38,17 +44,17 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a letter waits for ever",
-        lambda a: with_letter(a, 1, Letter(1, "waiting")),
+        lambda a: with_outbox_entry(a, 1, ObservedOutboxEntry(1, "waiting")),
         {"what_a_site_accepted_is_the_clusters"},
     ),
     (
         "a letter is refused though its order is right",
-        lambda a: with_letter(a, 2, Letter(2, "refused", [], "key_reused: by whom?")),
+        lambda a: with_outbox_entry(a, 2, ObservedOutboxEntry(2, "refused", [], "key_reused: by whom?")),
         {"what_a_site_accepted_is_the_clusters"},
     ),
     (
         "two orders are accepted under one number",
-        lambda a: with_letter(a, 3, Letter(3, "taken", ["t-o1"])),
+        lambda a: with_outbox_entry(a, 3, ObservedOutboxEntry(3, "taken", ["t-o1"])),
         {"one_number_is_one_order"},
     ),
     (
@@ -74,26 +80,26 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ("a cent is missing", lambda a: with_line(a, "o3", cents=469), {"the_book_balances"}),
     (
         "an island did something that nobody has heard of",
-        lambda a: with_runs(a, book.Run("c-9", "o1", "c", None)),
+        lambda a: with_runs(a, ledger.LedgerRun("c-9", "o1", "c", None)),
         {"nothing_that_an_island_did_is_untold"},
     ),
     (
         "a conflict is not listed",
-        lambda a: with_told(a, conflicts=a.told.conflicts[1:]),
+        lambda a: with_partition_state(a, conflicts=a.told.conflicts[1:]),
         {"every_cut_was_reconciled", "nothing_that_an_island_did_is_untold", "what_was_undone_is_on_record"},
     ),
     (
         "a conflict stays open",
-        lambda a: with_told(a, conflicts=[structs.replace(one, phase="asked") for one in a.told.conflicts]),
+        lambda a: with_partition_state(a, conflicts=[structs.replace(one, phase="asked") for one in a.told.conflicts]),
         {"every_cut_was_reconciled"},
     ),
-    ("a peer has more to tell", lambda a: with_told(a, untold={"c": 1}), {"every_cut_was_reconciled"}),
+    ("a peer has more to tell", lambda a: with_partition_state(a, untold={"c": 1}), {"every_cut_was_reconciled"}),
     (
         "a right order is refused as another",
         lambda a: structs.replace(
             a,
             evidence=structs.replace(
-                a.evidence, asked=[*a.evidence.asked, asked(9, "submit", "o3", 90, "refused", status=422)]
+                a.evidence, asked=[*a.evidence.asked, recorded_request(9, "submit", "o3", 90, "refused", status=422)]
             ),
         ),
         {"answers_to_orders_are_defined"},
@@ -102,7 +108,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 
 
 def test_the_accounts_of_a_good_run_pass_and_every_check_has_looked_at_something() -> None:
-    verdicts = checks.judge(Reckoning(good()))
+    verdicts = checks.run_checks(OrderIndex(valid_evidence()))
     assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
     assert all(verdict.looked_at for verdict in verdicts)
 
@@ -111,34 +117,34 @@ def test_the_accounts_of_a_good_run_pass_and_every_check_has_looked_at_something
 def test_what_was_tampered_with_is_seen_by_the_checks_it_concerns_and_by_no_stranger(
     tamper: Tamper, seen_by: set[str]
 ) -> None:
-    assert broken(tamper(good())) == seen_by
+    assert failed_checks(tamper(valid_evidence())) == seen_by
 
 
 def test_every_check_has_a_tampering_that_it_sees() -> None:
-    assert set().union(*(seen_by for _, _, seen_by in TAMPERED)) == {check.__name__ for check in checks.PROMISED}
+    assert set().union(*(seen_by for _, _, seen_by in TAMPERED)) == {check.__name__ for check in checks.ORDER_CHECKS}
 
 
 def test_the_account_tells_what_was_ordered_and_what_the_book_has() -> None:
-    rows = {row.what: (row.count, row.cents) for row in account_of(Reckoning(good()))}
+    rows = {row.what: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
     assert rows["orders taken"] == rows["in the book"] == (3, 820)
     assert rows["undone"] == (2, 351)
 
 
 def test_a_book_is_read_as_it_was_written(tmp_path: Path) -> None:
-    path = tmp_path / book.FILE
-    book.begin(path)
-    writing = book.opened(path)
+    path = tmp_path / ledger.FILE
+    ledger.create(path)
+    writing = ledger.connect(path)
     writing.execute("INSERT INTO lines (name, run, order_key, cents) VALUES ('n', 'r', 'o', 5)")
     writing.execute("INSERT INTO runs VALUES ('r', 'o', 'a', NULL, 1)")
     writing.close()
-    assert book.read(path) == book.Book(
-        [book.Line("n", "r", "o", 5, undone=False)], [book.Run("r", "o", "a", None, True)]
+    assert ledger.read(path) == ledger.OrderLedger(
+        [ledger.LedgerLine("n", "r", "o", 5, undone=False)], [ledger.LedgerRun("r", "o", "a", None, True)]
     )
 
 
 @pytest.mark.parametrize("peers", [PEERS, (*PEERS, "d", "e")])
 def test_every_cut_is_over_before_the_next_and_most_leave_a_majority(peers: tuple[str, ...]) -> None:
-    drawn = cuts(3, peers, 1_000.0, 20.0)
+    drawn = plan_partitions(3, peers, 1_000.0, 20.0)
     assert len(drawn) > 30
     assert all(later.at > cut.at + 20.0 == cut.at + (cut.for_s or 0.0) for cut, later in itertools.pairwise(drawn))
     assert all(set(cut.on) | set(cut.to) == set(peers) for cut in drawn)

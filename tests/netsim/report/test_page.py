@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from quorate.netsim import reading
-from quorate.netsim.finding import Told, tell
-from quorate.netsim.report.model import draw
-from quorate.netsim.report.page import page
-from quorate.netsim.trace import Event
+from quorate.netsim.report.model import build_chart
+from quorate.netsim.report.page import render_page
+from quorate.netsim.runner import loader
+from quorate.netsim.runner.failures import RecordedRun, record_run
+from quorate.netsim.scenario.trace import TraceEvent
 
-SCENARIOS = Path(reading.__file__).parent / "scenarios"
+SCENARIOS = Path(loader.__file__).parent / "scenarios"
 VOID = {"meta", "input", "br", "link", "img"}
 EVIL = '</script><script>alert("x")</script><!--data-->&amp;'
 
@@ -57,13 +57,13 @@ def outline(text: str) -> Outline:
 
 
 @pytest.fixture(scope="module")
-def told() -> Told:
-    return tell(reading.read(SCENARIOS / "old_leader_returns.yaml"), messages=True)
+def told() -> RecordedRun:
+    return record_run(loader.load_scenario(SCENARIOS / "old_leader_returns.yaml"), messages=True)
 
 
 @pytest.fixture(scope="module")
-def text(told: Told) -> str:
-    return page("old leader", ["a", "b", "c"], told.events, {"seed": "4"}, told.words)
+def text(told: RecordedRun) -> str:
+    return render_page("old leader", ["a", "b", "c"], told.events, {"seed": "4"}, told.transcript)
 
 
 def test_the_page_is_well_formed_and_refers_to_nothing_outside_itself(text: str) -> None:
@@ -79,8 +79,8 @@ def test_every_element_the_program_asks_for_is_there(text: str) -> None:
     assert asked <= set(outline(text).ids)
 
 
-def test_the_run_is_told_in_words_too(text: str, told: Told) -> None:
-    assert told.words.splitlines()[3].strip() in text
+def test_the_run_is_told_in_words_too(text: str, told: RecordedRun) -> None:
+    assert told.transcript.splitlines()[3].strip() in text
     assert "<noscript>" in text
 
 
@@ -94,17 +94,17 @@ def test_the_program_is_javascript(text: str, tmp_path: Path) -> None:
 
 def test_nothing_of_a_run_becomes_markup_or_code() -> None:
     events = [
-        Event(0.0, "start", "a", {}),
-        Event(1.0, "invoke", "a", {"n": 1, "do": EVIL, "key": EVIL}),
-        Event(2.0, "violation", "", {"check": EVIL, "text": EVIL}),
+        TraceEvent(0.0, "start", "a", {}),
+        TraceEvent(1.0, "invoke", "a", {"n": 1, "do": EVIL, "key": EVIL}),
+        TraceEvent(2.0, "violation", "", {"check": EVIL, "text": EVIL}),
     ]
-    read = outline(page(EVIL, ["a"], events, {EVIL: EVIL}, EVIL))
+    read = outline(render_page(EVIL, ["a"], events, {EVIL: EVIL}, EVIL))
     assert read.scripts == 2
     assert json.loads(read.data)["title"] == EVIL
 
 
-def test_what_is_drawn_is_what_happened(told: Told) -> None:
-    drawing = draw("t", ["a", "b", "c"], told.events, {})
+def test_what_is_drawn_is_what_happened(told: RecordedRun) -> None:
+    drawing = build_chart("t", ["a", "b", "c"], told.events, {})
     leaders = [(span.peer, span.term) for span in drawing.spans if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]
     (cut,) = drawing.faults
@@ -116,18 +116,18 @@ def test_what_is_drawn_is_what_happened(told: Told) -> None:
 
 
 def test_bars_that_overlap_have_rows_of_their_own() -> None:
-    def attempt(at: float, kind: str, fence: int) -> Event:
-        return Event(at, kind, "a", {"task": "T", "fence": fence, "how": "succeeded"})
+    def attempt(at: float, kind: str, fence: int) -> TraceEvent:
+        return TraceEvent(at, kind, "a", {"task": "T", "fence": fence, "how": "succeeded"})
 
     events = [
         attempt(1.0, "attempt", 1),
         attempt(2.0, "attempt", 2),
         attempt(3.0, "attempt_over", 1),
         attempt(3.5, "attempt", 3),
-        Event(4.0, "kill", "a", {}),
-        Event(9.0, "settled", "", {}),
+        TraceEvent(4.0, "kill", "a", {}),
+        TraceEvent(9.0, "settled", "", {}),
     ]
-    drawing = draw("t", ["a"], events, {})
+    drawing = build_chart("t", ["a"], events, {})
     assert [(task.row, task.until, task.kind) for task in drawing.tasks] == [
         (0, 3.0, "succeeded"),
         (1, 4.0, "killed"),
@@ -138,15 +138,15 @@ def test_bars_that_overlap_have_rows_of_their_own() -> None:
 
 def test_a_peer_that_is_off_or_frozen_is_drawn_so_until_it_is_back() -> None:
     events = [
-        Event(0.0, "start", "a", {}),
-        Event(1.0, "kill", "a", {}),
-        Event(2.0, "start", "a", {}),
-        Event(3.0, "freeze", "a", {}),
-        Event(4.0, "thaw", "a", {}),
-        Event(5.0, "role", "a", {"role": "leader", "term": 2}),
-        Event(6.0, "settled", "", {}),
+        TraceEvent(0.0, "start", "a", {}),
+        TraceEvent(1.0, "kill", "a", {}),
+        TraceEvent(2.0, "start", "a", {}),
+        TraceEvent(3.0, "freeze", "a", {}),
+        TraceEvent(4.0, "thaw", "a", {}),
+        TraceEvent(5.0, "role", "a", {"role": "leader", "term": 2}),
+        TraceEvent(6.0, "settled", "", {}),
     ]
-    spans = draw("t", ["a"], events, {}).spans
+    spans = build_chart("t", ["a"], events, {}).spans
     assert [(span.kind, span.since, span.until) for span in spans] == [
         ("down", 1.0, 2.0),
         ("frozen", 3.0, 4.0),

@@ -15,9 +15,9 @@ def main() -> None:
     out("| profile | stock: bad / seeds | first | broken (seeds) | ours, same seeds |\n|---|---|---|---|---|\n")
     for profile in given.profile or COMPARED:
         row = compare(profile, range(given.seeds))
-        broken = ", ".join(f"{law} {count}" for law, count in sorted(row.broken.items(), key=lambda item: -item[1]))
+        broken = ", ".join(f"{law} {count}" for law, count in sorted(row.violations.items(), key=lambda item: -item[1]))
         first = "" if row.first is None else row.first
-        out(f"| {profile} | {row.bad}/{row.seeds} | {first} | {broken} | {row.ours} |\n")
+        out(f"| {profile} | {row.stock_failures}/{row.seeds} | {first} | {broken} | {row.quorate_failures} |\n")
         sys.stdout.flush()
 
 

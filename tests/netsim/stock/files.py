@@ -12,29 +12,29 @@ from pysyncobj import journal
 from pysyncobj import pickle as its_pickle
 from pysyncobj.config import SERIALIZER_STATE
 
-from quorate.netsim.disk import File, SimDisk
+from quorate.netsim.world.disk import SimDisk, SimFile
 
 JOURNAL, META, DUMP = "journal", "journal.meta", "dump"
-LEAST_BYTES = 1_024
+MIN_FILE_BYTES = 1_024
 """Its files are never smaller; what is not there reads as zeros."""
-Reach = Callable[[], None]
+Failpoint = Callable[[], None]
 
 
 class MappedFile:
     """In place of its `ResizableFile`."""
 
-    def __init__(self, disk: SimDisk, reach: Reach, name: str, content: bytes) -> None:
+    def __init__(self, disk: SimDisk, reach: Failpoint, name: str, content: bytes) -> None:
         self._disk = disk
-        self._reach = reach
+        self._failpoint = reach
         if name not in disk.files:
-            disk.files[name] = File()
+            disk.files[name] = SimFile()
             self._write(name, 0, content)
         self._name = name
         data = disk.files[name].data
-        data.extend(bytes(max(0, LEAST_BYTES - len(data))))
+        data.extend(bytes(max(0, MIN_FILE_BYTES - len(data))))
 
     def _write(self, name: str, offset: int, values: bytes) -> None:
-        self._reach()
+        self._failpoint()
         self._disk.files[name].write(offset, values)
 
     def write(self, offset: int, values: bytes) -> None:
@@ -47,9 +47,9 @@ class MappedFile:
 class MetaFile:
     """In place of its `MetaStorer`: written aside and moved, never flushed."""
 
-    def __init__(self, disk: SimDisk, reach: Reach, name: str) -> None:
+    def __init__(self, disk: SimDisk, reach: Failpoint, name: str) -> None:
         self._disk = disk
-        self._reach = reach
+        self._failpoint = reach
         self._name = name
 
     def getMeta(self) -> Any:  # noqa: N802 - the engine's name
@@ -59,12 +59,12 @@ class MetaFile:
             return {}
 
     def storeMeta(self, meta: Any) -> None:  # noqa: N802 - the engine's name
-        replace_file(self._disk, self._reach, self._name, its_pickle.dumps(meta))
+        replace_file(self._disk, self._failpoint, self._name, its_pickle.dumps(meta))
 
 
-def replace_file(disk: SimDisk, reach: Reach, name: str, data: bytes) -> None:
+def replace_file(disk: SimDisk, reach: Failpoint, name: str, data: bytes) -> None:
     reach()
-    file = File()
+    file = SimFile()
     file.write(0, data)
     reach()
     before = disk.files.get(name)
@@ -73,7 +73,7 @@ def replace_file(disk: SimDisk, reach: Reach, name: str, data: bytes) -> None:
     disk.files[name] = file
 
 
-def open_journal(disk: SimDisk, reach: Reach) -> Any:
+def open_journal(disk: SimDisk, reach: Failpoint) -> Any:
     """Its FileJournal, from its own source."""
     module = ModuleType("pysyncobj.journal")
     module.__package__ = "pysyncobj"
@@ -84,14 +84,14 @@ def open_journal(disk: SimDisk, reach: Reach) -> Any:
     return module.FileJournal(JOURNAL)
 
 
-class Dumps:
+class SimSerializer:
     """In place of its `Serializer`: the same decisions, the child process as a delay."""
 
     def __init__(
-        self, disk: SimDisk, reach: Reach, after: Callable[..., None], batch: int, alive: Callable[[], bool]
+        self, disk: SimDisk, reach: Failpoint, after: Callable[..., None], batch: int, alive: Callable[[], bool]
     ) -> None:
         self._disk = disk
-        self._reach = reach
+        self._failpoint = reach
         self._after = after
         self._batch = batch
         self._alive = alive
@@ -118,7 +118,7 @@ class Dumps:
 
     def _finish(self, blob: bytes) -> None:
         if self._alive():
-            replace_file(self._disk, _nothing, DUMP, blob)
+            replace_file(self._disk, _no_failpoint, DUMP, blob)
             self._done = True
 
     def deserialize(self) -> Any:
@@ -144,7 +144,7 @@ class Dumps:
             return False
         self._incoming = (self._incoming or b"") + part
         if last:
-            replace_file(self._disk, self._reach, DUMP, self._incoming)
+            replace_file(self._disk, self._failpoint, DUMP, self._incoming)
             self._incoming = None
         return bool(last)
 
@@ -152,10 +152,10 @@ class Dumps:
         self._sent.pop(to, None)
 
 
-def _nothing() -> None:
+def _no_failpoint() -> None:
     """The child process is not killed with its parent."""
 
 
-def os_of(disk: SimDisk) -> SimpleNamespace:
+def fake_os(disk: SimDisk) -> SimpleNamespace:
     """In place of the name `os`: is there a snapshot?"""
     return SimpleNamespace(path=SimpleNamespace(isfile=lambda name: name in disk.files))

@@ -14,12 +14,11 @@ from pysyncobj.config import SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from quorate.consensus.members import Config
-from quorate.consensus.raft.audited import audited_code
-from quorate.consensus.raft.engine import ROLES
-from quorate.netsim.machine import Machine
-from quorate.netsim.points import Killed
-from quorate.netsim.world import World
+from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.raft.core.pysyncobj_adapter import ROLES, audited_code
+from quorate.netsim.world.failpoints import Killed
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
 from tests.netsim.stock import files
 
 logging.getLogger("pysyncobj.syncobj").setLevel(logging.CRITICAL + 1)
@@ -71,14 +70,14 @@ class _Voter(Node):  # type: ignore[misc]  # the engine carries no types
 class StockPeer:
     """`applied(peer, index, item)` is told of every command that its state machine runs."""
 
-    can_greet = True
+    can_send_hello = True
 
-    def __init__(self, world: World, machine: Machine, applied: Callable[[str, int, int], None], compact: int) -> None:
+    def __init__(self, world: World, machine: SimHost, applied: Callable[[str, int, int], None], compact: int) -> None:
         self.id = machine.id
         self._world = world
-        self._machine = machine
-        self._life = machine.life
-        self._entropy = world.stream(f"stock {machine.id} {machine.life}")
+        self._host = machine
+        self._incarnation = machine.boot_id
+        self._entropy = world.stream(f"stock {machine.id} {machine.boot_id}")
         self._calls = 0
         self._kill_in = 0
         self.errors: list[str] = []
@@ -94,10 +93,10 @@ class StockPeer:
             random=self._entropy,
             createJournal=self._open_journal,
             createPoller=lambda _kind: SimpleNamespace(poll=lambda _timeout: None),
-            Serializer=lambda _file, batch, *_rest: files.Dumps(
-                machine.disk, self._reach, world.after, batch, lambda: machine.life == self._life
+            Serializer=lambda _file, batch, *_rest: files.SimSerializer(
+                machine.disk, self._failpoint, world.after, batch, lambda: machine.boot_id == self._incarnation
             ),
-            os=files.os_of(machine.disk),
+            os=files.fake_os(machine.disk),
         )
         me = self
 
@@ -125,16 +124,16 @@ class StockPeer:
     def _monotonic(self) -> float:
         """Each look takes a little time: its loops end by the clock."""
         self._calls += 1
-        return self._machine.clock.monotonic() + 2e-5 * self._calls
+        return self._host.clock.monotonic() + 2e-5 * self._calls
 
     def _open_journal(self, _name: str) -> Any:
-        self.journal = files.open_journal(self._machine.disk, self._reach)
+        self.journal = files.open_journal(self._host.disk, self._failpoint)
         return self.journal
 
-    def _reach(self) -> None:
+    def _failpoint(self) -> None:
         """An operation on a file or the network: an armed kill strikes at one of the next few."""
-        machine = self._machine
-        if machine.armed is None or machine.life != self._life:
+        machine = self._host
+        if machine.armed is None or machine.boot_id != self._incarnation:
             return
         self._kill_in = self._kill_in or 1 + int(self._entropy.random() * 12)
         self._kill_in -= 1
@@ -143,7 +142,7 @@ class StockPeer:
             raise Killed(self.id, "an operation of stock PySyncObj")
 
     def send(self, to: str, message: dict[str, Any]) -> bool:
-        self._reach()
+        self._failpoint()
         return self._world.network.send(self.id, to, msgspec.msgpack.encode(message))
 
     # --- what the world calls
@@ -179,7 +178,7 @@ class StockPeer:
             self.errors.append(f"{type(error).__name__}: {error}")
 
     def wake_at(self) -> float:
-        return self._machine.clock.monotonic() + TICK_S
+        return self._host.clock.monotonic() + TICK_S
 
     def put(self, item: int, filler: bytes, answered: Callable[[Any, int], None]) -> None:
         self._guarded(lambda: self.sync.put(item, filler, callback=answered))
@@ -210,9 +209,9 @@ class StockPeer:
         return list(vars(self.sync).get("items", ()))
 
     @property
-    def config(self) -> Config:
+    def config(self) -> RaftConfig:
         """Its members never change here."""
-        return Config(0, {})
+        return RaftConfig(0, {})
 
     def is_voter(self, _peer: str) -> bool:
         return True

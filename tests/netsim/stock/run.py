@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 from pysyncobj.config import FAIL_REASON
 
-from quorate.netsim.machine import UNSEEN, Machine
-from quorate.netsim.play import play
-from quorate.netsim.profiles import PROFILES
-from quorate.netsim.scenario import Fault, Scenario
-from quorate.netsim.swarm import draw
-from quorate.netsim.world import World
-from tests.netsim.stock.laws import Laws
+from quorate.netsim.runner.play import play
+from quorate.netsim.runner.profiles import PROFILES
+from quorate.netsim.runner.swarm import generate_scenario
+from quorate.netsim.scenario.scenario import Fault, Scenario
+from quorate.netsim.world.host import NOT_OBSERVED, SimHost
+from quorate.netsim.world.world import World
+from tests.netsim.stock.invariants import RaftInvariants
 from tests.netsim.stock.peer import StockPeer
 
 COMPARED = ("plain", "pipelining", "compaction", "kill-anywhere", "power", "leftovers", "five")
@@ -24,7 +24,7 @@ FAULTS = {
     "kill", "kill_at", "twice", "power", "torn", "everybody_kill", "everybody_power", "rolling", "freeze", "partition",
     "one_way", "partial", "drop", "stall", "slow_link", "half_open", "leftovers",
 }  # fmt: skip
-SURELY_NOT = {
+DEFINITE_REJECTIONS = {
     FAIL_REASON.QUEUE_FULL,
     FAIL_REASON.MISSING_LEADER,
     FAIL_REASON.DISCARDED,
@@ -42,38 +42,38 @@ class StockWorld(World):
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario.seed, conditions=scenario.conditions)
-        self.laws = Laws(self)
+        self.invariants = RaftInvariants(self)
         self.cannot_start: dict[str, str] = {}
         self.after(WRITE_BACK_S, self._write_back)
         self.after(1.0, self._compare_logs)
 
-    def _open(self, machine: Machine, found: bool) -> None:
+    def _open(self, machine: SimHost, found: bool) -> None:
         machine.disk.attach(lambda _ticket: None, lambda _error: None)
         try:
-            peer: Any = StockPeer(self, machine, self.laws.applied, self.conditions.snapshot_entries)
+            peer: Any = StockPeer(self, machine, self.invariants.applied, self.conditions.snapshot_entries)
         except Exception as error:  # noqa: BLE001 - whatever its files make it raise
             self.cannot_start[machine.id] = f"{type(error).__name__}: {error}"
-            self.laws.tell("starts", f"{machine.id} cannot read its files: {self.cannot_start[machine.id]}")
+            self.invariants.report("starts", f"{machine.id} cannot read its files: {self.cannot_start[machine.id]}")
             return
         machine.peer = peer
-        machine.seen = UNSEEN
-        self.trace.note(self.now, "start", machine.id, found=int(found))
-        self.network.dial_around(machine.id)
-        self.touch(machine.id)
+        machine.observed = NOT_OBSERVED
+        self.trace.record(self.now, "start", machine.id, found=int(found))
+        self.network.dial_all(machine.id)
+        self.wake(machine.id)
 
-    def _end_process(self, machine: Machine, how: str) -> None:
+    def _end_process(self, machine: SimHost, how: str) -> None:
         super()._end_process(machine, how)
         if how == "power":
-            self.laws.forget(machine.id)
+            self.invariants.forget(machine.id)
 
     def _write_back(self) -> None:
-        for machine in self.machines.values():
+        for machine in self.hosts.values():
             for file in machine.disk.files.values():
                 file.unsynced.clear()
         self.after(WRITE_BACK_S, self._write_back)
 
     def _compare_logs(self) -> None:
-        self.laws.log_matching()
+        self.invariants.log_matching()
         self.after(1.0, self._compare_logs)
 
 
@@ -83,10 +83,10 @@ class Load:
     def __init__(self, world: StockWorld, until_s: float) -> None:
         self._world = world
         self._until = until_s
-        self._draw = world.stream("commands")
+        self._rng = world.stream("commands")
         self.number = 0
         self.acknowledged: set[int] = set()
-        self.refused: set[int] = set()
+        self.rejected: set[int] = set()
         self.open: dict[int, tuple[str, int]] = {}
         world.after(1.0, self._next)
 
@@ -94,57 +94,59 @@ class Load:
         if self._world.now < self._until:
             live = self._world.live()
             if live:
-                self.put(live[int(self._draw.random() * len(live))])
-            self._world.after(COMMAND_EVERY_S * 2.0 * self._draw.random(), self._next)
+                self.put(live[int(self._rng.random() * len(live))])
+            self._world.after(COMMAND_EVERY_S * 2.0 * self._rng.random(), self._next)
 
-    def put(self, machine: Machine) -> int:
+    def put(self, machine: SimHost) -> int:
         self.number += 1
         number = self.number
-        self.open[number] = (machine.id, machine.life)
+        self.open[number] = (machine.id, machine.boot_id)
 
         def answered(_result: object, error: int) -> None:
             self.open.pop(number, None)
             if error == FAIL_REASON.SUCCESS:
                 self.acknowledged.add(number)
-            elif error in SURELY_NOT:
-                self.refused.add(number)
+            elif error in DEFINITE_REJECTIONS:
+                self.rejected.add(number)
 
         peer: Any = machine.peer
-        self._world.surviving(peer.put, number, bytes(int(self._draw.random() * FILLER_BYTES)), answered)
-        self._world.touch(machine.id)
+        self._world.call_catching_kill(peer.put, number, bytes(int(self._rng.random() * FILLER_BYTES)), answered)
+        self._world.wake(machine.id)
         return number
 
-    def silent(self) -> int:
+    def unanswered_count(self) -> int:
         """Commands never answered by a process that lives still."""
-        return sum(self._world.machines[peer].life == life for peer, life in self.open.values())
+        return sum(self._world.hosts[peer].boot_id == life for peer, life in self.open.values())
 
 
-def stock(seed: int, profile: str) -> dict[str, str]:
+def run_stock(seed: int, profile: str) -> dict[str, str]:
     """What was broken, by law; empty if nothing was."""
-    scenario = draw(seed, PROFILES[profile])
+    scenario = generate_scenario(seed, PROFILES[profile])
     world = StockWorld(scenario)
     for peer in world.ids:
         world.try_start(peer)
     for fault in scenario.faults:
         if fault.do in FAULTS:
-            world.after(fault.at, _strike, world, fault)
+            world.after(fault.at, _inject, world, fault)
     load = Load(world, scenario.seconds)
     world.run(scenario.seconds)
     world.heal_everything()
     _settle(world, load)
-    if load.silent():
-        world.laws.tell("answered", f"{load.silent()} commands were never answered though their peer lives")
-    world.laws.log_matching()
+    if load.unanswered_count():
+        world.invariants.report(
+            "answered", f"{load.unanswered_count()} commands were never answered though their peer lives"
+        )
+    world.invariants.log_matching()
     if not load.acknowledged:
-        world.laws.tell("progress", "no command was acknowledged")
+        world.invariants.report("progress", "no command was acknowledged")
     states = {machine.id: machine.peer.items for machine in world.live()}  # type: ignore[union-attr]  # stock peers
     if states:
-        world.laws.end(states, load.acknowledged, load.refused)
-    return world.laws.broken
+        world.invariants.end(states, load.acknowledged, load.rejected)
+    return world.invariants.violations
 
 
-def _strike(world: World, fault: Fault) -> None:
-    world.strike(fault)
+def _inject(world: World, fault: Fault) -> None:
+    world.inject(fault)
 
 
 def _settle(world: StockWorld, load: Load) -> None:
@@ -156,30 +158,32 @@ def _settle(world: StockWorld, load: Load) -> None:
         states = [machine.peer.items for machine in world.live()]  # type: ignore[union-attr]  # stock peers
         if number in load.acknowledged and len(states) == len(world.ids) and all(one == states[0] for one in states):
             return
-    world.laws.tell("convergence", f"not all peers are equal and serving {SETTLE_S:g} s after everything healed")
+    world.invariants.report(
+        "convergence", f"not all peers are equal and serving {SETTLE_S:g} s after everything healed"
+    )
 
 
-class Compared(NamedTuple):
+class Comparison(NamedTuple):
     """One row. `first`: the smallest bad seed; `broken`: how many seeds broke each law; `ours`: bad seeds of ours."""
 
     profile: str
     seeds: int
-    bad: int
+    stock_failures: int
     first: int | None
-    broken: dict[str, int]
-    ours: int
+    violations: dict[str, int]
+    quorate_failures: int
     seconds: float
 
 
-def compare(profile: str, seeds: range) -> Compared:
+def compare(profile: str, seeds: range) -> Comparison:
     began, bad, ours = time.perf_counter(), [], 0
     broken: dict[str, int] = {}
     for seed in seeds:
-        found = stock(seed, profile)
+        found = run_stock(seed, profile)
         for law in found:
             broken[law] = broken.get(law, 0) + 1
         if found:
             bad.append(seed)
-        ours += play(draw(seed, PROFILES[profile])).violation is not None
+        ours += play(generate_scenario(seed, PROFILES[profile])).violation is not None
     first = min(bad, default=None)
-    return Compared(profile, len(seeds), len(bad), first, broken, ours, time.perf_counter() - began)
+    return Comparison(profile, len(seeds), len(bad), first, broken, ours, time.perf_counter() - began)

@@ -17,20 +17,20 @@ from quorate.node.config import (
     WorkersConfig,
     load,
 )
-from quorate.node.config.failing import (
-    FailingConfig,
+from quorate.node.config.failures import (
+    FailuresConfig,
     HandlerBreakerConfig,
     PeerBreakerConfig,
     RecoveryConfig,
     RetryConfig,
 )
-from quorate.node.config.load import NOT_KEYS
+from quorate.node.config.loader import INTERNAL_FIELDS
 from quorate.node.config.model import DrillsConfig, LeaderConfig, PrincipalConfig, TlsConfig, TokensConfig, VotersConfig
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
 
 
-def shown() -> set[str]:
+def example_keys() -> set[str]:
     """Every key of the file, commented out or not; `true:` begins an explanation, `shop` is the name of a principal."""
     words = re.findall(r"^[ #-]*([a-z_]+):(?!//)", EXAMPLE.read_text("utf-8"), re.MULTILINE)
     return set(words) - {"true", "shop"}
@@ -43,7 +43,7 @@ def test_the_example_starts_three_peers_without_a_warning() -> None:
         assert config.warnings == ()
 
 
-FAILING = (FailingConfig, RetryConfig, HandlerBreakerConfig, PeerBreakerConfig, RecoveryConfig)
+FAILURE_SECTIONS = (FailuresConfig, RetryConfig, HandlerBreakerConfig, PeerBreakerConfig, RecoveryConfig)
 
 
 @pytest.mark.parametrize(
@@ -62,21 +62,21 @@ FAILING = (FailingConfig, RetryConfig, HandlerBreakerConfig, PeerBreakerConfig, 
         LeaderConfig,
         VotersConfig,
         PrincipalConfig,
-        *FAILING,
+        *FAILURE_SECTIONS,
     ],
 )
 def test_the_example_shows_every_field(kind: type[msgspec.Struct]) -> None:
-    wanted = {field.name for field in structs.fields(kind)} - NOT_KEYS
-    assert wanted <= shown()
+    wanted = {field.name for field in structs.fields(kind)} - INTERNAL_FIELDS
+    assert wanted <= example_keys()
 
 
 def test_the_example_shows_no_field_that_is_not_there() -> None:
     files = (TlsConfig, TokensConfig, PrincipalConfig)
     placement = (PlacementConfig, WeightsConfig)
     sections = (LimitsConfig, TimeoutsConfig, DrillsConfig, LeaderConfig, VotersConfig)
-    kinds = (ClusterConfig, PeerConfig, WorkersConfig, *placement, *sections, *FAILING, *files)
+    kinds = (ClusterConfig, PeerConfig, WorkersConfig, *placement, *sections, *FAILURE_SECTIONS, *files)
     known = {field.name for kind in kinds for field in structs.fields(kind)}
-    assert shown() <= known
+    assert example_keys() <= known
 
 
 @pytest.mark.parametrize(("section", "kind"), [("limits", LimitsConfig), ("timeouts", TimeoutsConfig)])

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.ports import Write
-from quorate.consensus.raft.identity import NAME, Identity, write_identity
-from quorate.node import certs
-from quorate.node.certificate import now_utc
-from quorate.node.config import ClusterConfig, ConfigError, Problem, load
-from quorate.node.tokens import create
-from tests.node.certificates import rotated_at
+from quorate.consensus.protocol.ports import Write
+from quorate.consensus.raft.core.identity import NAME, DiskIdentity, write_identity
+from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, load
+from quorate.node.config.certificate import now_utc
+from quorate.node.security import certs
+from quorate.node.security.tokens import create
+from tests.node.security.certificates import rotate_at
 
 FILE = """\
 cluster: shop
@@ -44,7 +44,7 @@ def config_of(file: Path) -> ClusterConfig:
     return load(file)
 
 
-def problem_of(file: Path, peer_id: str = "a") -> Problem:
+def problem_of(file: Path, peer_id: str = "a") -> ConfigProblem:
     with pytest.raises(ConfigError) as refused:
         load(file, peer_id)
     (problem,) = refused.value.problems
@@ -116,14 +116,14 @@ def test_an_unreadable_file_is_told(file: Path, name: str, line: int, key: str) 
     assert "readable for the user" in problem.fix
 
 
-def put(file: Path, *pairs: tuple[str, str]) -> None:
+def copy_certificates(file: Path, *pairs: tuple[str, str]) -> None:
     folder = file.parent / "certs"
     for source, target in pairs:
         (folder / target).write_bytes((folder / source).read_bytes())
 
 
 def test_the_certificate_of_another_peer_is_told(file: Path) -> None:
-    put(file, ("b.pem", "a.pem"), ("b.key", "a.key"))
+    copy_certificates(file, ("b.pem", "a.pem"), ("b.key", "a.key"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
     assert "certificate of peer 'b', expected peer 'a'" in problem.message
@@ -131,7 +131,7 @@ def test_the_certificate_of_another_peer_is_told(file: Path) -> None:
 
 
 def test_the_certificate_of_a_client_is_told(file: Path) -> None:
-    put(file, ("admin.pem", "a.pem"), ("admin.key", "a.key"))
+    copy_certificates(file, ("admin.pem", "a.pem"), ("admin.key", "a.key"))
     with pytest.raises(
         ConfigError, match=r"certificate of client 'admin', expected peer 'a'.*\n.*lacks server or client"
     ):
@@ -155,7 +155,7 @@ def test_the_certificate_of_another_ca_is_told(file: Path, tmp_path: Path) -> No
 
 
 def test_a_key_that_does_not_belong_is_told(file: Path) -> None:
-    put(file, ("b.key", "a.key"))
+    copy_certificates(file, ("b.key", "a.key"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (KEY_LINE, "tls.key")
     assert "does not belong to `cert`" in problem.message
@@ -171,7 +171,7 @@ def test_a_key_that_does_not_belong_is_told(file: Path) -> None:
 def test_a_certificate_of_another_time_is_told(
     file: Path, moment: datetime, got: str, fix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rotated_at(config_of(file), file.parent / "certs", moment, monkeypatch)
+    rotate_at(config_of(file), file.parent / "certs", moment, monkeypatch)
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
     assert got in problem.message
@@ -180,7 +180,7 @@ def test_a_certificate_of_another_time_is_told(
 
 def test_a_certificate_that_soon_expires_is_a_warning(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     moment = now_utc() - timedelta(days=certs.LEAF_DAYS - 10, minutes=-5)
-    rotated_at(config_of(file), file.parent / "certs", moment, monkeypatch)
+    rotate_at(config_of(file), file.parent / "certs", moment, monkeypatch)
     (warning,) = load(file, "a").warnings
     assert (warning.line, warning.key) == (CERT_LINE, "tls.cert")
     assert "expires in 10 days" in warning.message
@@ -222,10 +222,10 @@ def test_a_data_folder_that_cannot_be_made_is_told(file: Path) -> None:
     assert "cannot be made" in problem.message
 
 
-def owned_by(folder: Path, cluster: str, peer: str) -> Path:
+def create_data_directory(folder: Path, cluster: str, peer: str) -> Path:
     """A data folder as a running peer leaves it."""
     folder.mkdir(parents=True)
-    mine = Identity(cluster, peer, "d1", 1, "f1", {peer: "d1"}, role="voter", config_index=0, flushed=0)
+    mine = DiskIdentity(cluster, peer, "d1", 1, "f1", {peer: "d1"}, role="voter", config_index=0, flushed=0)
     (_, write, *_) = write_identity(mine)
     assert isinstance(write, Write)
     (folder / NAME).write_bytes(write.data)
@@ -235,7 +235,7 @@ def owned_by(folder: Path, cluster: str, peer: str) -> Path:
 
 
 def test_the_folder_of_this_very_peer_is_accepted(file: Path) -> None:
-    owned_by(file.parent / "data" / "a", "shop", "a")
+    create_data_directory(file.parent / "data" / "a", "shop", "a")
     assert load(file, "a").warnings == ()
 
 
@@ -247,7 +247,7 @@ def test_the_folder_of_this_very_peer_is_accepted(file: Path) -> None:
     ],
 )
 def test_the_folder_of_somebody_else_is_told(file: Path, cluster: str, peer: str, got: str) -> None:
-    owned_by(file.parent / "data" / "a", cluster, peer)
+    create_data_directory(file.parent / "data" / "a", cluster, peer)
     problem = problem_of(file)
     assert (problem.line, problem.key) == (3, "peers[0].data")
     assert got in problem.message
@@ -255,7 +255,7 @@ def test_the_folder_of_somebody_else_is_told(file: Path, cluster: str, peer: str
 
 @pytest.mark.parametrize("content", [b"", b"nonsense", b"QRTIDNT1\x00\x00\x00\x00"])
 def test_a_damaged_identity_is_told(file: Path, content: bytes) -> None:
-    folder = owned_by(file.parent / "data" / "a", "shop", "a")
+    folder = create_data_directory(file.parent / "data" / "a", "shop", "a")
     (folder / NAME).write_bytes(content)
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
@@ -263,7 +263,7 @@ def test_a_damaged_identity_is_told(file: Path, content: bytes) -> None:
 
 
 def test_a_log_without_an_identity_is_told(file: Path) -> None:
-    folder = owned_by(file.parent / "data" / "a", "shop", "a")
+    folder = create_data_directory(file.parent / "data" / "a", "shop", "a")
     (folder / NAME).unlink()
     (folder / "journal-1").write_bytes(b"entries")
     problem = problem_of(file)

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.history.shelf import Shelf
+from tests.node.history.harness import HistoryHarness
 
 
 @pytest.fixture
-async def shelf(tmp_path: Path) -> AsyncIterator[Shelf]:
-    made = Shelf(tmp_path)
+async def shelf(tmp_path: Path) -> AsyncIterator[HistoryHarness]:
+    made = HistoryHarness(tmp_path)
     yield made
-    for history in made.open_ones:
+    for history in made.opened:
         history.close()

@@ -1,6 +1,6 @@
 """Ended tasks for the tests of history."""
 
-from quorate.scheduling.task import State, Task, TaskId
+from quorate.scheduling.model.task import State, Task, TaskId
 
 SECOND = 1000 << 16
 

@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 from prometheus_client import CollectorRegistry
 
+from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.http import HttpServer, HttpSettings, create_server
-from quorate.node.welcome import Welcome
 from tests.node.http.fake_peer import FakePeer
 
 
@@ -34,14 +34,14 @@ class Site:
             return answer.status, await answer.json(content_type=None)
 
 
-HERE = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
-WELCOME = Welcome(ClusterConfig(cluster="shop", peers=(HERE,)), "a")
+LOCAL_PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
+JOIN_BUNDLE = JoinBundleIssuer(ClusterConfig(cluster="shop", peers=(LOCAL_PEER,)), "a")
 
-Open = Callable[..., Awaitable[Site]]
+OpenSite = Callable[..., Awaitable[Site]]
 
 
 @pytest.fixture
-async def open_site() -> AsyncIterator[Open]:
+async def open_site() -> AsyncIterator[OpenSite]:
     """Opens servers with settings of their own; all are closed at the end."""
     sites: list[Site] = []
 
@@ -50,12 +50,12 @@ async def open_site() -> AsyncIterator[Open]:
         registry = CollectorRegistry()
         server = create_server(
             peer,
-            settings or HttpSettings(request_s=2.0, welcome=WELCOME),
+            settings or HttpSettings(request_timeout_s=2.0, join_issuer=JOIN_BUNDLE),
             peer.list_history,
             wake=peer.wake,
             registry=registry,
             certificate_principal=lambda _certificate: None,
-            more_checks=dict,
+            extra_checks=dict,
         )
         port = await server.start("127.0.0.1", 0, None)
         connector = aiohttp.TCPConnector(limit=200)
@@ -70,5 +70,5 @@ async def open_site() -> AsyncIterator[Open]:
 
 
 @pytest.fixture
-async def site(open_site: Open) -> Site:
+async def site(open_site: OpenSite) -> Site:
     return await open_site()

@@ -10,47 +10,48 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from quorate.consensus import codec, saved
-from quorate.consensus.agenda import Agenda
-from quorate.consensus.commands import (
-    Again,
-    Branch,
+from quorate.consensus.admin.backup import BackupStream
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.intake.keepalive import KeepaliveBatcher
+from quorate.consensus.islands.outbox import Outbox
+from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.commands import (
     Claim,
     Command,
-    Deed,
     Done,
     Finish,
-    Once,
+    IdempotentCommand,
+    OfflineResult,
     OpenSession,
     Outcome,
+    PartitionEpisode,
+    PeerDescriptor,
     RaiseLevel,
     Reconcile,
     Refused,
     RetryGroup,
-    SessionInfo,
+    RetryTask,
     SetError,
     SetResult,
     Submit,
     SubmitGroup,
     Unknown,
 )
-from quorate.consensus.levels import NEWEST
-from quorate.consensus.machine import Filter, Window
-from quorate.consensus.members import Change, Config, Objection, changed, founding
-from quorate.consensus.outbox import Outbox
-from quorate.consensus.points import UNWATCHED
-from quorate.consensus.ports import DiskOp
-from quorate.consensus.reactor import Reactor, Sink, Subscription
-from quorate.consensus.renewals import Renewals
-from quorate.consensus.saving import Copy
-from quorate.consensus.snapshot import SnapshotHeader, SnapshotWriter
-from quorate.consensus.status import Check, MemberStatus, Status
-from quorate.consensus.turns import Turns
-from quorate.node.zones import zone_named
-from quorate.scheduling import ulid
-from quorate.scheduling.group import NewGroup, keyed
-from quorate.scheduling.task import ENDED, NewTask, Task, TaskError, TaskId
-from tests.consensus.machine.log import Log
+from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
+from quorate.consensus.protocol.levels import NEWEST
+from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig, apply_change, initial_config
+from quorate.consensus.protocol.ports import DiskOp
+from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription
+from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.waiters import CoordinationWaiters
+from quorate.consensus.status import MemberStatus, PeerStatus, ReadinessCheck
+from quorate.consensus.storage import backup_format
+from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
+from quorate.node.system.zones import load_zone
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.group import NewGroup, attach_group_key
+from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
+from tests.consensus.fsm.harness import LogHarness
 
 ME = "a"
 START_MS = 1_780_000_000_000
@@ -69,28 +70,28 @@ class FakeGroups:
     def submit(
         self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], deadline: float, reply: Reply
     ) -> None:
-        command = SubmitGroup(group, keyed(group, tasks), self._peer.machine.index, (), tuple(items))
-        self._peer.call(command, deadline, reply)
+        command = SubmitGroup(group, attach_group_key(group, tasks), self._peer.machine.index, (), tuple(items))
+        self._peer.propose(command, deadline, reply)
 
     def retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
         index = self._peer.machine.index
-        again = tuple(Again(task, b"", index) for task in self._peer.machine.groups.lost(group, 1_000))
-        self._peer.call(RetryGroup(group, again), deadline, reply)
+        again = tuple(RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000))
+        self._peer.propose(RetryGroup(group, again), deadline, reply)
 
 
 class FakeProposer:
     def __init__(self, peer: "FakePeer") -> None:
-        self.offer_reserved = peer.call
+        self.offer_reserved = peer.propose
 
 
 class FakeTransfers:
     """Whoever is asked for leads; `b` is away and cannot."""
 
-    def ask(self, to: str, deadline: float, reply: Reply) -> None:  # as the real one is called
+    def request(self, to: str, deadline: float, reply: Reply) -> None:  # as the real one is called
         reply(Refused("cannot_take_over", "b is not connected to the leader", "to") if to == "b" else Done([ME]), 1)
 
 
-class FakeUpgrading:
+class FakeUpgrader:
     """Both voters know level 2."""
 
     def __init__(self, peer: "FakePeer") -> None:
@@ -100,37 +101,37 @@ class FakeUpgrading:
         if to > 2:
             reply(Refused("voter_too_old", "b knows no more than level 2", "to"), 0)
         else:
-            self._peer.call(RaiseLevel(to or 2), deadline, reply)
+            self._peer.propose(RaiseLevel(to or 2), deadline, reply)
 
 
-class FakeCopy(Copy):
+class FakeBackup(BackupStream):
     """Of the machine and history of a test."""
 
     def __init__(self, peer: "FakePeer") -> None:
-        writer, walk = SnapshotWriter(), peer.machine.begin_walk()
-        state = [writer.begin(SnapshotHeader(peer.cluster, peer.machine.index, 1, founding({})))]
+        writer, walk = SnapshotWriter(), peer.machine.begin_snapshot()
+        state = [writer.begin(SnapshotHeader(peer.cluster, peer.machine.index, 1, initial_config({})))]
         while chunk := walk.chunk(1_000):
             state.append(writer.chunk(chunk))
         state.append(writer.end())
-        self.header = saved.SavedHeader(1, "1", peer.cluster, ME, START_MS, peer.machine.index, writer.size)
-        self._all = list(saved.write(self.header, state, [list(peer.history.values())]))
+        self.header = backup_format.BackupHeader(1, "1", peer.cluster, ME, START_MS, peer.machine.index, writer.size)
+        self._all = list(backup_format.write(self.header, state, [list(peer.history.values())]))
         self.closed = False
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         return iter(self._all)
 
     def close(self) -> None:
         self.closed = True
 
 
-class FakeSaving:
+class FakeBackupManager:
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
-        self.copies: list[FakeCopy] = []
+        self.backups: list[FakeBackup] = []
 
-    def ask(self, _deadline: float, reply: Callable[[Copy | None], None]) -> None:
-        self.copies.append(FakeCopy(self._peer))
-        reply(self.copies[-1])
+    def request(self, _deadline: float, reply: Callable[[BackupStream | None], None]) -> None:
+        self.backups.append(FakeBackup(self._peer))
+        reply(self.backups[-1])
 
 
 class FakeClock:
@@ -146,34 +147,34 @@ class FakeDisk:
         return []
 
 
-class FakeTime:
+class FakePorts:
     """A wall clock that stands still, the system's time zones, and an empty disk."""
 
     disk = FakeDisk()
 
     clock = FakeClock()
-    zones = staticmethod(zone_named)
-    points = UNWATCHED
+    zones = staticmethod(load_zone)
+    points = NO_FAILPOINTS
 
 
 class FakeMembership:
     """A leader of `a` and `b` that commits at once."""
 
     def __init__(self) -> None:
-        self.config = founding({"a": "d1", "b": "d2"})
-        self.asked: list[Change] = []
+        self.config = initial_config({"a": "d1", "b": "d2"})
+        self.changes: list[ConfChange] = []
 
     @property
-    def edition(self) -> int:
+    def version(self) -> int:
         return self.config.index
 
-    def change(self, change: Change, _deadline: float, reply: Reply) -> None:
-        self.asked.append(change)
-        after = changed(self.config.members, change)
-        if isinstance(after, Objection):
+    def change(self, change: ConfChange, _deadline: float, reply: Reply) -> None:
+        self.changes.append(change)
+        after = apply_change(self.config.members, change)
+        if isinstance(after, ConfChangeRejection):
             reply(Refused(after.reason, after.detail), 0)
             return
-        self.config = Config(self.config.index + 1, after)
+        self.config = RaftConfig(self.config.index + 1, after)
         reply(Done(), self.config.index)
 
 
@@ -183,23 +184,23 @@ class FakeRaft:
     leader = None
     leader_contact = 0.0
 
-    def extra_disk(self, _ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
+    def write_durably(self, _ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
         asyncio.get_running_loop().call_soon(done)
 
 
-class FakeDiary:
+class FakeOfflineLog:
     """`deeds`: by task."""
 
     def __init__(self) -> None:
-        self.deeds: dict[TaskId, Deed] = {}
+        self.results: dict[TaskId, OfflineResult] = {}
 
     @property
-    def untold(self) -> int:
-        return len(self.deeds)
+    def pending_upload(self) -> int:
+        return len(self.results)
 
 
-class FakeReconciling:
-    refused = ""
+class FakeReconciler:
+    last_rejection = ""
 
 
 class FakeIsland:
@@ -207,12 +208,12 @@ class FakeIsland:
 
     def __init__(self) -> None:
         self.members: tuple[str, ...] = ()
-        self.diary = FakeDiary()
+        self.offline_log = FakeOfflineLog()
 
-    def keeps(self, tasks: Iterable[TaskId]) -> bool:
-        return any(task in self.diary.deeds for task in tasks)
+    def holds_back(self, tasks: Iterable[TaskId]) -> bool:
+        return any(task in self.offline_log.results for task in tasks)
 
-    def accepted(self, _tasks: Iterable[NewTask]) -> None:
+    def on_accepted(self, _tasks: Iterable[NewTask]) -> None:
         """Nothing of it is run."""
 
 
@@ -223,15 +224,15 @@ class FakePeer:
     cluster = "test"
 
     def __init__(self, *, events_kept: int = 1_000) -> None:
-        self.machine = Log().machine
+        self.machine = LogHarness().machine
         self.reactor = Reactor(events_kept)
         self.history: dict[TaskId, Task] = {}
         self.submitted: list[tuple[NewTask, ...]] = []
         self.called: list[Command] = []
         self.quorum = True
         self.lossy = False
-        self.refusal: Refused | None = None
-        self.refuse_once: Refused | None = None
+        self.rejection: Refused | None = None
+        self.reject_once: Refused | None = None
         self.silent = False
         """Never answers anything, not even at the deadline."""
         self.http = "http://127.0.0.1:1"
@@ -243,21 +244,21 @@ class FakePeer:
         self._ids = 0
         self._loop = asyncio.get_running_loop()
         self.groups = FakeGroups(self)
-        self.turns = Turns(self, UNWATCHED.reach)
+        self.waiters = CoordinationWaiters(self, NO_FAILPOINTS.hit)
         self.proposer = FakeProposer(self)
-        self.renewals = Renewals(self, UNWATCHED.reach)  # type: ignore[arg-type]  # of the proposer it needs one call
+        self.keepalives = KeepaliveBatcher(self, NO_FAILPOINTS.hit)  # type: ignore[arg-type]  # of the proposer it needs one call
         self.membership = FakeMembership()
-        self.ports = FakeTime()
+        self.ports = FakePorts()
         self.raft = FakeRaft()
         self.isolated_s = 0.0
         self.island = FakeIsland()
-        self.reconciling = FakeReconciling()
-        self.agenda = Agenda()
+        self.uploader = FakeReconciler()
+        self.agenda = Ticker()
         self.outbox = Outbox(self)  # type: ignore[arg-type]  # of its surroundings it needs a disk and a clock
         self.transfers = FakeTransfers()
-        self.upgrading = FakeUpgrading(self)
-        self.saving = FakeSaving(self)
-        info = SessionInfo("http://127.0.0.1:1", 4, HANDLERS, version="1")
+        self.upgrades = FakeUpgrader(self)
+        self.backups = FakeBackupManager(self)
+        info = PeerDescriptor("http://127.0.0.1:1", 4, HANDLERS, version="1")
         self._apply(OpenSession(ME, 1, SESSION_MS, info))
 
     # --- what a peer offers -----------------------------------------------------------------------
@@ -274,15 +275,15 @@ class FakePeer:
 
     def submit(self, tasks: Sequence[NewTask], deadline: float, reply: Reply) -> None:
         self.submitted.append(tuple(tasks))
-        self._later(Submit(tuple(tasks), self.machine.index), deadline, reply)
+        self._reply_later(Submit(tuple(tasks), self.machine.index), deadline, reply)
 
-    def call(self, command: Command, deadline: float, reply: Reply) -> None:
+    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         self.called.append(command)
-        self._later(command, deadline, reply)
+        self._reply_later(command, deadline, reply)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
-        again = Again(task, b"", self.machine.index)
-        self.call(Once(key, msgspec.msgpack.encode(again)) if key else again, deadline, reply)
+        again = RetryTask(task, b"", self.machine.index)
+        self.propose(IdempotentCommand(key, msgspec.msgpack.encode(again)) if key else again, deadline, reply)
 
     def refuses_submissions(self, _reply: Reply) -> bool:
         return False
@@ -303,30 +304,32 @@ class FakePeer:
         live = self.machine.tasks.get(task)
         if live is not None:
             return live
-        stub = self.machine.ended.get(task)
+        stub = self.machine.tombstones.get(task)
         if stub is not None and stub.record is not None:
             return stub.record
         ended = self.history.get(task)
-        return None if ended is None or self.machine.is_forgotten(ended.end_seq) else ended
+        return None if ended is None or self.machine.is_purged(ended.end_seq) else ended
 
     def wait(self, task: TaskId, woken: Callable[[Task], None]) -> Callable[[], None]:
         found = self.find(task)
-        if found is not None and found.state in ENDED:
+        if found is not None and found.state in TERMINAL_STATES:
             woken(found)
             return lambda: None
         return self.reactor.wait(task, woken)
 
-    def subscribe(self, after: tuple[int, int] | None, sink: Sink) -> Subscription:
+    def subscribe(self, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
         return self.reactor.subscribe(after, sink)
 
     def wall_ms(self) -> int:
         return max(self.ports.clock.wall_ms(), self.machine.stamp >> 16)
 
-    def status(self) -> Status:
+    def status(self) -> PeerStatus:
         member = MemberStatus(ME, True, True, "voter", "open", 1, self.http, "", 4, 0, "1")
         away = MemberStatus("b", False, True, "voter", "", 0, "", "", 0, 0, "")
-        quorum = Check(self.quorum, "leader a, heard 0.0 s ago" if self.quorum else "leader unknown, heard 9.0 s ago")
-        return Status(
+        quorum = ReadinessCheck(
+            self.quorum, "leader a, heard 0.0 s ago" if self.quorum else "leader unknown, heard 9.0 s ago"
+        )
+        return PeerStatus(
             peer=ME,
             cluster=self.cluster,
             role="leader" if self.quorum else "follower",
@@ -345,19 +348,21 @@ class FakePeer:
             state_hash=self.machine.state_hash.hex(),
             live_tasks=len(self.machine.tasks),
             level=self.machine.level,
-            checks={"quorum": quorum, "applied": Check(True, "0 committed entries to apply")},
+            checks={"quorum": quorum, "applied": ReadinessCheck(True, "0 committed entries to apply")},
         )
 
-    async def list_history(self, wanted: Filter, window: Window, limit: int, floor: tuple[int, int]) -> list[Task]:
+    async def list_history(
+        self, wanted: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+    ) -> list[Task]:
         await asyncio.sleep(0)
         rows = [
             row
             for row in self.history.values()
             if window.above < row.seq < window.below
             and row.end_seq > floor[0]
-            and wanted.wants(row)
+            and wanted.matches(row)
             and wanted.reason in (None, row.reason)
-            and not self.machine.is_forgotten(row.end_seq)
+            and not self.machine.is_purged(row.end_seq)
         ]
         return sorted(rows, key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
 
@@ -379,12 +384,12 @@ class FakePeer:
     def fail_running(self, task: TaskId, kind: str) -> None:
         self._apply(Finish(task, self.machine.tasks[task].fence, (SetError(TaskError(kind, "it broke"), None),)))
 
-    def forget_stubs(self) -> None:
+    def expire_tombstones(self) -> None:
         """What a minute does: the stubs of ended tasks go, history stays."""
         self._apply(Claim(ME, 1, ()), elapsed_ms=60_000)
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
-    def pass_time(self, seconds: float) -> None:
+    def advance_time(self, seconds: float) -> None:
         """As the cluster counts it, in two entries: what is due in the first may lead to more."""
         self._apply(Claim(ME, 1, ()), elapsed_ms=round(seconds * 1000))
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
@@ -395,20 +400,20 @@ class FakePeer:
         self._apply(Submit((task,), self.machine.index))
         return task.id
 
-    def heal(self, branch: Branch, *deeds: Deed) -> None:
+    def heal(self, branch: PartitionEpisode, *deeds: OfflineResult) -> None:
         """A peer that was cut off tells what its island has done."""
         self._apply(Reconcile(branch, 0, deeds, True, self.machine.index))
 
     # --- inside -----------------------------------------------------------------------------------
 
-    def _later(self, command: Command, deadline: float, reply: Reply) -> None:
+    def _reply_later(self, command: Command, deadline: float, reply: Reply) -> None:
         if self.silent:
             return
-        if self.refuse_once is not None:
-            refused, self.refuse_once = self.refuse_once, None
+        if self.reject_once is not None:
+            refused, self.reject_once = self.reject_once, None
             reply(refused, 0)
-        elif self.refusal is not None:
-            reply(self.refusal, 0)
+        elif self.rejection is not None:
+            reply(self.rejection, 0)
         elif self.lossy:
             self._loop.call_later(deadline - self.now(), reply, Unknown(), 0)
         elif not self.quorum:
@@ -426,6 +431,6 @@ class FakePeer:
         )
         self.history.update((row.id, row) for row in change.ended)
         self.reactor.publish(self._index, change.events)
-        self.turns.follow(change.events)
-        ((_, _, _, outcome),) = change.answers
+        self.waiters.on_events(change.events)
+        ((_, _, _, outcome),) = change.results
         return outcome

@@ -11,14 +11,14 @@ import pytest
 import quorate.node.http.server as http_server
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.http.route import Route
-from quorate.node.http.routes import Table
-from tests.node.http.conftest import Open, Site
+from quorate.node.http.router import Router
+from tests.node.http.conftest import OpenSite, Site
 
 JSON = {"Content-Type": "application/json"}
 
 
-class Bad(NamedTuple):
-    why: str
+class BadRequest(NamedTuple):
+    description: str
     body: bytes
     field: str
     status: int = 400
@@ -38,39 +38,41 @@ def _fits_the_stack(text: bytes) -> bool:
     return True
 
 
-def _task(why: str, field: str, status: int = 400, **fields: Any) -> Bad:
-    return Bad(why, json.dumps({"handler": "shop.ship", **fields}).encode(), field, status)
+def _task(why: str, field: str, status: int = 400, **fields: Any) -> BadRequest:
+    return BadRequest(why, json.dumps({"handler": "shop.ship", **fields}).encode(), field, status)
 
 
-def _tasks(why: str, field: str, *tasks: dict[str, Any], status: int = 400) -> Bad:
-    return Bad(why, json.dumps({"tasks": [{"handler": "shop.ship", **task} for task in tasks]}).encode(), field, status)
+def _tasks(why: str, field: str, *tasks: dict[str, Any], status: int = 400) -> BadRequest:
+    return BadRequest(
+        why, json.dumps({"tasks": [{"handler": "shop.ship", **task} for task in tasks]}).encode(), field, status
+    )
 
 
-def _head(why: str, field: str, status: int = 400, **headers: str) -> Bad:
+def _head(why: str, field: str, status: int = 400, **headers: str) -> BadRequest:
     told = {name.replace("_", "-"): value for name, value in headers.items()}
-    return Bad(why, b'{"handler":"shop.ship"}', field, status, JSON | told)
+    return BadRequest(why, b'{"handler":"shop.ship"}', field, status, JSON | told)
 
 
-def _raw(why: str, args: bytes, field: str = "", status: int = 400) -> Bad:
-    return Bad(why, b'{"handler":"shop.ship","args":' + args + b"}", field, status)
+def _raw(why: str, args: bytes, field: str = "", status: int = 400) -> BadRequest:
+    return BadRequest(why, b'{"handler":"shop.ship","args":' + args + b"}", field, status)
 
 
 SOME_ID = "01J00000000000000000000000"
 
-BAD: list[Bad] = [
-    Bad("no body", b"", ""),
-    Bad("blank body", b"  \n", ""),
-    Bad("not JSON", b"handler=shop.ship", ""),
-    Bad("cut off", b'{"handler": "shop', ""),
-    Bad("more than one value", b'{"handler":"shop.ship"} {"handler":"shop.ship"}', ""),
-    Bad("a byte order mark", b'\xef\xbb\xbf{"handler":"shop.ship"}', ""),
-    Bad("invalid UTF-8 in a value", b'{"handler":"shop.\xff"}', ""),
-    Bad("invalid UTF-8 in a name", b'{"handler":"shop.ship","\xc3\x28":1}', ""),
-    Bad("half a surrogate pair", b'{"handler":"shop.ship","key":"\\ud800"}', ""),
-    Bad("an array at the top", b"[]", ""),
-    Bad("a text at the top", b'"shop.ship"', ""),
-    Bad("null at the top", b"null", ""),
-    Bad("no handler", b"{}", "handler"),
+BAD: list[BadRequest] = [
+    BadRequest("no body", b"", ""),
+    BadRequest("blank body", b"  \n", ""),
+    BadRequest("not JSON", b"handler=shop.ship", ""),
+    BadRequest("cut off", b'{"handler": "shop', ""),
+    BadRequest("more than one value", b'{"handler":"shop.ship"} {"handler":"shop.ship"}', ""),
+    BadRequest("a byte order mark", b'\xef\xbb\xbf{"handler":"shop.ship"}', ""),
+    BadRequest("invalid UTF-8 in a value", b'{"handler":"shop.\xff"}', ""),
+    BadRequest("invalid UTF-8 in a name", b'{"handler":"shop.ship","\xc3\x28":1}', ""),
+    BadRequest("half a surrogate pair", b'{"handler":"shop.ship","key":"\\ud800"}', ""),
+    BadRequest("an array at the top", b"[]", ""),
+    BadRequest("a text at the top", b'"shop.ship"', ""),
+    BadRequest("null at the top", b"null", ""),
+    BadRequest("no handler", b"{}", "handler"),
     _task("an unknown field", "handlr", handlr="x"),
     _task("a handler that is a number", "handler", handler=7),
     _task("an empty handler", "handler", handler=""),
@@ -181,11 +183,11 @@ BAD: list[Bad] = [
     _task("retry.preset beside a schedule", "retry.schedule", retry={"preset": "online", "schedule": [1]}),
     _task("retry.on with an empty code", "retry.on[0]", retry={"on": ["GatewayDown:"]}),
     _task("retry.on as a text that names none", "retry.on", retry={"on": ";;"}),
-    Bad("tasks that are an object", b'{"tasks":{}}', "tasks"),
-    Bad("no tasks at all", b'{"tasks":[]}', "tasks"),
-    Bad("tasks and something else", b'{"tasks":[{"handler":"shop.ship"}],"x":1}', "x"),
-    Bad("tasks beside a handler", b'{"tasks":[{"handler":"shop.ship"}],"handler":"shop.ship"}', "handler"),
-    Bad("a task that is null", b'{"tasks":[{"handler":"shop.ship"},null]}', "tasks[1]"),
+    BadRequest("tasks that are an object", b'{"tasks":{}}', "tasks"),
+    BadRequest("no tasks at all", b'{"tasks":[]}', "tasks"),
+    BadRequest("tasks and something else", b'{"tasks":[{"handler":"shop.ship"}],"x":1}', "x"),
+    BadRequest("tasks beside a handler", b'{"tasks":[{"handler":"shop.ship"}],"handler":"shop.ship"}', "handler"),
+    BadRequest("a task that is null", b'{"tasks":[{"handler":"shop.ship"},null]}', "tasks[1]"),
     _tasks("a bad second task", "tasks[1].priority", {}, {"priority": 1000}),
     _tasks("an unknown field in the third", "tasks[2].colour", {}, {}, {"colour": "red"}),
     _tasks("args too large in the second", "tasks[1].args", {}, {"args": ["x" * 300_000]}, status=413),
@@ -194,11 +196,13 @@ BAD: list[Bad] = [
     _tasks("a cycle of two", "tasks[0].after", {"ref": "x", "after": ["y"]}, {"ref": "y", "after": ["x"]}),
     _tasks("an unknown ref in the second", "tasks[1].after[0]", {}, {"after": ["z"]}),
     _tasks("10,001 tasks", "tasks", *[{}] * 10_001, status=413),
-    Bad("5 MiB", b'{"handler":"shop.ship","args":["' + b"x" * (5 << 20) + b'"]}', "", 413),
-    Bad("no content type", b'{"handler":"shop.ship"}', "Content-Type", 415, {"Content-Type": ""}),
-    Bad("a form", b"handler=shop.ship", "Content-Type", 415, {"Content-Type": "application/x-www-form-urlencoded"}),
-    Bad("text/plain", b'{"handler":"shop.ship"}', "Content-Type", 415, {"Content-Type": "text/plain"}),
-    Bad(
+    BadRequest("5 MiB", b'{"handler":"shop.ship","args":["' + b"x" * (5 << 20) + b'"]}', "", 413),
+    BadRequest("no content type", b'{"handler":"shop.ship"}', "Content-Type", 415, {"Content-Type": ""}),
+    BadRequest(
+        "a form", b"handler=shop.ship", "Content-Type", 415, {"Content-Type": "application/x-www-form-urlencoded"}
+    ),
+    BadRequest("text/plain", b'{"handler":"shop.ship"}', "Content-Type", 415, {"Content-Type": "text/plain"}),
+    BadRequest(
         "another charset",
         b'{"handler":"shop.ship"}',
         "Content-Type",
@@ -215,8 +219,8 @@ BAD: list[Bad] = [
     _head("an empty idempotency key", "Idempotency-Key", Idempotency_Key=""),
     _head("a long idempotency key", "Idempotency-Key", Idempotency_Key="k" * 201),
     _head("an idempotency key with umlauts", "Idempotency-Key", Idempotency_Key="schlüssel"),
-    Bad("two different keys", b'{"handler":"shop.ship","key":"a"}', "key", 400, JSON | {"Idempotency-Key": "b"}),
-    Bad(
+    BadRequest("two different keys", b'{"handler":"shop.ship","key":"a"}', "key", 400, JSON | {"Idempotency-Key": "b"}),
+    BadRequest(
         "a key against the derived one",
         b'{"tasks":[{"handler":"shop.ship","key":"a"}]}',
         "tasks[0].key",
@@ -229,19 +233,19 @@ BAD: list[Bad] = [
     _head("a rebound name", "Host", 421, Host="evil.example"),
     _head("a host that is none", "Host", 400, Host="a b"),
     _head("an unknown token", "Authorization", 401, Authorization="Bearer x"),
-    Bad(
+    BadRequest(
         "a label that is a number, before what is nested too deep",
         b'{"handler":"shop.ship","labels":{"a":1},"args":' + VERY_DEEP + b"}",
         "labels.a" if _fits_the_stack(VERY_DEEP) else "labels[...]",
     ),
-    Bad("an unknown query parameter", b'{"handler":"shop.ship"}', "dry_run", path="/v1/tasks?dry_run=1"),
-    Bad("wait: no ids", b'{"ids":[]}', "ids", path="/v1/tasks/wait"),
-    Bad("wait: an id that is none", b'{"ids":["x"]}', "ids[0]", path="/v1/tasks/wait"),
-    Bad("wait: an id twice", json.dumps({"ids": [SOME_ID] * 2}).encode(), "ids", path="/v1/tasks/wait"),
-    Bad("wait: too long", json.dumps({"ids": [SOME_ID], "wait": 1e6}).encode(), "wait", path="/v1/tasks/wait"),
-    Bad("cancel: unknown field", b'{"why":"x"}', "why", path=f"/v1/tasks/{SOME_ID}/cancel"),
-    Bad("cancel: a reason that is a number", b'{"reason":1}', "reason", path=f"/v1/tasks/{SOME_ID}/cancel"),
-    Bad(
+    BadRequest("an unknown query parameter", b'{"handler":"shop.ship"}', "dry_run", path="/v1/tasks?dry_run=1"),
+    BadRequest("wait: no ids", b'{"ids":[]}', "ids", path="/v1/tasks/wait"),
+    BadRequest("wait: an id that is none", b'{"ids":["x"]}', "ids[0]", path="/v1/tasks/wait"),
+    BadRequest("wait: an id twice", json.dumps({"ids": [SOME_ID] * 2}).encode(), "ids", path="/v1/tasks/wait"),
+    BadRequest("wait: too long", json.dumps({"ids": [SOME_ID], "wait": 1e6}).encode(), "wait", path="/v1/tasks/wait"),
+    BadRequest("cancel: unknown field", b'{"why":"x"}', "why", path=f"/v1/tasks/{SOME_ID}/cancel"),
+    BadRequest("cancel: a reason that is a number", b'{"reason":1}', "reason", path=f"/v1/tasks/{SOME_ID}/cancel"),
+    BadRequest(
         "cancel: a form",
         b"reason=x",
         "Content-Type",
@@ -249,21 +253,21 @@ BAD: list[Bad] = [
         {"Content-Type": "application/x-www-form-urlencoded"},
         f"/v1/tasks/{SOME_ID}/cancel",
     ),
-    Bad("ready: a time that is none", b'{"not_before":"x"}', "not_before", path=f"/v1/tasks/{SOME_ID}/ready"),
-    Bad("retry: with contents", b'{"max":1}', "max", path=f"/v1/tasks/{SOME_ID}/retry"),
-    Bad("an id that is none", b"{}", "id", 404, path="/v1/tasks/nothing/cancel"),
+    BadRequest("ready: a time that is none", b'{"not_before":"x"}', "not_before", path=f"/v1/tasks/{SOME_ID}/ready"),
+    BadRequest("retry: with contents", b'{"max":1}', "max", path=f"/v1/tasks/{SOME_ID}/retry"),
+    BadRequest("an id that is none", b"{}", "id", 404, path="/v1/tasks/nothing/cancel"),
 ]
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.why)
-async def test_bad_input_is_refused_by_name_and_nothing_is_submitted(site: Site, bad: Bad) -> None:
+async def test_bad_input_is_refused_by_name_and_nothing_is_submitted(site: Site, bad: BadRequest) -> None:
     await site.http.get("/livez")
     async with site.http.post(
         bad.path, data=io.BytesIO(bad.body), headers=bad.headers, skip_auto_headers=["Content-Type"]
     ) as answer:
         told = await answer.json(content_type="application/problem+json")
         assert answer.status == bad.status, told
-        if bad.why != "after with a task that does not exist":  # only the state knows that: it is refused there
+        if bad.description != "after with a task that does not exist":  # only the state knows that: it is refused there
             assert not site.peer.submitted
     assert told.get("field", "") == bad.field, told
     assert (told["status"], told["outcome"]) == (bad.status, "refused")
@@ -347,9 +351,9 @@ async def test_random_garbage_never_costs_the_peer(site: Site) -> None:
     assert not site.peer.machine.tasks
 
 
-async def test_what_is_not_built_yet_is_refused_by_name(open_site: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_is_not_built_yet_is_refused_by_name(open_site: OpenSite, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as a call that is promised and comes later."""
-    monkeypatch.setattr(http_server, "Table", lambda: Table((Route("GET", "/later", "later", "Something later"),)))
+    monkeypatch.setattr(http_server, "Router", lambda: Router((Route("GET", "/later", "later", "Something later"),)))
     site = await open_site()
     async with site.http.get("/later") as answer:
         told = await answer.json(content_type="application/problem+json")
@@ -365,7 +369,7 @@ async def test_what_was_never_promised_is_404_and_wrong_methods_are_405(site: Si
         assert answer.headers["Allow"] == "GET, POST"
 
 
-async def test_smaller_limits_are_kept(open_site: Open) -> None:
+async def test_smaller_limits_are_kept(open_site: OpenSite) -> None:
     limits = HttpLimits(args_bytes=10, request_bytes=1_000, request_tasks=2)
     site = await open_site(HttpSettings(limits=limits))
     assert (await site.post("/v1/tasks", {"handler": "shop.ship", "args": ["12345678"]}))[0] == 413
@@ -374,7 +378,7 @@ async def test_smaller_limits_are_kept(open_site: Open) -> None:
     assert (await site.post("/v1/tasks", {"handler": "shop.ship", "labels": {"a": "x" * 1_000}}))[0] == 413
 
 
-async def test_a_body_without_a_length_is_cut_at_the_limit(open_site: Open) -> None:
+async def test_a_body_without_a_length_is_cut_at_the_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(request_bytes=100_000)))
 
     async def endless() -> Any:

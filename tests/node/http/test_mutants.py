@@ -1,6 +1,6 @@
 """Promises 5, 6, 7 and 9 broken on purpose where a user meets them, and the named test that then fails.
 
-Law: as in `tests/netsim/test_broken_promises.py`: a check that stays green while its promise is broken checks nothing.
+Law: as in `tests/mutation/test_guarantee_mutants.py`: a check that stays green while its promise is broken checks nothing.
 """
 
 import json
@@ -11,13 +11,15 @@ import aiohttp
 import msgspec
 import pytest
 
-from quorate.consensus.commands import Done, Outcome, Refused, Unknown
-from quorate.node.http import decode, problems, reading, submission
-from quorate.node.http.asking import Asking
-from quorate.node.http.call import Call
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
+from quorate.node.admission import decode, errors, tasks
+from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import STALE
-from tests.node.http import test_bad_requests, test_reads, test_submit
+from quorate.node.http.tasks import get
+from tests.node.http import test_bad_requests
 from tests.node.http.conftest import Site
+from tests.node.http.tasks import test_reads, test_submit
 
 Patch = pytest.MonkeyPatch
 
@@ -38,81 +40,81 @@ def drop_unknown_fields(patch: Patch) -> None:
     patch.setattr(decode, "_decoder", Lenient)
 
 
-def name_no_field(patch: Patch) -> None:
-    told = problems.Problem.told
+def omit_field_name(patch: Patch) -> None:
+    told = errors.ProblemError.to_info
 
-    def vague(self: problems.Problem) -> problems.ProblemTold:
+    def vague(self: errors.ProblemError) -> errors.ProblemInfo:
         return msgspec.structs.replace(told(self), field="")
 
-    patch.setattr(problems.Problem, "told", vague)
+    patch.setattr(errors.ProblemError, "to_info", vague)
 
 
 def accept_any_depth(patch: Patch) -> None:
-    patch.setattr("quorate.node.http.submission.check_depth", lambda *_: None)
+    patch.setattr("quorate.node.admission.tasks.check_depth", lambda *_: None)
 
 
 def answer_500_for_bad_input(patch: Patch) -> None:
-    wrong_value = decode._wrong_value
+    wrong_value = decode._validation_problem
 
-    def blunt(message: str, kind: Any) -> problems.Problem:
+    def blunt(message: str, kind: Any) -> errors.ProblemError:
         problem = wrong_value(message, kind)
-        return problems.Problem(500, problem.kind, str(problem), field=problem.field)
+        return errors.ProblemError(500, problem.kind, str(problem), field=problem.field)
 
-    patch.setattr(decode, "_wrong_value", blunt)
+    patch.setattr(decode, "_validation_problem", blunt)
 
 
 def ignore_the_header_key(patch: Patch) -> None:
-    patch.setattr(Call, "idempotency_key", lambda _: "")
+    patch.setattr(HttpRequest, "idempotency_key", lambda _: "")
 
 
-def digest_nothing(patch: Patch) -> None:
+def use_constant_digest(patch: Patch) -> None:
     """All contents are alike, so a key may be used again with others."""
-    patch.setattr(submission, "_digest", lambda *_: b"." * 16)
+    patch.setattr(tasks, "_compute_digest", lambda *_: b"." * 16)
 
 
-def digest_the_spelling(patch: Patch) -> None:
+def digest_raw_json(patch: Patch) -> None:
     """The same request, written differently, counts as another."""
-    patch.setattr(submission, "_canonical", lambda value: json.dumps(value).encode())
+    patch.setattr(tasks, "_canonical", lambda value: json.dumps(value).encode())
 
 
-def tell_unknown_as_refused(patch: Patch) -> None:
-    def optimistic(outcome: Refused | Unknown) -> problems.Problem:
-        return problems.from_outcome(Refused("no_quorum", "") if isinstance(outcome, Unknown) else outcome)
+def report_unknown_as_rejected(patch: Patch) -> None:
+    def optimistic(outcome: Refused | Unknown) -> errors.ProblemError:
+        return errors.problem_from_outcome(Refused("no_quorum", "") if isinstance(outcome, Unknown) else outcome)
 
-    patch.setattr("quorate.node.http.asking.from_outcome", optimistic)
-
-
-def tell_refused_as_unknown(patch: Patch) -> None:
-    patch.setattr("quorate.node.http.asking.from_outcome", lambda _: problems.from_outcome(Unknown("")))
+    patch.setattr("quorate.node.http.gateway.problem_from_outcome", optimistic)
 
 
-def tell_refused_as_done(patch: Patch) -> None:
-    outcome_of_submit = Asking.outcome_of_submit
+def report_rejected_as_unknown(patch: Patch) -> None:
+    patch.setattr("quorate.node.http.gateway.problem_from_outcome", lambda _: errors.problem_from_outcome(Unknown("")))
 
-    async def done(self: Asking, tasks: Any, timeout_s: float) -> tuple[Outcome, int]:
+
+def report_rejected_as_success(patch: Patch) -> None:
+    outcome_of_submit = PeerGateway.try_submit
+
+    async def done(self: PeerGateway, tasks: Any, timeout_s: float) -> tuple[Outcome, int]:
         outcome, index = await outcome_of_submit(self, tasks, timeout_s)
         return Done([task.id for task in tasks]) if isinstance(outcome, Refused) else outcome, index
 
-    patch.setattr(Asking, "outcome_of_submit", done)
+    patch.setattr(PeerGateway, "try_submit", done)
 
 
 def read_stale_by_default(patch: Patch) -> None:
-    read_point = reading.read_point
+    read_point = get.prepare_read
 
-    async def stale(service: Any, call: Call, consistency: str | None) -> Any:
+    async def stale(service: Any, call: HttpRequest, consistency: str | None) -> Any:
         return await read_point(service, call, consistency or STALE)
 
-    patch.setattr(reading, "read_point", stale)
+    patch.setattr(get, "prepare_read", stale)
 
 
-def keep_the_age_to_itself(patch: Patch) -> None:
-    read_point = reading.read_point
+def omit_staleness(patch: Patch) -> None:
+    read_point = get.prepare_read
 
-    async def silent(service: Any, call: Call, consistency: str | None) -> Any:
+    async def silent(service: Any, call: HttpRequest, consistency: str | None) -> Any:
         index, _ = await read_point(service, call, consistency)
         return index, {}
 
-    patch.setattr(reading, "read_point", silent)
+    patch.setattr(get, "prepare_read", silent)
 
 
 Check = Callable[[Site], Awaitable[None]]
@@ -120,7 +122,7 @@ Check = Callable[[Site], Awaitable[None]]
 
 def bad(why: str) -> Check:
     """One case of `test_bad_input_is_refused_by_name_and_nothing_is_submitted`."""
-    (case,) = [case for case in test_bad_requests.BAD if case.why == why]
+    (case,) = [case for case in test_bad_requests.BAD if case.description == why]
 
     async def check(site: Site) -> None:
         await test_bad_requests.test_bad_input_is_refused_by_name_and_nothing_is_submitted(site, case)
@@ -133,8 +135,8 @@ FAILED = (AssertionError, KeyError, aiohttp.ContentTypeError)
 
 
 class Mutant(NamedTuple):
-    promise: str
-    broken: Callable[[Patch], None]
+    guarantee: str
+    apply: Callable[[Patch], None]
     check: Check
 
 
@@ -142,23 +144,23 @@ KEYS = test_submit.test_the_same_key_gives_the_first_answer_and_other_contents_a
 
 MUTANTS = [
     Mutant("5", read_stale_by_default, test_reads.test_reads_are_linearizable_unless_asked_otherwise),
-    Mutant("5", keep_the_age_to_itself, test_reads.test_reads_are_linearizable_unless_asked_otherwise),
+    Mutant("5", omit_staleness, test_reads.test_reads_are_linearizable_unless_asked_otherwise),
     Mutant("6", ignore_the_header_key, KEYS),
-    Mutant("6", digest_nothing, KEYS),
-    Mutant("6", digest_the_spelling, KEYS),
-    Mutant("7", tell_unknown_as_refused, test_submit.test_no_answer_after_it_left_is_504_unknown),
-    Mutant("7", tell_refused_as_unknown, test_submit.test_refusals_of_the_peer_keep_their_meaning),
-    Mutant("7", tell_refused_as_done, test_submit.test_refusals_of_the_peer_keep_their_meaning),
+    Mutant("6", use_constant_digest, KEYS),
+    Mutant("6", digest_raw_json, KEYS),
+    Mutant("7", report_unknown_as_rejected, test_submit.test_no_answer_after_it_left_is_504_unknown),
+    Mutant("7", report_rejected_as_unknown, test_submit.test_refusals_of_the_peer_keep_their_meaning),
+    Mutant("7", report_rejected_as_success, test_submit.test_refusals_of_the_peer_keep_their_meaning),
     Mutant("9", drop_unknown_fields, bad("an unknown field")),
-    Mutant("9", name_no_field, bad("an unknown field")),
+    Mutant("9", omit_field_name, bad("an unknown field")),
     Mutant("9", accept_any_depth, bad("args too deep")),
     Mutant("9", answer_500_for_bad_input, bad("a true priority")),
 ]
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.promise}-{m.broken.__name__}")
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}")
 async def test_the_check_fails_when_its_promise_is_broken(mutant: Mutant, site: Site, monkeypatch: Patch) -> None:
     """Otherwise nobody would notice if it were."""
-    mutant.broken(monkeypatch)
+    mutant.apply(monkeypatch)
     with pytest.raises(FAILED):
         await mutant.check(site)

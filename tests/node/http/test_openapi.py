@@ -5,11 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.node.http.model import TaskAsked
-from quorate.node.http.routes import ROUTES
+from quorate.node.http.router import ROUTES
+from quorate.node.wire.model import TaskRequest
 from tests.node.http.conftest import Site
+from tests.node.http.tasks.test_submit import FULL
 from tests.node.http.test_bad_requests import SOME_ID
-from tests.node.http.test_submit import FULL
 
 
 async def test_every_call_is_described_and_nothing_else(site: Site) -> None:
@@ -102,7 +102,7 @@ async def test_the_described_task_is_the_accepted_task(site: Site) -> None:
     schema = document["components"]["schemas"]["TaskAsked"]
     assert (
         set(schema["properties"])
-        == {field.name for field in msgspec.structs.fields(TaskAsked)}
+        == {field.name for field in msgspec.structs.fields(TaskRequest)}
         == set(FULL) | ELSEWHERE
     )
     assert schema["required"] == ["handler"]

@@ -7,11 +7,11 @@ from hashlib import sha256
 import pytest
 from structlog.testing import capture_logs
 
+from quorate.node.admission.errors import ProblemError
 from quorate.node.http import HttpLimits, HttpSettings
-from quorate.node.http.door import Door, group_of
-from quorate.node.http.guard import host_name
-from quorate.node.http.problems import Problem
-from tests.node.http.conftest import Open, Site
+from quorate.node.http.authentication import parse_host
+from quorate.node.http.connection_limits import ConnectionLimiter, address_group
+from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
 HEAD = b"POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
@@ -47,7 +47,7 @@ SLOW = HttpSettings(limits=HttpLimits(pre_auth_s=0.3, head_s=0.3, body_stall_s=0
         HEAD + b"Transfer-Encoding: chunked\r\n\r\n",
     ],
 )
-async def test_a_stranger_who_does_not_finish_his_request_is_sent_away(open_site: Open, sent: bytes) -> None:
+async def test_a_stranger_who_does_not_finish_his_request_is_sent_away(open_site: OpenSite, sent: bytes) -> None:
     site = await open_site(SLOW)
     answer = await _raw(site, sent, within_s=3.0)
     assert _status(answer) == 408
@@ -55,23 +55,23 @@ async def test_a_stranger_who_does_not_finish_his_request_is_sent_away(open_site
     assert not site.peer.submitted
 
 
-async def test_dripping_bytes_do_not_extend_the_deadline(open_site: Open) -> None:
+async def test_dripping_bytes_do_not_extend_the_deadline(open_site: OpenSite) -> None:
     site = await open_site(SLOW)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
 
     async def dripped_until_closed() -> bool:
         writer.write(b"x")
-        return len(site.server._door) == 0
+        return len(site.server._limiter) == 0
 
     writer.write(HEAD + b"X-Drip: ")
-    await eventually_async(lambda: _is(len(site.server._door) == 1), 2.0)
+    await eventually_async(lambda: _is(len(site.server._limiter) == 1), 2.0)
     await eventually_async(dripped_until_closed, 3.0, "the connection is closed in spite of the bytes that still come")
-    assert site.server._door.late == 1
+    assert site.server._limiter.timed_out == 1
     writer.close()
     del reader
 
 
-async def test_a_known_client_has_the_same_deadline_for_its_next_head(open_site: Open) -> None:
+async def test_a_known_client_has_the_same_deadline_for_its_next_head(open_site: OpenSite) -> None:
     site = await open_site(SLOW)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -93,7 +93,7 @@ async def test_two_thousand_half_open_connections_cost_the_healthy_nothing(site:
         if n % 100 == 0:
             status, _ = await site.post("/v1/tasks", {"handler": "shop.ship"})
             assert status == 201
-    assert site.server._door.strangers <= HttpLimits().strangers_per_address
+    assert site.server._limiter.pending <= HttpLimits().pending_per_address
     for _ in range(20):
         answer = await _raw(site, b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         assert _status(answer) == 200, "a newcomer of the same address is served too"
@@ -101,11 +101,11 @@ async def test_two_thousand_half_open_connections_cost_the_healthy_nothing(site:
         writer.close()
 
 
-async def test_the_oldest_stranger_gives_way_and_is_told_why(open_site: Open) -> None:
-    site = await open_site(HttpSettings(limits=HttpLimits(strangers_per_address=2)))
+async def test_the_oldest_stranger_gives_way_and_is_told_why(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(limits=HttpLimits(pending_per_address=2)))
     first, first_writer = await asyncio.open_connection("127.0.0.1", site.port)
     first_writer.write(b"GET /li")
-    await eventually_async(lambda: _is(site.server._door.strangers == 1), 2.0)
+    await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
     others = [await asyncio.open_connection("127.0.0.1", site.port) for _ in range(2)]
     answer = await asyncio.wait_for(first.read(), 2.0)
     assert _status(answer) == 429
@@ -115,29 +115,29 @@ async def test_the_oldest_stranger_gives_way_and_is_told_why(open_site: Open) ->
 
 
 def test_a_full_house_takes_idle_places_before_it_turns_anybody_away() -> None:
-    door = Door(HttpLimits(connections=2, strangers_per_address=10))
+    door = ConnectionLimiter(HttpLimits(connections=2, pending_per_address=10))
     ended: list[str] = []
-    one, two = door.arrive("10.0.0.1", 0.0), door.arrive("10.0.0.2", 0.0)
+    one, two = door.admit("10.0.0.1", 0.0), door.admit("10.0.0.2", 0.0)
     one.close = lambda _: ended.append("one")
     two.close = lambda _: ended.append("two")
-    door.known(one)
-    door.known(two)
-    with pytest.raises(Problem) as refused:
-        door.arrive("10.0.0.3", 1.0)
+    door.mark_established(one)
+    door.mark_established(two)
+    with pytest.raises(ProblemError) as refused:
+        door.admit("10.0.0.3", 1.0)
     assert (refused.value.status, ended) == (503, [])
-    door.idle(one)
-    three = door.arrive("10.0.0.3", 2.0)
-    assert (ended, len(door), door.strangers) == (["one"], 2, 1)
-    door.leave(one)
-    door.leave(three)
-    door.leave(two)
+    door.mark_idle(one)
+    three = door.admit("10.0.0.3", 2.0)
+    assert (ended, len(door), door.pending) == (["one"], 2, 1)
+    door.release(one)
+    door.release(three)
+    door.release(two)
     assert len(door) == 0
 
 
 def test_an_ipv6_network_counts_as_one_address() -> None:
-    assert group_of("2001:db8::1") == group_of("2001:db8::ffff:1")
-    assert group_of("2001:db8:0:1::1") != group_of("2001:db8::1")
-    assert group_of("::ffff:10.0.0.1") == group_of("10.0.0.1")
+    assert address_group("2001:db8::1") == address_group("2001:db8::ffff:1")
+    assert address_group("2001:db8:0:1::1") != address_group("2001:db8::1")
+    assert address_group("::ffff:10.0.0.1") == address_group("10.0.0.1")
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,7 @@ async def test_a_half_closed_connection_is_answered_and_closed(site: Site) -> No
     answer = await asyncio.wait_for(reader.read(), 2.0)
     assert _status(answer) in (0, 201)
     writer.close()
-    await eventually_async(lambda: _is(len(site.server._door) == 0), 2.0)
+    await eventually_async(lambda: _is(len(site.server._limiter) == 0), 2.0)
 
 
 async def test_expect_100_continue_is_answered_before_the_body(site: Site) -> None:
@@ -215,20 +215,20 @@ async def test_pipelined_requests_are_answered_in_order(site: Site) -> None:
     assert answer.index(b"ok\n") < answer.index(b'"cluster"')
 
 
-async def test_a_reader_who_takes_nothing_of_a_large_answer_is_dropped(open_site: Open) -> None:
+async def test_a_reader_who_takes_nothing_of_a_large_answer_is_dropped(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(write_stall_s=0.3, page_bytes=64 << 20)))
     for _ in range(100):
         site.peer.succeed(site.peer.put(), b'"' + b"x" * 250_000 + b'"')
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port, limit=1024)
     writer.write(b"GET /v1/tasks HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    await eventually_async(lambda: _is(len(site.server._door) == 1), 2.0)
-    await eventually_async(lambda: _is(len(site.server._door) == 0), 5.0, "the connection is dropped")
+    await eventually_async(lambda: _is(len(site.server._limiter) == 1), 2.0)
+    await eventually_async(lambda: _is(len(site.server._limiter) == 0), 5.0, "the connection is dropped")
     writer.close()
     del reader
 
 
-async def test_too_many_requests_at_once_are_429(open_site: Open) -> None:
-    site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_s=1.0))
+async def test_too_many_requests_at_once_are_429(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_timeout_s=1.0))
     site.peer.quorum = False
     asking = asyncio.create_task(site.get("/v1/tasks"))
     await eventually_async(lambda: _is(bool(site.peer.reads)), 2.0)
@@ -236,10 +236,10 @@ async def test_too_many_requests_at_once_are_429(open_site: Open) -> None:
     assert (await asking)[0] == 503
 
 
-TOKENS = HttpSettings(wants_login=True, tokens={sha256(b"secret").hexdigest(): "alice"})
+TOKENS = HttpSettings(requires_auth=True, tokens={sha256(b"secret").hexdigest(): "alice"})
 
 
-async def test_where_login_is_wanted_strangers_learn_nothing(open_site: Open) -> None:
+async def test_where_login_is_wanted_strangers_learn_nothing(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
     for path in ("/v1/cluster", "/v1/tasks", "/metrics", "/openapi.json", "/v1/events", "/readyz?verbose", "/v1/locks"):
         async with site.http.get(path) as answer:
@@ -254,13 +254,13 @@ async def test_where_login_is_wanted_strangers_learn_nothing(open_site: Open) ->
     assert (status, site.peer.submitted) == (401, [])
 
 
-async def test_a_token_names_the_principal_of_a_task(open_site: Open) -> None:
+async def test_a_token_names_the_principal_of_a_task(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
     status, told = await site.post("/v1/tasks", {"handler": "shop.ship"}, Authorization="Bearer secret")
     assert (status, told["principal"]) == (201, "alice")
 
 
-async def test_the_log_tells_who_operated_what_and_nothing_of_what_was_in_it(open_site: Open) -> None:
+async def test_the_log_tells_who_operated_what_and_nothing_of_what_was_in_it(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
     alice = {"Authorization": "Bearer secret"}
     with capture_logs() as lines:
@@ -274,8 +274,8 @@ async def test_the_log_tells_who_operated_what_and_nothing_of_what_was_in_it(ope
     assert "secret" not in str(lines)
 
 
-async def test_a_stranger_without_login_keeps_his_deadline_however_often_he_asks(open_site: Open) -> None:
-    settings = HttpSettings(wants_login=True, limits=HttpLimits(pre_auth_s=0.3))
+async def test_a_stranger_without_login_keeps_his_deadline_however_often_he_asks(open_site: OpenSite) -> None:
+    settings = HttpSettings(requires_auth=True, limits=HttpLimits(pre_auth_s=0.3))
     site = await open_site(settings)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     writer.write(b"GET /v1/cluster HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -285,19 +285,19 @@ async def test_a_stranger_without_login_keeps_his_deadline_however_often_he_asks
     writer.close()
 
 
-OWN_HOSTS = ["localhost", "127.0.0.1", "[::1]:80", "10.1.2.3:8080", "LOCALHOST:1", "shop.example:8443"]
-STRANGE_HOSTS = ["evil.example", "127.0.0.1.evil.example", "[::1", "a b", "localhost:x", "", "exa\u00e4mple"]
+ALLOWED_HOSTS = ["localhost", "127.0.0.1", "[::1]:80", "10.1.2.3:8080", "LOCALHOST:1", "shop.example:8443"]
+REJECTED_HOSTS = ["evil.example", "127.0.0.1.evil.example", "[::1", "a b", "localhost:x", "", "exa\u00e4mple"]
 
 
-@pytest.mark.parametrize("host", OWN_HOSTS)
-async def test_own_names_and_addresses_are_answered(open_site: Open, host: str) -> None:
-    site = await open_site(HttpSettings(names=frozenset({"shop.example"})))
+@pytest.mark.parametrize("host", ALLOWED_HOSTS)
+async def test_own_names_and_addresses_are_answered(open_site: OpenSite, host: str) -> None:
+    site = await open_site(HttpSettings(host_names=frozenset({"shop.example"})))
     assert (await site.get("/v1/cluster", Host=host))[0] == 200
 
 
-@pytest.mark.parametrize("host", STRANGE_HOSTS)
+@pytest.mark.parametrize("host", REJECTED_HOSTS)
 def test_hosts_are_read_strictly(host: str) -> None:
-    name = host_name(host)
+    name = parse_host(host)
     assert name is None or name.endswith("evil.example")
 
 

@@ -8,8 +8,8 @@ import threading
 import time
 from typing import Any
 
-from quorate.context import StaleFence, current
-from quorate.scheduling.effects import PutValue
+from quorate.context import StaleFenceError, current
+from quorate.scheduling.model.effects import PutValue
 from quorate.tasks import task
 
 GATES: dict[str, threading.Event] = {}
@@ -75,7 +75,7 @@ def facts() -> dict[str, Any]:
         "remaining": context.deadline.remaining_s,
         "pid": os.getpid(),
         "schedule": context.schedule,
-        "occasion": context.occasion.isoformat() if context.occasion is not None else None,
+        "occasion": context.occurrence.isoformat() if context.occurrence is not None else None,
     }
 
 
@@ -120,7 +120,7 @@ def keep_isolated() -> list[Any]:
     context.event("kept", {"n": number})
     try:
         context.checkpoint({"far": 2})
-    except StaleFence as stale:
+    except StaleFenceError as stale:
         return [before, value, version, number, stale.reason]
     return []
 
@@ -128,14 +128,14 @@ def keep_isolated() -> list[Any]:
 @task("t.bag_isolated", isolation="process")
 def bag_isolated() -> list[Any]:
     """Works through its bag."""
-    return list(current().bag())
+    return list(current().work_items())
 
 
 @task("t.cheat_isolated", isolation="process")
 def cheat_isolated() -> None:
     """What no honest handler does: around the checks, into another principal's namespace."""
     context = current()
-    context._stage().effects.append(PutValue("other", "k", b"1"))
+    context._effect_buffer().effects.append(PutValue("other", "k", b"1"))
 
 
 @task("t.gate")

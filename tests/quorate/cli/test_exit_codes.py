@@ -11,30 +11,30 @@ import pytest
 
 from quorate.cli import main
 from quorate.cli.app import COMMANDS
-from quorate.node.joining import AGAIN_S, CannotJoin, Wish, join
+from quorate.node.admin.join import RETRY_INTERVAL_S, JoinError, JoinOptions, join
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
 ABSENT = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 
 
-class Ran(NamedTuple):
+class CliResult(NamedTuple):
     code: int
     out: str
     error: str
 
 
-Run = Callable[..., Ran]
+Run = Callable[..., CliResult]
 
 
 @pytest.fixture
 def run(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
     monkeypatch.setenv("QUORATE_ENDPOINTS", ",".join(cluster.endpoints))
 
-    def run(*args: str) -> Ran:
+    def run(*args: str) -> CliResult:
         code = main(args)
         out, error = capsys.readouterr()
         assert "Traceback (most" not in error
-        return Ran(code, out, error)
+        return CliResult(code, out, error)
 
     return run
 
@@ -108,7 +108,7 @@ def test_usage_is_1_also_from_the_option_parser(run: Run, cluster: FakeCluster, 
     ran = run(*args)
     assert (ran.code, ran.out) == (1, "")
     assert "--help" in ran.error or "Nothing was done" in ran.error
-    assert not any(peer.asked for peer in cluster.peers)
+    assert not any(peer.requests for peer in cluster.peers)
 
 
 def test_refused_is_1(run: Run, cluster: FakeCluster) -> None:
@@ -192,8 +192,8 @@ def test_joining_needs_a_token_and_an_address_that_is_one(run: Run, tmp_path: Pa
 def test_who_was_refused_an_id_joins_with_another(tmp_path: Path) -> None:
     """What was asked for in vain is not remembered against what is asked for now."""
     for wanted, known in (("a", "a"), ("d", "d"), ("", "d")):
-        wish = Wish("127.0.0.1:1", "t", tmp_path, wanted, "127.0.0.1:2", "127.0.0.1:3")
-        with pytest.raises(CannotJoin):
+        wish = JoinOptions("127.0.0.1:1", "t", tmp_path, wanted, "127.0.0.1:2", "127.0.0.1:3")
+        with pytest.raises(JoinError):
             join(wish, 0, pytest.fail)
         assert json.loads((tmp_path / "newcomer.json").read_text())["id"] == known
 
@@ -204,9 +204,9 @@ def test_who_joins_at_the_port_where_peers_talk_is_told_so_at_once(tmp_path: Pat
     waits: list[str] = []
     with socket.create_server(("127.0.0.1", 0)) as raft:
         threading.Thread(target=_hang_up_on, args=(raft, 2, read_bytes), daemon=True).start()
-        wish = Wish(f"127.0.0.1:{raft.getsockname()[1]}", "t", tmp_path)
-        with pytest.raises(CannotJoin, match="under `http`"):
-            join(wish, AGAIN_S / 2, waits.append)
+        wish = JoinOptions(f"127.0.0.1:{raft.getsockname()[1]}", "t", tmp_path)
+        with pytest.raises(JoinError, match="under `http`"):
+            join(wish, RETRY_INTERVAL_S / 2, waits.append)
     assert len(waits) == 1
     assert "peers talk to each other at the one under `raft`" in waits[0]
 
@@ -232,7 +232,7 @@ def test_a_rolling_restart_whose_command_cannot_be_run_names_the_peer_it_leaves_
         restart("b", "http://127.0.0.1:1")
         return []
 
-    monkeypatch.setattr("quorate.rolling.roll", roll)
+    monkeypatch.setattr("quorate.client.rolling_restart.rolling_restart", roll)
     ran = run("rolling", "--", "no-such-command")
     assert (ran.code, "quorate resume peer b" in ran.error) == (1, True)
 
@@ -248,7 +248,7 @@ def test_what_nobody_foresaw_is_told_without_a_traceback(run: Run, monkeypatch: 
     def broken(*_: object) -> None:
         raise ZeroDivisionError("by zero")
 
-    monkeypatch.setattr("quorate.client.Client.cluster", broken)
+    monkeypatch.setattr("quorate.client.sync.Client.cluster", broken)
     ran = run("leader", "show")
     assert ran.code == 1
     assert "ZeroDivisionError: by zero" in ran.error

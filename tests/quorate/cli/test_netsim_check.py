@@ -10,9 +10,9 @@ from typing import NamedTuple
 import pytest
 
 from quorate.cli import main
-from quorate.cli.netsim_check import MODEL_NAMES
-from quorate.netsim.linear import MODELS
-from tests.netsim.linear import drawn
+from quorate.cli.netsim.check import MODEL_NAMES
+from quorate.netsim.linearizability import MODELS
+from tests.netsim.linearizability import generators
 
 STALE = """\
 {"process": 1, "type": "invoke", "f": "write", "value": 1, "key": "x"}
@@ -24,17 +24,17 @@ STALE = """\
 """
 
 
-class Ran(NamedTuple):
+class CliResult(NamedTuple):
     code: int
     out: str
 
 
-def run(*args: str, text: str = "") -> Ran:
+def run(*args: str, text: str = "") -> CliResult:
     with redirect_stdout(TextIOWrapper(BytesIO())) as out, redirect_stderr(out), pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.stdin", TextIOWrapper(BytesIO(text.encode())))
         code = main(["netsim", "check", *args])
         out.flush()
-        return Ran(code, out.buffer.getvalue().decode())
+        return CliResult(code, out.buffer.getvalue().decode())
 
 
 def test_a_linearizable_history_is_0(tmp_path: Path) -> None:
@@ -86,10 +86,10 @@ def test_the_same_for_programs() -> None:
 
 
 def test_a_budget_that_ran_out_is_6_and_never_a_guess() -> None:
-    operations = drawn.real("cas-register", random.Random(1), 2_000, 8, 0.0)
+    operations = generators.valid_history("cas-register", random.Random(1), 2_000, 8, 0.0)
     events = sorted(
-        [(each.call, "invoke", each, each.given) for each in operations]
-        + [(each.ret, "ok", each, each.told) for each in operations]
+        [(each.call, "invoke", each, each.argument) for each in operations]
+        + [(each.ret, "ok", each, each.result) for each in operations]
     )
     text = "\n".join(
         json.dumps({"process": each.process, "type": kind, "f": each.f, "value": value})

@@ -9,11 +9,11 @@ import pytest
 from rich.console import Console
 
 from quorate.cli import main
-from quorate.cli.top import Cluster, Look, Member
-from quorate.cli.top_page import HEADS, page_of
-from quorate.protocol.told import TaskInfo
-from quorate.scheduling.task import State
-from tests.quorate.fake_cluster import NO_QUORUM, Answer, FakeCluster
+from quorate.cli.cluster.top import ClusterSample, ClusterSummary, MemberSummary
+from quorate.cli.cluster.top_view import HEADER_LINES, render
+from quorate.client.protocol.responses import TaskInfo
+from quorate.scheduling.model.task import State
+from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, ScriptedResponse
 
 Run = Callable[..., tuple[int, str]]
 
@@ -29,9 +29,9 @@ def top(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Ca
     return top
 
 
-def drawn(look: Look, height: int | None = None, width: int = 120, trouble: str = "") -> str:
+def render_text(look: ClusterSample, height: int | None = None, width: int = 120, trouble: str = "") -> str:
     console = Console(width=width, height=height, file=io.StringIO(), record=True)
-    console.print(page_of(look, height, trouble))
+    console.print(render(look, height, trouble))
     return console.export_text()
 
 
@@ -55,7 +55,7 @@ def test_on_a_terminal_it_goes_on_when_nobody_answers(
     top: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FORCE_COLOR", "1")  # which makes the console take a pipe for a terminal
-    looks: list[Answer | str] = [(200, {}, {"leader": "a"}), (200, {}, {"tasks": []})]
+    looks: list[ScriptedResponse | str] = [(200, {}, {"leader": "a"}), (200, {}, {"tasks": []})]
     cluster.peers[0].script.extend([*looks, *[NO_QUORUM] * 200])
     for peer in cluster.peers[1:]:
         peer.script.extend([NO_QUORUM] * 200)
@@ -65,17 +65,20 @@ def test_on_a_terminal_it_goes_on_when_nobody_answers(
 
 
 def test_it_fits_the_screen_and_counts_what_is_left_out() -> None:
-    look = Look(Cluster(leader="a", peers=[Member("a"), Member("b")]), [running(number) for number in range(50)])
-    shown = 20 - HEADS - 2
+    look = ClusterSample(
+        ClusterSummary(leader="a", peers=[MemberSummary("a"), MemberSummary("b")]),
+        [running(number) for number in range(50)],
+    )
+    shown = 20 - HEADER_LINES - 2
     for width in (60, 200):
-        lines = drawn(look, height=20, width=width).splitlines()
+        lines = render_text(look, height=20, width=width).splitlines()
         assert len(lines) <= 20
         assert f"and {50 - shown} more" in lines[-1]
-    assert len(drawn(look).splitlines()) > 50
+    assert len(render_text(look).splitlines()) > 50
 
 
 def test_what_is_wrong_is_said() -> None:
-    cut_off = Cluster(peers=[Member("a"), Member("b", connected=False)], partitions=["b"])
-    words = drawn(Look(cut_off, [running(1, ran_s=3700, attempt=2)]))
+    cut_off = ClusterSummary(peers=[MemberSummary("a"), MemberSummary("b", connected=False)], partitions=["b"])
+    words = render_text(ClusterSample(cut_off, [running(1, ran_s=3700, attempt=2)]))
     for said in ("nobody leads", "cannot reach b", "not reached", "1:01:40", "2 (again)"):
         assert said in words

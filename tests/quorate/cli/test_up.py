@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.together import Together
-from quorate.netsim.live.ports import free_ports
+from quorate.cli.cluster.up import PeerSupervisor
+from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import load
 from tests.polling import eventually
 
@@ -80,13 +80,13 @@ def test_all_peers_run_until_ctrl_c_and_then_none(tmp_path: Path) -> None:
 def test_a_peer_that_cannot_start_is_not_taken_for_one_that_runs(tmp_path: Path) -> None:
     """Where the same cluster runs already, that one would answer, and be told of as this one."""
     file = write_cluster(tmp_path)
-    together = Together(file, load(file))
+    together = PeerSupervisor(file, load(file))
     for said, starting in (
         ("Error: peer a cannot start: in use", {"a", "b", "c"}),
         ("[info] started   peer=a", {"b", "c"}),
     ):
         with subprocess.Popen([sys.executable, "-c", f"print({said!r})"], stdout=subprocess.PIPE) as peer:
-            together._pass_on("a", peer, "red")
+            together._forward_output("a", peer, "red")
         assert together._starting == starting
 
 

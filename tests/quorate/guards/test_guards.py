@@ -12,14 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate import Lost
-from quorate.guards import Stale, files, given_fence, sql
+from quorate import LeaseLostError
+from quorate.guards import FenceRejectedError, fence_from_env, files, sql
 
 Write = Callable[[str, int | None], None]
 Read = Callable[[], str]
 
 
-def a_database(path: Path) -> sqlite3.Connection:
+def open_database(path: Path) -> sqlite3.Connection:
     database = sqlite3.connect(path, timeout=30)
     with database:
         database.execute(sql.TABLE)
@@ -29,7 +29,7 @@ def a_database(path: Path) -> sqlite3.Connection:
 
 def write_row(database: sqlite3.Connection, text: str, fence: int | None) -> None:
     with database:
-        sql.admit(database, "ledger", fence)
+        sql.check_fence(database, "ledger", fence)
         database.execute("INSERT INTO ledger (text, fence) VALUES (?, ?)", (text, fence))
 
 
@@ -38,19 +38,19 @@ def last_row(database: sqlite3.Connection) -> str:
     return row[0] if row else ""
 
 
-def an_sql_resource(folder: Path) -> tuple[Write, Read]:
+def sql_resource(folder: Path) -> tuple[Write, Read]:
     def write(text: str, fence: int | None) -> None:
-        with closing(a_database(folder / "ledger.db")) as database:
+        with closing(open_database(folder / "ledger.db")) as database:
             write_row(database, text, fence)
 
     def read() -> str:
-        with closing(a_database(folder / "ledger.db")) as database:
+        with closing(open_database(folder / "ledger.db")) as database:
             return last_row(database)
 
     return write, read
 
 
-def a_file_resource(folder: Path) -> tuple[Write, Read]:
+def file_resource(folder: Path) -> tuple[Write, Read]:
     path = folder / "state"
 
     def write(text: str, fence: int | None) -> None:
@@ -59,7 +59,7 @@ def a_file_resource(folder: Path) -> tuple[Write, Read]:
     return write, lambda: path.read_text() if path.exists() else ""
 
 
-RESOURCES = pytest.mark.parametrize("resource", [an_sql_resource, a_file_resource])
+RESOURCES = pytest.mark.parametrize("resource", [sql_resource, file_resource])
 Resource = Callable[[Path], tuple[Write, Read]]
 
 
@@ -75,7 +75,7 @@ def test_a_resource_takes_what_is_not_older_than_all_before_and_is_unchanged_by_
             write(str(number), fence)
             highest, text = fence, str(number)
         else:
-            with pytest.raises(Stale):
+            with pytest.raises(FenceRejectedError):
                 write(str(number), fence)
         assert read() == text
 
@@ -84,9 +84,9 @@ def test_a_resource_takes_what_is_not_older_than_all_before_and_is_unchanged_by_
 def test_who_is_refused_learns_that_it_was_lost_and_to_whom(tmp_path: Path, resource: Resource) -> None:
     write, _ = resource(tmp_path)
     write("new", 7)
-    with pytest.raises(Lost, match="came with fence 3; 7 was here already") as refused:
+    with pytest.raises(LeaseLostError, match="came with fence 3; 7 was here already") as refused:
         write("old", 3)
-    assert isinstance(refused.value, Stale)
+    assert isinstance(refused.value, FenceRejectedError)
     assert (refused.value.fence, refused.value.highest) == (3, 7)
 
 
@@ -102,17 +102,17 @@ def test_what_would_be_compared_as_something_else_is_no_fence(tmp_path: Path, re
 
 def test_of_many_writers_at_once_none_with_a_smaller_fence_comes_after_a_greater(tmp_path: Path) -> None:
     def work(fence: int) -> None:
-        database = a_database(tmp_path / "ledger.db")
+        database = open_database(tmp_path / "ledger.db")
         for _ in range(20):
             try:
                 write_row(database, "", fence)
-            except Stale:
+            except FenceRejectedError:
                 break
         database.close()
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(work, range(1, 9)))
-    database = a_database(tmp_path / "ledger.db")
+    database = open_database(tmp_path / "ledger.db")
     written = [fence for (fence,) in database.execute("SELECT fence FROM ledger ORDER BY number")]
     database.close()
     assert written == sorted(written)
@@ -123,9 +123,9 @@ def test_a_connection_that_commits_each_statement_by_itself_is_not_guarded_and_s
     database = sqlite3.connect(":memory:", isolation_level=None)
     database.execute(sql.TABLE)
     with pytest.raises(RuntimeError, match="BEGIN a transaction"):
-        sql.admit(database, "ledger", 1)
+        sql.check_fence(database, "ledger", 1)
     database.execute("BEGIN")
-    sql.admit(database, "ledger", 1)
+    sql.check_fence(database, "ledger", 1)
     database.execute("COMMIT")
     database.close()
 
@@ -147,15 +147,15 @@ def test_drivers_of_postgresql_get_the_same_words_with_their_own_marks() -> None
             """As a cursor has it."""
 
     recorder = Recorder()
-    sql.admit(recorder, "ledger", 5, "pyformat")
+    sql.check_fence(recorder, "ledger", 5, "pyformat")
     ((statement, parameters),) = recorder.asked
-    assert statement % {"resource": ":resource", "fence": ":fence"} == sql.ADMIT
+    assert statement % {"resource": ":resource", "fence": ":fence"} == sql.UPSERT_FENCE
     assert parameters == {"resource": "ledger", "fence": 5}
 
 
 def test_who_is_frozen_at_its_work_on_a_file_is_told_of_and_not_waited_for_without_end(tmp_path: Path) -> None:
     path = tmp_path / "state"
-    with files.admitted(path, 1), pytest.raises(TimeoutError, match="is it frozen"):
+    with files.fenced(path, 1), pytest.raises(TimeoutError, match="is it frozen"):
         files.replace(path, b"", 2, wait=0.02)
     files.replace(path, b"", 2, wait=0)
 
@@ -181,10 +181,10 @@ def test_a_command_finds_its_fence_where_the_supervisor_put_it(
     monkeypatch: pytest.MonkeyPatch, given: str, fence: int | None
 ) -> None:
     monkeypatch.setenv("QUORATE_FENCE", given)
-    assert given_fence() == fence
+    assert fence_from_env() == fence
 
 
 def test_a_resource_needs_no_client_to_guard_itself() -> None:
     program = "import quorate.guards.sql, quorate.guards.files, quorate.guards.http, sys; print(*sys.modules)"
     told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert not {"aiohttp", "asyncio", "quorate.client"} & set(told.stdout.split())
+    assert not {"aiohttp", "asyncio", "quorate.client.sync"} & set(told.stdout.split())

@@ -8,7 +8,7 @@ from wsgiref.util import setup_testing_defaults
 
 import pytest
 
-from quorate.guards import Stale, http, sql
+from quorate.guards import FenceRejectedError, http, sql
 
 
 @pytest.fixture
@@ -20,15 +20,15 @@ def database() -> Iterator[sqlite3.Connection]:
     database.close()
 
 
-def a_server(database: sqlite3.Connection) -> Callable[[dict[str, Any], Callable[..., object]], Iterable[bytes]]:
+def make_wsgi_app(database: sqlite3.Connection) -> Callable[[dict[str, Any], Callable[..., object]], Iterable[bytes]]:
     def serve(environ: dict[str, Any], start_response: Callable[..., object]) -> Iterable[bytes]:
-        fence = http.fence_of(environ.get("HTTP_QUORATE_FENCE"))
+        fence = http.parse_header(environ.get("HTTP_QUORATE_FENCE"))
         try:
             with database:
-                sql.admit(database, "ledger", fence)
+                sql.check_fence(database, "ledger", fence)
                 database.execute("INSERT INTO ledger VALUES (?)", (fence,))
-        except Stale as stale:
-            status, problem = http.refusal(stale)
+        except FenceRejectedError as stale:
+            status, problem = http.error_response(stale)
             start_response(f"{status} Refused", [("Content-Type", "application/problem+json")])
             return [json.dumps(problem).encode()]
         start_response("204 No Content", [])
@@ -40,7 +40,7 @@ def a_server(database: sqlite3.Connection) -> Callable[[dict[str, Any], Callable
 def test_a_stale_request_is_answered_412_one_without_a_fence_428_and_neither_changes_anything(
     database: sqlite3.Connection,
 ) -> None:
-    serve = a_server(database)
+    serve = make_wsgi_app(database)
     answers = []
     for value in ("5", "6", "5", None, "six", "6"):
         environ: dict[str, Any] = {} if value is None else {"HTTP_QUORATE_FENCE": value}
@@ -52,10 +52,10 @@ def test_a_stale_request_is_answered_412_one_without_a_fence_428_and_neither_cha
 
 def test_an_asgi_server_has_bytes_and_reads_the_same() -> None:
     scope = {"headers": [(b"host", b"ledger"), (b"quorate-fence", b"12")]}
-    assert http.fence_of(dict(scope["headers"]).get(http.HEADER.lower().encode())) == 12
+    assert http.parse_header(dict(scope["headers"]).get(http.HEADER.lower().encode())) == 12
 
 
 def test_the_problem_says_what_to_send() -> None:
-    status, problem = http.refusal(Stale("ledger", None))
+    status, problem = http.error_response(FenceRejectedError("ledger", None))
     assert (status, problem["status"]) == (428, 428)
     assert "Quorate-Fence: NUMBER" in str(problem["title"])

@@ -10,25 +10,33 @@ import threading
 import time
 from pathlib import Path
 
-from quorate.supervise import Hold, Interrupted, NotStarted, Stopped, Stopping, run_once, stand_by
+from quorate.supervise import (
+    HeldLease,
+    Interrupted,
+    CommandNotStarted,
+    CommandStopped,
+    StopPolicy,
+    run_once,
+    run_standby,
+)
 
 TTL_S = 1.5
 RENEW_EVERY_S = 0.1
-STOPPING = Stopping(grace_s=0.3, margin_s=0.3)
+STOP_POLICY = StopPolicy(grace_s=0.3, margin_s=0.3)
 
 
-def boot_s() -> float:
+def boottime_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class FolderHold:
+class FileLease:
     def __init__(self, folder: Path, fence: int) -> None:
-        self._folder = folder
+        self._directory = folder
         self._fence = fence
         self._until = 0.0
         self._is_over = threading.Event()
         self._renew()
-        threading.Thread(target=self._go_on, daemon=True).start()
+        threading.Thread(target=self._keep_alive, daemon=True).start()
 
     @property
     def fence(self) -> int:
@@ -38,45 +46,45 @@ class FolderHold:
         return self._until
 
     def is_lost(self) -> bool:
-        return (self._folder / "lost").exists()
+        return (self._directory / "lost").exists()
 
-    def give_up(self) -> None:
+    def release(self) -> None:
         self._is_over.set()
-        with (self._folder / "given_up").open("a") as file:
+        with (self._directory / "given_up").open("a") as file:
             file.write(f"{self._fence}\n")
 
-    def _go_on(self) -> None:
+    def _keep_alive(self) -> None:
         while not self._is_over.wait(RENEW_EVERY_S):
-            if not (self._folder / "cut").exists() and not self.is_lost():
+            if not (self._directory / "cut").exists() and not self.is_lost():
                 self._renew()
 
     def _renew(self) -> None:
-        until = boot_s() + TTL_S
-        new = self._folder / "trust.new"
+        until = boottime_s() + TTL_S
+        new = self._directory / "trust.new"
         new.write_text(str(until))
-        new.replace(self._folder / "trust")
+        new.replace(self._directory / "trust")
         self._until = until
 
 
 def main(folder: Path, kind: str, command: list[str]) -> int:
     fences = iter(range(7, 1000))
 
-    def campaign() -> Hold:
+    def campaign() -> HeldLease:
         while any((folder / obstacle).exists() for obstacle in ("cut", "lost", "taken")):
             (folder / "waiting").touch()
             threading.Event().wait(0.01)
-        return FolderHold(folder, next(fences))
+        return FileLease(folder, next(fences))
 
     def tell(sentence: str) -> None:
         sys.stderr.write(f"{sentence}\n")
 
-    run = {"once": run_once, "standby": stand_by}[kind]
+    run = {"once": run_once, "standby": run_standby}[kind]
     try:
-        ending = run(campaign, command, STOPPING, {"QUORATE_LOCK": "door"}, tell)
+        ending = run(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, tell)
     except Interrupted as interrupted:
         return interrupted.exit_code
-    if isinstance(ending, Stopped | NotStarted):
-        tell(ending.why)
+    if isinstance(ending, CommandStopped | CommandNotStarted):
+        tell(ending.reason)
     return ending.exit_code
 
 

@@ -7,7 +7,7 @@ from typing import IO
 
 import pytest
 
-from tests.quorate.supervise.running import Candidate
+from tests.quorate.supervise.processes import Candidate
 
 
 @pytest.fixture

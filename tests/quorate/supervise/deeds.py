@@ -10,7 +10,7 @@ import sys
 import time
 
 
-def go_on_for_ever(folder: str) -> None:
+def write_forever(folder: str) -> None:
     new = f"{folder}/{os.getpid()}.new"
     file = os.open(new, os.O_CREAT | os.O_WRONLY)
     first = True
@@ -29,4 +29,4 @@ if __name__ == "__main__":
         os.setsid()
         if os.fork():
             os._exit(0)
-    go_on_for_ever(sys.argv[1])
+    write_forever(sys.argv[1])

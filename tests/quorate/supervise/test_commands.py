@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from tests.polling import eventually
-from tests.quorate.supervise.running import DEEDS, SOON_S, Candidate, is_alive
+from tests.quorate.supervise.processes import TIMEOUT_S, WRITER, Candidate, is_alive
 
 Start = Callable[..., Candidate]
 
-SAYS_SIGNALS = """
+PRINT_SIGNALS = """
 import signal, sys
 # No handlers: one that prints while the line before is still being flushed ends the program.
 awaited = {getattr(signal, name) for name in sys.argv[1:]}
@@ -39,7 +39,7 @@ while True:
 def test_the_exit_code_is_that_of_the_command(candidate: Start, command: list[str], code: int) -> None:
     one = candidate(*command)
     assert one.exit_code() == code
-    assert one.fences_given_up() == [7]
+    assert one.released_fences() == [7]
 
 
 def test_a_command_knows_its_fence_and_has_the_callers_input_and_outputs(candidate: Start, tmp_path: Path) -> None:
@@ -58,7 +58,7 @@ def test_a_command_inherits_what_exec_would_hand_on(tmp_path: Path, before: str,
     program = (
         f"{before}; exec {sys.executable} -m tests.quorate.supervise.candidate {tmp_path} once -- sh -c '{command}'"
     )
-    ran = subprocess.run(["sh", "-c", program], stdout=subprocess.PIPE, timeout=SOON_S, check=True)
+    ran = subprocess.run(["sh", "-c", program], stdout=subprocess.PIPE, timeout=TIMEOUT_S, check=True)
     assert ran.stdout == b"there\n"
 
 
@@ -66,7 +66,7 @@ def test_signals_go_to_the_command(candidate: Start) -> None:
     asked = ["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH"]
     # What is ignored here (`nohup`) is ignored there, too.
     names = [name for name in asked if signal.getsignal(getattr(signal, name)) != signal.SIG_IGN]
-    one = candidate(sys.executable, "-S", "-c", SAYS_SIGNALS, *names)
+    one = candidate(sys.executable, "-S", "-c", PRINT_SIGNALS, *names)
     assert one.supervisor.stdout is not None
     assert one.supervisor.stdout.readline() == b"ready\n"
     for name in names:
@@ -77,7 +77,7 @@ def test_signals_go_to_the_command(candidate: Start) -> None:
 def test_what_a_command_leaves_behind_is_stopped_before_the_token_is_given_up(candidate: Start, tmp_path: Path) -> None:
     """A program that puts itself into the background has to be told not to."""
     script = (
-        f'{sys.executable} -S {DEEDS} {tmp_path} stray & while [ "$(ls {tmp_path} | grep -c deed)" != 2 ]; do :; done'
+        f'{sys.executable} -S {WRITER} {tmp_path} stray & while [ "$(ls {tmp_path} | grep -c deed)" != 2 ]; do :; done'
     )
     one = candidate("sh", "-c", f"{script}; exit 3")
     assert one.exit_code() == 3
@@ -92,7 +92,7 @@ def test_children_the_supervisor_had_before_are_left_alone(tmp_path: Path) -> No
     supervisor = subprocess.Popen(
         ["sh", "-c", f"{program} {tmp_path} once -- sh -c 'kill -KILL $PPID; sleep 1000'"], start_new_session=True
     )
-    assert supervisor.wait(SOON_S) == 75
+    assert supervisor.wait(TIMEOUT_S) == 75
     before = int((tmp_path / "before").read_text())
     assert is_alive(before)
     os.kill(before, signal.SIGKILL)
@@ -103,19 +103,19 @@ def test_a_standby_runs_its_command_again_with_every_token_regained(candidate: S
     assert one.supervisor.stdout is not None
     assert one.supervisor.stdout.readline() == b"7\n"
     (tmp_path / "lost").touch()
-    eventually((tmp_path / "waiting").exists, SOON_S, "the wait for the token")
-    assert one.fences_given_up() == [7]
+    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
+    assert one.released_fences() == [7]
     (tmp_path / "lost").unlink()
     assert one.supervisor.stdout.readline() == b"8\n"
     one.supervisor.terminate()
     assert one.exit_code() == 128 + signal.SIGTERM
-    assert one.fences_given_up() == [7, 8]
+    assert one.released_fences() == [7, 8]
 
 
 def test_a_candidate_that_waits_ends_when_it_is_asked_to(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "taken").touch()
     one = candidate("touch", str(tmp_path / "ran"), kind="standby")
-    eventually((tmp_path / "waiting").exists, SOON_S, "the wait for the token")
+    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
     one.supervisor.terminate()
     assert one.exit_code() == 128 + signal.SIGTERM
     assert not (tmp_path / "ran").exists()

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.supervise import BadSettings, StandbySettings, Stopping, read_settings
-from quorate.supervise.settings import settings_of
+from quorate.supervise import StandbySettingsError, StandbySettings, StopPolicy, read_settings
+from quorate.supervise.settings import parse_settings
 
 
 @pytest.mark.parametrize(
@@ -21,9 +21,9 @@ def test_toml_and_yaml_say_the_same(tmp_path: Path, name: str, text: str) -> Non
 
 
 def test_who_says_nothing_has_a_heartbeat_of_1_s_and_a_takeover_after_30_s() -> None:
-    settings = settings_of({"task_id": "invoices", "group_id": "billing"})
+    settings = parse_settings({"task_id": "invoices", "group_id": "billing"})
     assert (settings.heartbeat_frequency, settings.liveness_check_interval) == (1, 30)
-    assert settings.stopping() == Stopping(grace_s=10, margin_s=1)
+    assert settings.stop_policy() == StopPolicy(grace_s=10, margin_s=1)
 
 
 @pytest.mark.parametrize(
@@ -41,8 +41,8 @@ def test_who_says_nothing_has_a_heartbeat_of_1_s_and_a_takeover_after_30_s() -> 
     ],
 )
 def test_a_wrong_setting_is_refused_by_name(more: dict[str, object], said: str) -> None:
-    with pytest.raises(BadSettings) as refused:
-        settings_of({"task_id": "invoices", "group_id": "billing", **more})
+    with pytest.raises(StandbySettingsError) as refused:
+        parse_settings({"task_id": "invoices", "group_id": "billing", **more})
     assert str(refused.value).startswith(said)
 
 
@@ -52,14 +52,14 @@ def test_a_wrong_setting_is_refused_by_name(more: dict[str, object], said: str) 
 )
 def test_a_file_that_cannot_be_read_is_refused_by_name(tmp_path: Path, name: str, text: str) -> None:
     (tmp_path / name).write_text(text)
-    with pytest.raises(BadSettings, match=name):
+    with pytest.raises(StandbySettingsError, match=name):
         read_settings(tmp_path / name)
 
 
 def test_at_the_smallest_interval_heartbeats_come_more_often_and_there_is_still_time_to_stop() -> None:
-    settings = settings_of({"task_id": "invoices", "group_id": "billing", "liveness_check_interval": 2})
+    settings = parse_settings({"task_id": "invoices", "group_id": "billing", "liveness_check_interval": 2})
     assert settings.heartbeat_frequency == 0.4
-    assert settings.stopping().grace_s > 0.3
+    assert settings.stop_policy().grace_s > 0.3
 
 
 def test_what_is_said_elsewhere_wins_over_the_file(tmp_path: Path) -> None:
@@ -71,4 +71,4 @@ def test_what_is_said_elsewhere_wins_over_the_file(tmp_path: Path) -> None:
 
 def test_a_grace_that_would_outlast_the_session_is_refused() -> None:
     with pytest.raises(ValueError, match=r"expected 0 to 1\.375 s"):
-        Stopping.within(ttl_s=5, renewed_every_s=1, grace_s=4)
+        StopPolicy.for_session(ttl_s=5, renew_interval_s=1, grace_s=4)

@@ -4,27 +4,27 @@ import sys
 
 import pytest
 
-from quorate.supervise import Stopping, run_once
-from tests.quorate.supervise.candidate import boot_s
+from quorate.supervise import StopPolicy, run_once
+from tests.quorate.supervise.candidate import boottime_s
 
 
-class Token:
+class FakeLease:
     fence = 1
-    is_given_up = False
+    is_released = False
 
     def trusted_until(self) -> float:
-        return boot_s() + 60
+        return boottime_s() + 60
 
     def is_lost(self) -> bool:
         return False
 
-    def give_up(self) -> None:
-        self.is_given_up = True
+    def release(self) -> None:
+        self.is_released = True
 
 
 def test_without_a_watchdog_nothing_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/bin/false")
-    token = Token()
+    token = FakeLease()
     with pytest.raises(ChildProcessError, match="did not start"):
-        run_once(lambda: token, ["true"], Stopping(1, 1), {}, print)
-    assert token.is_given_up
+        run_once(lambda: token, ["true"], StopPolicy(1, 1), {}, print)
+    assert token.is_released

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.quorate.supervise.running import ROOT, SOON_S
+from tests.quorate.supervise.processes import ROOT, TIMEOUT_S
 
 SHELL = [sys.executable, "-S", str(Path(__file__).with_name("shell.py"))]
 ECHOES = ["sh", "-c", 'while read line; do echo "heard $line"; done']
@@ -32,7 +32,7 @@ class Screen:
 
     def wait_for(self, text: str) -> None:
         while text not in self._shown:
-            assert select.select([self._keyboard], [], [], SOON_S)[0], f"no {text!r} after {self._shown!r}"
+            assert select.select([self._keyboard], [], [], TIMEOUT_S)[0], f"no {text!r} after {self._shown!r}"
             self._shown += os.read(self._keyboard, 1000).decode()
         self._shown = self._shown.partition(text)[2]
 
@@ -82,4 +82,4 @@ def test_ctrl_z_does_nothing_where_no_shell_could_bring_the_job_back(tmp_path: P
     screen.type("two\n")
     screen.wait_for("heard two")
     screen.type("\x04")
-    assert screen.process.wait(SOON_S) == 0
+    assert screen.process.wait(TIMEOUT_S) == 0

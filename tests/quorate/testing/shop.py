@@ -12,5 +12,5 @@ def double(n: int) -> int:
 def wait(seconds: float) -> float:
     context = quorate.current()
     if not context.sleep(seconds):
-        raise InterruptedError(context.told_to_stop)
+        raise InterruptedError(context.stop_reason)
     return seconds

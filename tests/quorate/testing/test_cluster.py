@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.netsim.scenario import MAX_PEERS
+from quorate.netsim.scenario.scenario import MAX_PEERS
 from quorate.testing import Cluster, Handle
 from tests.quorate.testing import shop
 
@@ -67,9 +67,9 @@ def test_what_an_attempt_stages_comes_about_with_its_success_and_results_reach_d
     planned: str = cluster.submit(plan).result()
     cluster.run_until(lambda: cluster.info(planned).has_ended)
     assert cluster.info(planned).result == 6
-    assert [effect.facts for effect in cluster.effects("total")] == [{"result": 6}]
+    assert [effect.data for effect in cluster.effects("total")] == [{"result": 6}]
     failed = cluster.submit(broken).exception()
-    assert isinstance(failed, quorate.TaskFailed)
+    assert isinstance(failed, quorate.TaskFailedError)
     assert (failed.type, failed.message) == ("ValueError", "after staging")
     assert "in broken" in failed.traceback
 
@@ -98,7 +98,7 @@ def test_a_cancelled_attempt_is_told_and_its_result_refused(cluster: Cluster) ->
     assert handle.state is quorate.State.RUNNING
     assert handle.cancel("changed my mind")
     cluster.run(1)
-    with pytest.raises(quorate.TaskCancelled, match="changed my mind"):
+    with pytest.raises(quorate.TaskCancelledError, match="changed my mind"):
         handle.result()
 
 
@@ -106,17 +106,17 @@ def test_out_of_time_is_a_failure_at_once_though_the_handler_goes_on(cluster: Cl
     @quorate.task("t.slow", timeout=2)
     def slow() -> None:
         quorate.current().sleep(0.5)
-        cluster.outside(lambda: None)
+        cluster.call_external(lambda: None)
         while quorate.current().cancelled.reason == "":
             quorate.current().sleep(0.1)
         cluster.effect("told", reason=quorate.current().cancelled.reason)
 
     cluster.register(slow)
     failed = cluster.submit(slow).exception()
-    assert isinstance(failed, quorate.TaskFailed)
+    assert isinstance(failed, quorate.TaskFailedError)
     assert failed.type == "TimeoutError"
     cluster.run(1)
-    assert [effect.facts for effect in cluster.effects("told")] == [{"reason": "timeout"}]
+    assert [effect.data for effect in cluster.effects("told")] == [{"reason": "timeout"}]
 
 
 def test_a_handler_that_only_looks_whether_it_should_stop_lets_time_pass(cluster: Cluster) -> None:
@@ -138,23 +138,23 @@ def test_a_repeated_key_is_the_first_task_and_other_contents_are_refused(cluster
     first = cluster.options(key="k").submit(shop.double, 1)
     again = cluster.options(key="k").submit(shop.double, 1)
     assert (again.id, again.result()) == (first.id, 2)
-    with pytest.raises(quorate.Refused) as refused:
+    with pytest.raises(quorate.RequestRejectedError) as refused:
         cluster.options(key="k").submit(shop.double, 2)
     assert refused.value.status == 422
 
 
 def test_what_http_would_refuse_is_refused_with_the_same_words(cluster: Cluster) -> None:
     cluster.register(shop)
-    with pytest.raises(quorate.Refused, match=r"priority") as refused:
+    with pytest.raises(quorate.RequestRejectedError, match=r"priority") as refused:
         cluster.options(priority=1_000).submit(shop.double, 1)
     assert (refused.value.status, refused.value.field) == (400, "priority")
-    with pytest.raises(quorate.Refused, match=r"cluster\.register"):
+    with pytest.raises(quorate.RequestRejectedError, match=r"cluster\.register"):
         cluster.submit("shop.nobody")
     with pytest.raises(TypeError):
         cluster.submit(shop.double, 1, 2)  # type: ignore[call-overload]
     both = cluster.submit_many([shop.double.request(1) | {"ref": "a"}, shop.double.request(2) | {"after": ["a"]}])
     assert [handle.result() for handle in both] == [2, 4]
-    assert "shop.nobody" not in cluster.story()
+    assert "shop.nobody" not in cluster.transcript()
 
 
 def test_waiting_ends_by_a_timeout_that_says_where_the_task_is(cluster: Cluster) -> None:
@@ -183,7 +183,7 @@ def test_async_handlers_live_in_virtual_time(cluster: Cluster) -> None:
     handle: Handle[list[int]] = cluster.submit(fan_out, 4)
     assert handle.result() == [0, 1, 4, 9]
     assert 4 <= cluster.now - began < 5
-    assert [effect.facts["k"] for effect in cluster.effects("part")] == [0, 1, 2, 3]
+    assert [effect.data["k"] for effect in cluster.effects("part")] == [0, 1, 2, 3]
 
 
 def test_a_cancelled_async_handler_is_cancelled_as_asyncio_code_expects(cluster: Cluster) -> None:

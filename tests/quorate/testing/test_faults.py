@@ -18,7 +18,7 @@ def test_a_killed_peers_attempt_is_unwound_and_run_again_elsewhere_under_a_highe
         except PeerDied:
             unwound.append("died")
             raise
-        return quorate.current().grant
+        return quorate.current().raw_fence
 
     cluster.register(charge)
     cluster.when("charge", lambda effect: cluster.kill(effect.peer))
@@ -133,10 +133,13 @@ def test_every_peer_may_lose_power_at_once_and_what_was_accepted_is_done(cluster
 def test_without_a_majority_a_submission_ends_as_refused_or_unknown_and_never_hangs(cluster: Cluster) -> None:
     cluster.register(shop)
     cluster.run(0)
-    with cluster.kill("a", "b"), pytest.raises((quorate.NoQuorum, quorate.CannotConnect, quorate.Unknown)):
+    with (
+        cluster.kill("a", "b"),
+        pytest.raises((quorate.NoQuorumError, quorate.ConnectError, quorate.OutcomeUnknownError)),
+    ):
         cluster.submit(shop.double, 1)
     cluster.kill("c")
-    with pytest.raises(quorate.CannotConnect):
+    with pytest.raises(quorate.ConnectError):
         cluster.via("c").submit(shop.double, 1)
 
 
@@ -158,7 +161,7 @@ def test_chaos_is_drawn_from_the_seed_ends_and_everything_accepted_is_done(clust
     healed = cluster.now
     assert [handle.result() for handle in handles] == [2.0] * 6
     cluster.run(20)
-    late = [line for line in cluster.story().splitlines() if "fault:" in line and float(line.split()[0]) > healed]
+    late = [line for line in cluster.transcript().splitlines() if "fault:" in line and float(line.split()[0]) > healed]
     assert not late
 
 
@@ -173,7 +176,7 @@ def test_an_action_sees_the_effect_once_at_its_moment(cluster: Cluster) -> None:
     cluster.register(twice)
     cluster.when("deed", seen.append)
     cluster.submit(twice).result()
-    assert [effect.facts for effect in seen] == [{"n": 1}]
+    assert [effect.data for effect in seen] == [{"n": 1}]
     assert seen == cluster.effects("deed", n=1)
     assert len(cluster.effects("deed")) == len(cluster.effects()) == 2
 
@@ -188,6 +191,6 @@ def test_the_story_tells_that_what_comes_too_late_is_refused(cluster: Cluster) -
     cluster.when("begun", lambda effect: cluster.freeze(effect.peer, for_s=20))
     cluster.options(key="s-1").submit(slow).result()
     cluster.run(30)
-    first, second = [line.split("  ", 1)[1] for line in cluster.story().splitlines() if " reports t.slow" in line]
+    first, second = [line.split("  ", 1)[1] for line in cluster.transcript().splitlines() if " reports t.slow" in line]
     assert first.endswith("(fence 2): succeeded")
     assert second.endswith("(fence 1): succeeded, refused: fence 2 was given the task since")

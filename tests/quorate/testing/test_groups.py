@@ -3,7 +3,7 @@
 import pytest
 
 import quorate
-from quorate.errors import NotFound, Refused
+from quorate.errors import NotFoundError, RequestRejectedError
 from quorate.testing import Cluster
 
 
@@ -25,7 +25,7 @@ def undo(word: str | None) -> None:
 @quorate.task("groups.work", timeout=20)
 def work_through() -> list[int]:
     mine = []
-    for item in quorate.current().bag():
+    for item in quorate.current().work_items():
         quorate.current().sleep(0.2)
         mine.append(item)
     return mine
@@ -46,7 +46,9 @@ def test_steps_run_in_turn_and_the_group_is_done(ready: Cluster) -> None:
 
 def test_a_saga_that_fails_is_undone_with_what_its_steps_returned(ready: Cluster) -> None:
     undone_by = {"handler": "groups.undo", "args": [{"$result": "first"}]}
-    handle = ready.groups.saga([quorate.step(note.request("done"), undo=undone_by, ref="first"), refuse.request()])
+    handle = ready.groups.saga(
+        [quorate.step(note.request("done"), compensate=undone_by, ref="first"), refuse.request()]
+    )
     assert handle.wait().outcome == "undone"
     assert [member.undo for member in handle.members() if member.ref == "first"] == ["undone"]
 
@@ -54,7 +56,7 @@ def test_a_saga_that_fails_is_undone_with_what_its_steps_returned(ready: Cluster
 def test_the_same_key_is_the_same_group_and_with_other_contents_refused(ready: Cluster) -> None:
     first = ready.groups.parallel([note.request("one")], key="k")
     assert ready.groups.parallel([note.request("one")], key="k").id == first.id
-    with pytest.raises(Refused, match="other contents"):
+    with pytest.raises(RequestRejectedError, match="other contents"):
         ready.groups.parallel([note.request("two")], key="k")
 
 
@@ -68,7 +70,7 @@ def test_the_same_key_is_the_same_group_and_with_other_contents_refused(ready: C
     ],
 )
 def test_what_is_refused_names_the_field_as_over_http(ready: Cluster, group: dict[str, object], named: str) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejectedError) as refused:
         ready.groups.submit(group)
     assert refused.match(named)
 
@@ -83,7 +85,7 @@ def test_waiting_ends_with_its_time(ready: Cluster) -> None:
 
 def test_a_group_that_nobody_knows_is_not_found(ready: Cluster) -> None:
     ready.run(1)
-    with pytest.raises(NotFound, match="no running peer knows"):
+    with pytest.raises(NotFoundError, match="no running peer knows"):
         ready.groups.get("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 

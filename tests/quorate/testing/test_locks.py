@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import quorate
-from quorate.context import NotDone
+from quorate.context import OperationFailedError
 from quorate.testing import Cluster, Effect
 
 
@@ -53,7 +53,7 @@ def test_a_lock_of_a_killed_peer_goes_to_the_next_attempt(cluster: Cluster) -> N
     cluster.when("held", kill)
     assert cluster.submit(hold).result() == 2
     first, second = cluster.effects("held")
-    assert second.facts["fence"] > first.facts["fence"]
+    assert second.data["fence"] > first.data["fence"]
 
 
 def test_two_handlers_that_wait_for_each_other_are_not_left_so(cluster: Cluster) -> None:
@@ -67,7 +67,7 @@ def test_two_handlers_that_wait_for_each_other_are_not_left_so(cluster: Cluster)
             try:
                 with context.lock(other):
                     return "both"
-            except NotDone as refused:
+            except OperationFailedError as refused:
                 return refused.reason
 
     cluster.register(cross)
@@ -88,7 +88,7 @@ def test_a_handler_that_does_not_want_to_wait_is_told(cluster: Cluster, wait: fl
         try:
             with quorate.current().lock("door", wait=wait):
                 return "held"
-        except NotDone as refused:
+        except OperationFailedError as refused:
             return refused.reason
 
     cluster.register(long, attempt)

@@ -44,21 +44,21 @@ def suite(pytester: pytest.Pytester) -> pytest.Pytester:
     return pytester
 
 
-def ran(suite: pytest.Pytester, *args: str) -> pytest.RunResult:
+def run_pytest(suite: pytest.Pytester, *args: str) -> pytest.RunResult:
     return suite.runpytest_subprocess("-p", "no:asyncio", *args)
 
 
 def test_a_test_runs_once_unless_more_seeds_are_asked_for(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
-    ran(suite).assert_outcomes(passed=2)
-    result = ran(suite, "-v", "--quorate-seeds", "5")
+    run_pytest(suite).assert_outcomes(passed=2)
+    result = run_pytest(suite, "-v", "--quorate-seeds", "5")
     result.assert_outcomes(passed=6)
     result.stdout.fnmatch_lines(["*test_draws[[]seed=0[]] PASSED*", "*test_draws[[]seed=4[]] PASSED*"])
 
 
 def test_a_failing_seed_is_told_with_its_story_and_with_what_repeats_it(suite: pytest.Pytester) -> None:
     path = suite.makepyfile(FAILS)
-    result = ran(suite, "--quorate-seeds", "5")
+    result = run_pytest(suite, "--quorate-seeds", "5")
     result.assert_outcomes(passed=4, failed=1)
     result.stdout.fnmatch_lines(
         [
@@ -68,7 +68,7 @@ def test_a_failing_seed_is_told_with_its_story_and_with_what_repeats_it(suite: p
             f"This seed alone:  pytest '{path.name}::test_charges[[]seed=3[]]' --quorate-seed 3",
         ]
     )
-    again = ran(suite, f"{path.name}::test_charges[seed=3]", "--quorate-seed", "3")
+    again = run_pytest(suite, f"{path.name}::test_charges[seed=3]", "--quorate-seed", "3")
     again.assert_outcomes(failed=1)
     story = [line for line in result.outlines if " (by t.charge " in line or "digest" in line]
     assert story
@@ -85,9 +85,9 @@ def test_a_mark_gives_peers_and_seeds_and_the_option_wins(suite: pytest.Pytester
             assert len(cluster.peers) == 5
         """
     )
-    ran(suite).assert_outcomes(passed=3)
-    ran(suite, "--quorate-seeds", "2").assert_outcomes(passed=2)
-    ran(suite, "--quorate-seed", "77").assert_outcomes(passed=1)
+    run_pytest(suite).assert_outcomes(passed=3)
+    run_pytest(suite, "--quorate-seeds", "2").assert_outcomes(passed=2)
+    run_pytest(suite, "--quorate-seed", "77").assert_outcomes(passed=1)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_mark_gives_peers_and_seeds_and_the_option_wins(suite: pytest.Pytester
 )
 def test_a_mark_that_makes_no_sense_is_refused_by_name(suite: pytest.Pytester, mark: str, words: str) -> None:
     suite.makepyfile(f"import pytest\n@pytest.mark.quorate({mark})\ndef test_it(cluster): cluster.run(0)")
-    result = ran(suite)
+    result = run_pytest(suite)
     assert result.ret != 0
     assert words in result.stdout.str() + result.stderr.str()
 
@@ -108,7 +108,7 @@ def test_options_that_make_no_sense_are_refused(suite: pytest.Pytester) -> None:
         ("--quorate-seed", "-1", "got '-1', expected one seed: a whole number from 0 on"),
         ("--quorate-seed", "ten", "got 'ten', expected one seed"),
     ):
-        result = ran(suite, f"{option}={value}")
+        result = run_pytest(suite, f"{option}={value}")
         assert result.ret == pytest.ExitCode.USAGE_ERROR
         assert words in result.stderr.str()
 
@@ -117,7 +117,7 @@ def test_the_name_of_a_failure_is_enough_to_repeat_it(suite: pytest.Pytester) ->
     """As it stands in pytest's summary; other tests of the same call keep their seeds."""
     path = suite.makepyfile(FAILS)
     other = suite.makepyfile(test_other=PASSES)
-    result = ran(suite, "-v", f"{path.name}::test_charges[seed=3]", other.name)
+    result = run_pytest(suite, "-v", f"{path.name}::test_charges[seed=3]", other.name)
     result.assert_outcomes(failed=1, passed=2)
     result.stdout.fnmatch_lines(["*test_charges[[]seed=3[]] FAILED*", "*test_draws[[]seed=0[]] PASSED*"])
 
@@ -127,7 +127,7 @@ def test_the_clusters_own_promises_are_checked_within_the_test_unless_told_other
     suite.makepyfile(
         """
         import pytest
-        from quorate.netsim.violation import Violation
+        from quorate.netsim.scenario.violation import Violation
 
         def broken(*args):
             raise Violation("planted", "on purpose")
@@ -142,7 +142,7 @@ def test_the_clusters_own_promises_are_checked_within_the_test_unless_told_other
             cluster._promises.check = broken
         """
     )
-    result = ran(suite)
+    result = run_pytest(suite)
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines(["*Violation: planted: on purpose", "*This seed alone:*test_checked*"])
 
@@ -190,7 +190,7 @@ def test_an_action_that_waits_for_a_misspelt_effect_fails_its_test_and_one_for_n
     """An action that never came to be done would otherwise be a test of nothing, in silence."""
     suite.makeini("[pytest]\naddopts = --strict-markers -p no:cacheprovider")
     suite.makepyfile(WAITS)
-    result = ran(suite)
+    result = run_pytest(suite)
     result.assert_outcomes(passed=2, failed=3, warnings=1)
     result.stdout.fnmatch_lines(
         [
@@ -202,14 +202,14 @@ def test_an_action_that_waits_for_a_misspelt_effect_fails_its_test_and_one_for_n
 
 
 def test_without_pytest_a_misspelt_effect_is_refused_where_the_cluster_ends() -> None:
-    from quorate.testing import Cluster, UnknownEffect
+    from quorate.testing import Cluster, UnknownEffectError
 
     def misspell() -> None:
         with Cluster(seed=1) as cluster:
             cluster.when("chraged", print)
             cluster.effect("charged")
 
-    with pytest.raises(UnknownEffect, match="'charged' was"):
+    with pytest.raises(UnknownEffectError, match="'charged' was"):
         misspell()
 
 
@@ -223,7 +223,7 @@ def test_a_suite_that_asks_for_no_cluster_pays_nothing_for_the_plugin(suite: pyt
             assert not [name for name in sys.modules if name.startswith(engine)]
         """
     )
-    ran(suite).assert_outcomes(passed=1)
+    run_pytest(suite).assert_outcomes(passed=1)
 
 
 def test_importing_the_plugin_without_pytest_says_what_to_do() -> None:

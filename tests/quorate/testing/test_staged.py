@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.errors import TaskFailed
+from quorate.errors import TaskFailedError
 from quorate.testing import Cluster, Effect
 
 
@@ -68,7 +68,7 @@ def test_a_failed_attempt_leaves_nothing_of_what_it_staged(cluster: Cluster) -> 
 
     cluster.register(fail)
     handle = cluster.submit(fail)
-    with pytest.raises(TaskFailed):
+    with pytest.raises(TaskFailedError):
         handle.result()
     assert cluster.value("k") is None
     assert cluster.checkpoints(handle.id) == []
@@ -117,7 +117,7 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
     cluster.register(count)
 
     def kill(effect: Effect) -> None:
-        if effect.facts["n"] == 5:
+        if effect.data["n"] == 5:
             cluster.kill(effect.peer)
         else:
             cluster.when("step", kill)
@@ -128,7 +128,7 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
     (first, at), (second, then) = begun
     assert (first, second) == (0, 5)
     assert at != then
-    assert sorted(effect.facts["n"] for effect in cluster.effects("step")) == list(range(1, 10))
+    assert sorted(effect.data["n"] for effect in cluster.effects("step")) == list(range(1, 10))
 
 
 def test_a_lost_attempt_saves_nothing_more(cluster: Cluster) -> None:
@@ -144,8 +144,8 @@ def test_a_lost_attempt_saves_nothing_more(cluster: Cluster) -> None:
         try:
             while True:
                 context.checkpoint("first")
-                context.bell.wait_until(lambda: False, 0.2)
-        except quorate.context.NotDone as error:
+                context.notifier.wait_until(lambda: False, 0.2)
+        except quorate.context.OperationFailedError as error:
             raised.append(error.reason)
             raise
 

@@ -5,14 +5,14 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorate.aio import AsyncClient
 from quorate.cli import main
-from quorate.client import Client
-from quorate.coordination import gathering
-from quorate.errors import Conflict, NotFound
+from quorate.client.aio import AsyncClient
+from quorate.client.coordination import arrivals
+from quorate.client.sync import Client
+from quorate.errors import ConflictError, NotFoundError
 from tests.node.http.conftest import Site
-from tests.node.http.coordination.test_gatherings import there
-from tests.node.http.coordination.test_locks import comes_true
+from tests.node.http.coordination.test_barriers import wait_for_arrivals
+from tests.node.http.coordination.test_locks import wait_until
 
 
 @pytest.fixture
@@ -35,20 +35,20 @@ async def test_threads_and_tasks_go_on_together_round_after_round(site: Site, cl
 async def test_a_wait_longer_than_a_peer_holds_an_answer_back_is_one_arrival(
     site: Site, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gathering, "WAIT_S", 0.01)
+    monkeypatch.setattr(arrivals, "LONG_POLL_S", 0.01)
     waits = asyncio.create_task(client.barrier("gate", 2).wait())
-    await comes_true(lambda: len(site.peer.called) > 4)
+    await wait_until(lambda: len(site.peer.called) > 4)
     assert (await client.barrier("gate", 2).info()).present == 1
     assert (await client.barrier("gate", 2).wait()).round == (await waits).round
 
 
 async def test_who_gives_up_waiting_breaks_the_round(site: Site, client: AsyncClient) -> None:
     gives_up = asyncio.create_task(client.barrier("gate", 3).wait())
-    await there(site, 1)
+    await wait_for_arrivals(site, 1)
     waits = asyncio.create_task(client.barrier("gate", 3).wait())
-    await there(site, 2)
+    await wait_for_arrivals(site, 2)
     gives_up.cancel()
-    with pytest.raises(Conflict, match="has left") as raised:
+    with pytest.raises(ConflictError, match="has left") as raised:
         await waits
     assert raised.value.kind == "broken"
 
@@ -56,10 +56,10 @@ async def test_who_gives_up_waiting_breaks_the_round(site: Site, client: AsyncCl
 async def test_the_party_of_a_program_that_ends_is_dead(site: Site, client: AsyncClient) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as other:
         dies = asyncio.create_task(other.barrier("gate", 3, party="p").wait())
-        await there(site, 1)
+        await wait_for_arrivals(site, 1)
         waits = asyncio.create_task(client.barrier("gate", 3).wait())
-        await there(site, 2)
-    with pytest.raises(Conflict, match="p has died"):
+        await wait_for_arrivals(site, 2)
+    with pytest.raises(ConflictError, match="p has died"):
         await waits
     dies.cancel()
 
@@ -107,10 +107,10 @@ async def test_a_latch_opens_when_it_has_been_counted_down(site: Site, client: A
 async def test_an_operator_lets_those_pass_who_are_there(site: Site, client: AsyncClient) -> None:
     barrier = client.barrier("gate", 2)
     waits = asyncio.create_task(barrier.wait())
-    await there(site, 1)
-    await client.barrier("gate", 2).release(why="the other is ill")
+    await wait_for_arrivals(site, 1)
+    await client.barrier("gate", 2).release(reason="the other is ill")
     assert (await waits).present == 1
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         await barrier.release()
 
 
@@ -124,7 +124,7 @@ async def test_the_command_line_waits_shows_and_releases(
         return code, capsys.readouterr().out
 
     waits = asyncio.create_task(asyncio.to_thread(main, ["barriers", "wait", "gate", "2", "--party", "a"]))
-    await there(site, 1)
+    await wait_for_arrivals(site, 1)
     assert '"present":1' in (await run("barriers", "list"))[1]
     assert '"party":"a"' in (await run("barriers", "show", "gate"))[1]
     assert (await run("barriers", "release", "gate", "--broken", "--why", "enough"))[0] == 0

@@ -1,6 +1,6 @@
 """A session that is opened under a key is opened once."""
 
-from quorate.consensus.commands import KeepSessions
+from quorate.consensus.protocol.commands import RenewClientSessions
 from tests.node.http.conftest import Site
 
 KEYED = {"Idempotency-Key": "mine"}
@@ -12,7 +12,7 @@ async def test_the_same_key_is_the_same_session_renewed(site: Site) -> None:
     site.peer.called.clear()
     status, again = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
     assert (status, again["id"]) == (201, first["id"])
-    assert KeepSessions((first["id"],)) in site.peer.called
+    assert RenewClientSessions((first["id"],)) in site.peer.called
 
 
 async def test_a_late_copy_of_its_opening_does_not_bring_back_a_session_that_has_ended(site: Site) -> None:

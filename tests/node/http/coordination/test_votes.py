@@ -5,22 +5,22 @@ from typing import Any
 
 import pytest
 
-from quorate.aio import AsyncClient
 from quorate.cli import main
-from quorate.client import Client
-from quorate.errors import Conflict
+from quorate.client.aio import AsyncClient
+from quorate.client.sync import Client
+from quorate.errors import ConflictError
 from tests.node.http.conftest import Site
-from tests.node.http.coordination.test_locks import ask
+from tests.node.http.coordination.test_locks import post
 
 VOTERS = {"a": 1, "b": 1, "c": 1}
 
 
 async def test_the_result_comes_to_all_who_wait_and_to_who_asks_late(site: Site) -> None:
-    status, told = await ask(site, "votes/plan/propose", value={"go": True}, voters=VOTERS)
+    status, told = await post(site, "votes/plan/propose", value={"go": True}, voters=VOTERS)
     assert (status, told["state"], told["quorum"]) == (200, "open", 2)
     waits = asyncio.create_task(site.get("/v1/votes/plan?wait=60"))
-    await ask(site, "votes/plan/cast", voter="a", choice="yes")
-    _, told = await ask(site, "votes/plan/cast", voter="b", choice="yes")
+    await post(site, "votes/plan/cast", voter="a", choice="yes")
+    _, told = await post(site, "votes/plan/cast", voter="b", choice="yes")
     assert (told["state"], told["cast"], told["value"]) == ("accepted", {"a": "yes", "b": "yes"}, {"go": True})
     assert (await waits)[1]["state"] == "accepted"
     assert (await site.get("/v1/votes/plan"))[1]["detail"] == told["detail"]
@@ -28,9 +28,9 @@ async def test_the_result_comes_to_all_who_wait_and_to_who_asks_late(site: Site)
 
 
 async def test_an_operator_does_not_wait_for_the_missing_votes(site: Site) -> None:
-    await ask(site, "votes/plan/propose", value=1, voters=VOTERS, quorum=1, veto=["c"])
-    await ask(site, "votes/plan/cast", voter="a", choice="yes")
-    assert (await ask(site, "votes/plan/close"))[1]["state"] == "accepted"
+    await post(site, "votes/plan/propose", value=1, voters=VOTERS, quorum=1, veto=["c"])
+    await post(site, "votes/plan/cast", voter="a", choice="yes")
+    assert (await post(site, "votes/plan/close"))[1]["state"] == "accepted"
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ async def test_both_clients_propose_vote_and_hear_the_result(site: Site) -> None
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
         await vote.propose({"go": True}, {"a": 3, "b": 1}, rule="weighted")
-        with pytest.raises(Conflict, match="another vote"):
+        with pytest.raises(ConflictError, match="another vote"):
             await vote.propose(2, ["a"])
         with pytest.raises(TimeoutError, match="0 of 2"):
             await vote.result(0)

@@ -1,0 +1,44 @@
+"""CPU-bound Python in every worker thread of every peer: does the cluster keep its leader?"""
+
+import time
+from collections.abc import Iterator
+
+import quorate
+from bench.cases import BenchOptions
+from bench.cluster import IDS, INSTRUMENTED, BenchCluster, wait_until
+from bench.measurement import Measurement
+from bench.probes import monitor_host
+
+THREADS = 16
+START_TIMEOUT_S = 60.0
+
+
+def cpu_bound(run: BenchOptions) -> Iterator[Measurement]:
+    seconds = run.choose(60, 20)
+    with (
+        BenchCluster(run.directory, INSTRUMENTED, ["bench.handlers"]) as cluster,
+        quorate.Client(cluster.urls, timeout=60) as client,
+    ):
+        term = cluster.control("a", "state")["term"]
+        task = {"handler": "bench.hog", "args": {"seconds": seconds + START_TIMEOUT_S}}
+        count = THREADS * len(IDS)
+        handles = client.submit_many([task] * count)
+        wait_until(lambda: _count_running(cluster) == count, START_TIMEOUT_S, f"{count} handlers running")
+        for peer in IDS:
+            cluster.control(peer, "lag")
+        with monitor_host(run.directory) as watching:
+            time.sleep(seconds)
+            told = [cluster.control(peer, "lag") for peer in IDS]
+        changes = max(cluster.control(peer, "state")["term"] for peer in IDS) - term
+        for handle in handles:
+            handle.cancel()
+    machine = watching.host
+    yield Measurement(
+        "hogs", f"{THREADS} CPU-bound threads a peer, {seconds} s: leader changes", changes, "", machine, 0
+    )
+    yield Measurement("hogs", "  loop lag, p99 of the worst peer", max(lag["p99"] for lag in told), "ms", machine)
+    yield Measurement("hogs", "  loop lag, longest", max(lag["max"] for lag in told), "ms", machine)
+
+
+def _count_running(cluster: BenchCluster) -> int:
+    return sum(int(member["running"]) for member in cluster.status("a").get("peers", []))

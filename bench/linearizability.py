@@ -1,0 +1,91 @@
+"""How long the linearizability checker takes: histories of objects that exist, and the same with one answer changed.
+
+    python -m bench.linearizability [--quick]
+
+No cluster and no disk: one thread of Python. `search` is the search alone, where a faster way would decide.
+"""
+
+import random
+import sys
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import msgspec
+
+from quorate.netsim.linearizability import MODELS, HistoryOperation, SearchBudget, SequentialModel, check
+from quorate.netsim.linearizability.budget import BudgetExhaustedError
+from quorate.netsim.linearizability.counterexample import sort_by_call
+from quorate.netsim.linearizability.search import search
+from tests.netsim.linearizability import generators
+
+BUDGET_S = 60.0
+CASES = (
+    ("register", 100_000, 10, 100),
+    ("cas-register", 100_000, 10, 100),
+    ("cas-register, unique values", 100_000, 10, 1),
+    ("cas-register", 100_000, 10, 1),
+    ("register", 100_000, 10, 1),
+    ("lock", 100_000, 10, 1),
+    ("queue", 5_000, 5, 1),
+    ("queue, unique values", 100_000, 5, 1),
+)
+"""What it is (`drawn.KINDS`), operations asked, processes, keys. What the object refuses is not part of a history."""
+
+
+def generate_history(kind: str, count: int, processes: int, keys: int) -> list[HistoryOperation]:
+    """The keys one after the other: they are judged by themselves."""
+    return [
+        msgspec.structs.replace(operation, key=key)
+        for key in range(keys)
+        for operation in generators.valid_history(kind, random.Random(key), count // keys, processes, 0.0)
+    ]
+
+
+def with_stale_result(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
+    """Nine tenths down the history, somebody is told what was true at its beginning (and may be true again)."""
+    stale = next(each for each in operations[20:] if each.f in OPERATIONS_WITH_RESULT and each.result is not None)
+    last = len(operations) * 9 // 10
+    at = next(n for n in range(last, len(operations)) if operations[n].f == stale.f)
+    return [*operations[:at], msgspec.structs.replace(operations[at], result=stale.result), *operations[at + 1 :]]
+
+
+OPERATIONS_WITH_RESULT = ("read", "dequeue", "acquire")
+
+
+def print_timed(label: str, does: Callable[[], str]) -> None:
+    began = time.perf_counter()
+    told = does()
+    print(f"  {label:14} {time.perf_counter() - began:7.2f} s  {told}", flush=True)
+
+
+def run_checker(operations: Sequence[HistoryOperation], model: SequentialModel) -> str:
+    told = check(operations, model, SearchBudget(seconds=BUDGET_S))
+    part = "" if told.counterexample is None else f", shown by {len(told.counterexample.operations)} operations"
+    return told.result + part
+
+
+def run_search(operations: Sequence[HistoryOperation], model: SequentialModel) -> str:
+    needed = sort_by_call(model.prune(operations))
+    try:
+        order = search(needed, model.faster_model(needed) or model, model.initial, SearchBudget(seconds=BUDGET_S)).order
+    except BudgetExhaustedError:
+        return "unknown"
+    return "not linearizable" if order is None else "linearizable"
+
+
+def main() -> None:
+    scale = 10 if "--quick" in sys.argv[1:] else 1
+    for kind, count, processes, keys in CASES:
+        model = MODELS[generators.KINDS[kind][0]]
+        operations = generate_history(kind, count // scale, processes, keys)
+        print(f"{kind}: {len(operations):,} operations, {processes} processes on {keys} keys")
+        print_timed("true", partial(run_checker, operations, model))
+        if keys == 1:
+            print_timed("true, search", partial(run_search, operations, model))
+        changed = with_stale_result(operations)
+        print_timed("one changed", partial(run_checker, changed, model))
+
+
+if __name__ == "__main__":
+    main()

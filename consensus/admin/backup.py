@@ -1,0 +1,160 @@
+"""What a saved cluster contains, after every byte of it was looked at.
+
+Law: the state is built as a peer would build it; a copy that passes can be restored.
+
+A copy of the cluster for whoever asks: a snapshot of now, kept as long as it is read, and the history behind it.
+
+Law: it contains everything that was applied here when it was asked for.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Protocol
+
+import msgspec
+
+from quorate.consensus.fsm import SnapshotRestore, StateMachine
+from quorate.consensus.fsm.snapshot import CorruptStateError
+from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.raft import Raft
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.storage import backup_format
+from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
+from quorate.scheduling.model.task import Task
+
+
+class BackupContents(msgspec.Struct, frozen=True):
+    header: backup_format.BackupHeader
+    snapshot: SnapshotHeader
+    machine: StateMachine
+    ended_tasks: int
+    """That history knows of, at the moment of the copy."""
+
+    @property
+    def live_tasks(self) -> int:
+        return len(self.machine.tasks)
+
+    @property
+    def schedules(self) -> int:
+        return len(self.machine.schedules.records)
+
+
+def verify_backup(file: backup_format.Readable) -> BackupContents:
+    """Raises BadCopy."""
+    header: backup_format.BackupHeader | None = None
+    parser, restore, ends = SnapshotParser(), SnapshotRestore(), []
+    try:
+        for part in backup_format.read(file):
+            if isinstance(part, backup_format.BackupHeader):
+                header = part
+            elif isinstance(part, backup_format.BackupState):
+                for chunk in parser.feed(part.data):
+                    restore.feed(chunk)
+            else:
+                ends += [row.end_seq for row in part.rows]
+        snapshot, machine = parser.finish(), restore.finish()
+    except (InvalidSnapshotError, CorruptStateError) as bad:
+        raise backup_format.InvalidBackupError(f"its state: {bad}") from bad
+    if header is None:
+        raise backup_format.InvalidBackupError("it says nothing of itself")
+    return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in ends))
+
+
+MAX_OPEN_BACKUPS = 4
+"""Copies that may be waited for or read at once."""
+SLICE_BYTES = 256 * 1024
+
+
+class Surroundings(Protocol):
+    """What this needs of its peer."""
+
+    ticker: Ticker
+    settings: PeerSettings
+    ports: Ports
+    machine: StateMachine
+    raft: Raft
+
+    def now(self) -> float: ...
+
+
+class BackupStream:
+    """To be read once, and closed."""
+
+    def __init__(self, peer: Surroundings, index: int, size: int, close: Callable[[], None]) -> None:
+        self._peer = peer
+        self._name = snapshot_name(index)
+        settings, wall_ms = peer.settings, peer.ports.clock.wall_ms()
+        self.header = backup_format.BackupHeader(
+            backup_format.VERSION, settings.version, settings.cluster, settings.me, wall_ms, index, size
+        )
+        self._close = close
+
+    def close(self) -> None:
+        """The snapshot is needed here no more."""
+        self._close()
+
+    def chunks(self) -> Iterator[bytes]:
+        """The bytes of the file. Raises OSError."""
+        return backup_format.write(self.header, self._state(), self._history())
+
+    def _state(self) -> Iterator[bytes]:
+        for offset in range(0, self.header.state_bytes, SLICE_BYTES):
+            size = min(SLICE_BYTES, self.header.state_bytes - offset)
+            yield self._peer.ports.disk.read_at(self._name, offset, size)
+
+    def _history(self) -> Iterator[Sequence[Task]]:
+        """Also of what ended since the snapshot: whoever restores it leaves that out."""
+        last, upto = self._peer.machine.history_floor()[0], self._peer.machine.end_seq
+        while rows := self._peer.ports.history.rows_between(last, upto, SLICE_BYTES):
+            yield rows
+            last = rows[-1].end_seq
+
+
+BackupCallback = Callable[[BackupStream | None], None]
+
+
+class BackupService:
+    def __init__(self, peer: Surroundings) -> None:
+        self._peer = peer
+        self._pending: list[tuple[int, float, BackupCallback]] = []
+        """Index that must be in it, deadline, and whom to tell."""
+        self._open = 0
+
+    def request(self, deadline: float, reply: BackupCallback) -> None:
+        """None: too many are open, or it was not ready by then."""
+        if len(self._pending) + self._open >= MAX_OPEN_BACKUPS:
+            reply(None)
+            return
+        self._pending.append((self._peer.raft.applied_index, deadline, reply))
+        self._peer.ticker.request_tick()
+
+    def step(self, now: float) -> None:
+        if not self._pending:
+            return
+        self._peer.ticker.request_tick()
+        index, _, size = self._peer.raft.newest_snapshot
+        waiting = []
+        for wish in self._pending:
+            wanted, deadline, reply = wish
+            if index >= wanted:
+                reply(self._open_stream(index, size))
+            elif now >= deadline:
+                reply(None)
+            else:
+                waiting.append(wish)
+        self._pending = waiting
+        if waiting and not self._peer.raft.taking_snapshot:
+            self._peer.raft.snapshot_now()
+
+    def _open_stream(self, index: int, size: int) -> BackupStream:
+        release = self._peer.raft.hold_snapshot(index)
+        self._open += 1
+
+        def close() -> None:
+            self._open -= 1
+            release()
+
+        return BackupStream(self._peer, index, size, close)
+
+    def wake_at(self) -> float:
+        return min([deadline for _, deadline, _ in self._pending]) if self._pending else float("inf")

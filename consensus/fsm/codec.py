@@ -1,0 +1,64 @@
+"""What the bytes of an entry say.
+
+Law: bytes that are no entry, no operation or no command of this version are passed over or refused, never raised about.
+"""
+
+from collections.abc import Callable
+from itertools import chain
+
+import msgspec
+
+from quorate.consensus.fsm.store.msgpack_depth import is_shallow
+from quorate.consensus.protocol.commands import Command, LogEntry, Op
+from quorate.scheduling.model.task import HlcTimestamp, Ms
+
+
+class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """An `Entry` with its operations decoded."""
+
+    elapsed: Ms
+    stamp: HlcTimestamp
+    fresh: bool
+    ops: list[Op]
+
+
+_decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
+_decode_entry = msgspec.msgpack.Decoder(LogEntry).decode
+_decode_op = msgspec.msgpack.Decoder(Op).decode
+_decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
+_DECODE_ERRORS = (msgspec.MsgspecError, ValueError)
+"""What decoding raises on bytes that are not what they should be (invalid UTF-8: ValueError)."""
+
+
+def read_command(data: bytes) -> Command | None:
+    try:
+        return _decode_command(data)
+    except _DECODE_ERRORS:
+        return None
+
+
+def read_entry(entry: bytes) -> DecodedEntry | None:
+    """Without those of its operations that are none; None: no entry at all."""
+    try:
+        return _decode_batch(entry)
+    except _DECODE_ERRORS:
+        return _read_valid_ops(entry)
+
+
+def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
+    if not is_shallow(entry):
+        return None
+    try:
+        loose = _decode_entry(entry)
+    except _DECODE_ERRORS:
+        return None
+    return DecodedEntry(
+        loose.elapsed, loose.stamp, loose.first_of_term, list(chain.from_iterable(map(_read_op, loose.ops)))
+    )
+
+
+def _read_op(raw: msgspec.Raw) -> list[Op]:
+    try:
+        return [_decode_op(raw)]
+    except _DECODE_ERRORS:
+        return []

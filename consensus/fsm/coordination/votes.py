@@ -1,0 +1,135 @@
+"""Votes: named voters accept or reject a value.
+
+Laws: a voter votes once. A decision is made once, as early as nothing could change it and at the latest when time is
+over; it is told to whoever asks later until it is forgotten.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
+from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
+from quorate.consensus.protocol.events import BarrierEvent
+from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_quorum
+
+MAX_VOTES = 10_000
+
+
+def propose(store: Store, command: OpenVote) -> Applied:
+    now = store.now
+    until = now.elapsed + command.timeout_ms
+    vote = VoteRecord(
+        0, command.namespace, command.name, command.value, command.voters, command.rule, command.quorum,
+        command.retention_ms, until, now.stamp, command.principal,
+    )  # fmt: skip
+    total = vote.tally.total
+    vote.quorum = vote.quorum or default_quorum(vote.rule, total)
+    known = _find(store, command.namespace, command.name)
+    if known is not None:
+        is_same = all(getattr(known, field) == getattr(vote, field) for field in ("value", "voters", "rule", "quorum"))
+        detail = f"another vote has the name {quoted(vote.name)}; it is {known.state}, and remembered for a while"
+        return result_of(known) if is_same else Refused("exists", detail, "name")
+    if len({voter.name for voter in vote.voters}) < len(vote.voters):
+        return Refused("malformed", "expected each voter once", "voters")
+    if vote.quorum > total:
+        return Refused(
+            "malformed", f"a quorum of {vote.quorum} is more than all voters have together, {total}", "quorum"
+        )
+    if len(store.votes.records) >= MAX_VOTES:
+        return Refused("too_many_votes", f"there are {MAX_VOTES:,} votes already")
+    if store.live_bytes + vote.size > store.bounds.live_bytes:
+        return Refused("too_many_bytes", f"it would be over the limit of {store.bounds.live_bytes} bytes", "value")
+    now.tickets += 1
+    vote.number = now.tickets
+    store.votes.put(vote.number, vote)
+    store.attach_vote(vote)
+    return result_of(vote)
+
+
+def cast(store: Store, command: CastVote) -> Applied:
+    vote = _find(store, command.namespace, command.name)
+    if vote is None:
+        return _not_found(command.name)
+    voter = next((one for one in vote.voters if one.name == command.voter), None)
+    if voter is None:
+        return Refused("no_voter", f"{quoted(command.voter)} is not among the voters of {quoted(vote.name)}", "voter")
+    before = vote.cast.get(voter.name)
+    if before is not None:
+        if before == command.choice:
+            return result_of(vote)
+        return Refused("voted", f"{quoted(voter.name)} has voted {before} already", "choice")
+    if vote.state != OPEN:
+        return Refused("decided", f"it was {vote.state} before {quoted(voter.name)} voted", "name")
+    store.votes.touch(vote.number)
+    vote.cast = {**vote.cast, voter.name: command.choice}
+    if voter.may_veto and command.choice == "no":
+        _decide(store, vote, "rejected", f"{voter.name} has a veto")
+    else:
+        _decide_if_clear(store, vote, is_over=False)
+    return result_of(vote)
+
+
+def close(store: Store, command: CloseVote) -> Applied:
+    vote = _find(store, command.namespace, command.name)
+    if vote is None:
+        return _not_found(command.name)
+    if vote.state == OPEN:
+        _decide_if_clear(store, vote, is_over=True)
+    return result_of(vote)
+
+
+def result_of(vote: VoteRecord) -> Done:
+    return Done([str(vote.number), vote.state, vote.detail])
+
+
+def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
+    tally = vote.tally
+    decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
+    if decision is None:
+        return
+    detail = f"{tally.yes} for, {tally.no} against, {tally.abstained} abstained, of {tally.total}"
+    if decision == "undecided":
+        detail += f"; {vote.quorum} had to vote"
+    _decide(store, vote, decision, detail)
+
+
+def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: str) -> None:
+    store.votes.touch(vote.number)
+    store.vote_index.remove(vote)
+    vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
+    store.vote_index.add(vote)
+    store.events.append(
+        BarrierEvent(
+            decision, "vote", vote.namespace, vote.name, vote.number, len(vote.cast), len(vote.voters), detail,
+            store.now.stamp,
+        )
+    )  # fmt: skip
+
+
+def expire_one(store: Store) -> bool:
+    """As derived work: a vote whose time is over, or one that was told long enough."""
+    ending = store.vote_index.timers.head
+    if not ending or ending[0][0] > store.now.elapsed:
+        return False
+    vote = store.votes.records[ending[0][1]]
+    if vote.state == OPEN:
+        _decide_if_clear(store, vote, is_over=True)
+    else:
+        store.detach_vote(vote)
+        store.votes.drop(vote.number)
+    return True
+
+
+def _find(store: Store, namespace: str, name: str) -> VoteRecord | None:
+    number = store.vote_index.by_address.get(("vote", namespace, name))
+    return None if number is None else store.votes.records[number]
+
+
+def _not_found(name: str) -> Refused:
+    return Refused("not_found", f"there is no vote {quoted(name)} (any more)", "name")
+
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {OpenVote: propose, CastVote: cast, CloseVote: close}

@@ -1,0 +1,114 @@
+"""The commands about order, and who applies them.
+
+Each command and what carries it out.
+
+Law: total. A command is carried out or refused, and a refusal changes nothing.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.coordination import barriers, limiters, locks, votes
+from quorate.consensus.fsm.idempotency import apply_once
+from quorate.consensus.fsm.queries import kv
+from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
+from quorate.consensus.fsm.reconciliation.upload import reconcile
+from quorate.consensus.fsm.resources import breakers, configs, join_tokens, rollouts
+from quorate.consensus.fsm.resources.namespaces import set_namespace
+from quorate.consensus.fsm.resources.pauses import pause, resume
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import attempts, groups, leases, submit, work_queues
+from quorate.consensus.fsm.tasks.actions import purge, set_priority
+from quorate.consensus.fsm.tasks.schedules import APPLY as SCHEDULES
+from quorate.consensus.protocol.commands import (
+    Applied,
+    Cancel,
+    Claim,
+    CloseSession,
+    Done,
+    Finish,
+    IdempotentCommand,
+    MakeReady,
+    OpenSession,
+    PurgeTasks,
+    RaiseLevel,
+    Reconcile,
+    Refused,
+    RenewSession,
+    ResetBreaker,
+    ResolveConflict,
+    RetryTask,
+    SetLimits,
+    Submit,
+)
+from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
+
+_ORDER_COMMANDS: dict[type, Callable[[Store, Any], Applied]] = {
+    SetNamespace: set_namespace,
+    Pause: pause,
+    Resume: resume,
+    SetPriority: set_priority,
+}
+
+
+MALFORMED = Refused("malformed", "not a command of this version")
+"""Without the decoder's own words: they are part of the state, and must not change with its version."""
+
+
+def configure(store: Store, command: SetLimits) -> Applied:
+    store.limits.put("", command.limits)
+    store.bounds = command.limits
+    return Done()
+
+
+def raise_level(store: Store, command: RaiseLevel) -> Applied:
+    store.now.level = max(store.now.level, command.to)
+    return Done([str(store.now.level)])
+
+
+def apply_command(store: Store, data: bytes) -> Applied:
+    """An encoded command."""
+    command = read_command(data)
+    return MALFORMED if command is None else APPLY[type(command)](store, command)
+
+
+def _apply_idempotent(store: Store, asked: IdempotentCommand) -> Applied:
+    def inner(data: bytes) -> Applied:
+        command = read_command(data)
+        is_none = command is None or isinstance(command, IdempotentCommand)
+        return MALFORMED if is_none else APPLY[type(command)](store, command)
+
+    return apply_once(store, asked, inner)
+
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {
+    Submit: submit.submit,
+    Claim: attempts.claim,
+    Finish: attempts.finish,
+    Cancel: attempts.cancel,
+    MakeReady: attempts.release,
+    RetryTask: submit.retry,
+    OpenSession: leases.open_session,
+    RenewSession: leases.renew,
+    CloseSession: leases.close,
+    SetLimits: configure,
+    RaiseLevel: raise_level,
+    IdempotentCommand: _apply_idempotent,
+    **SCHEDULES,
+    ResetBreaker: breakers.reset,
+    **kv.APPLY,
+    **_ORDER_COMMANDS,
+    **groups.APPLY,
+    **work_queues.APPLY,
+    **configs.APPLY,
+    **locks.APPLY,
+    **limiters.APPLY,
+    **barriers.APPLY,
+    **votes.APPLY,
+    **join_tokens.APPLY,
+    **rollouts.APPLY,
+    PurgeTasks: purge,
+    Reconcile: reconcile,
+    ResolveConflict: resolve,
+}

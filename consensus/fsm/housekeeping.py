@@ -1,0 +1,213 @@
+"""Work that nobody asked for in this entry: what time and the ends of other tasks bring about.
+
+Law: at most `BUDGET` units in one entry, in a fixed order; what is left is found again in the next entry, because it
+follows from the state.
+"""
+
+from collections.abc import Callable, Iterable
+from itertools import compress
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from quorate.consensus.fsm.coordination.barriers import expire_one_barrier
+from quorate.consensus.fsm.coordination.limiters import expire_one as forget_limiter
+from quorate.consensus.fsm.coordination.limiters import next_expiry as first_limiter_to_forget
+from quorate.consensus.fsm.coordination.locks import end_one_lock_delay as wake_resting_one
+from quorate.consensus.fsm.coordination.locks import expire_one_break as forget_break_of_one
+from quorate.consensus.fsm.coordination.locks import time_out_one as give_up_waiting_one
+from quorate.consensus.fsm.coordination.sessions import expire_one as expire_client
+from quorate.consensus.fsm.coordination.sessions import remove_one_orphan
+from quorate.consensus.fsm.coordination.votes import expire_one as decide_or_forget_vote
+from quorate.consensus.fsm.coordination.wait_queues import grant_one
+from quorate.consensus.fsm.idempotency import expire_one as forget_command_of_one
+from quorate.consensus.fsm.idempotency import next_record_expiry
+from quorate.consensus.fsm.reconciliation.conflict_policies import advance_one as follow_conflict
+from quorate.consensus.fsm.reconciliation.conflicts import expire_one as forget_conflict
+from quorate.consensus.fsm.reconciliation.conflicts import next_expiry as first_conflict_to_forget
+from quorate.consensus.fsm.reconciliation.episodes import expire_one as forget_branch
+from quorate.consensus.fsm.reconciliation.episodes import next_expiry as first_branch_to_forget
+from quorate.consensus.fsm.records.sort_keys import SEQ_BITS
+from quorate.consensus.fsm.resources.breakers import advance_one_breaker
+from quorate.consensus.fsm.resources.kv import expire_one as expire_value
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.timers import due_seq
+from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoint
+from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_one_total_timeout
+from quorate.consensus.fsm.tasks.dependencies import notify_one
+from quorate.consensus.fsm.tasks.failures import time_out
+from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
+from quorate.consensus.fsm.tasks.groups import purge_one as forget_group_of_one
+from quorate.consensus.fsm.tasks.leases import expire_one, first_to_expire
+from quorate.consensus.fsm.tasks.schedules import release_one
+from quorate.consensus.fsm.tasks.tombstones import drop, is_unused, next_expiry
+from quorate.consensus.fsm.tasks.transitions import make_ready
+
+BUDGET = 1_000
+FOREVER = 1 << 62
+
+NextDue = Callable[[Store, Any], int | None]
+"""(state, line that is not empty) -> elapsed ms at which the first that stands there is due. 0: now; None: at none."""
+
+
+class Housekeeper:
+    """`do` it at the end of every entry; `next_due` says when there will be some though nobody asks for anything."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._steps = [part.step for part in JOBS]
+        self._queues = [attrgetter(part.queue)(store) for part in JOBS]
+        """Nearly all are empty in nearly every entry, which is found out without a call."""
+        self._jobs = [(part.next_due, line) for part, line in zip(JOBS, self._queues, strict=True)]
+        self._tracked = [one for part, one in zip(JOBS, self._jobs, strict=True) if part.queue in TRACKED_QUEUES]
+        self._untracked = [
+            line for part, line in zip(JOBS, self._queues, strict=True) if part.queue not in TRACKED_QUEUES
+        ]
+
+    def run(self) -> None:
+        """What is due. First what gives work back, then what releases it, last the tidying."""
+        store, timers = self._store, self._store.timers
+        is_quiet = store.now.elapsed < timers.quiet_until
+        if is_quiet and not any(self._untracked):
+            return
+        left = BUDGET
+        if not is_quiet:
+            while left and (cost := expire_one(store, left)):
+                left -= cost
+        for step in compress(self._steps, self._queues):
+            while left and step(store):
+                left -= 1
+        if not is_quiet:
+            first = self._earliest_due(self._tracked)
+            timers.quiet_until = FOREVER if first is None else first
+
+    def next_due(self) -> tuple[int | None, int | None]:
+        """The earliest elapsed ms, and the earliest wall ms, at which there is work; elapsed 0 when it waits
+        already."""
+        timers = self._store.timers
+        by_wall = [line.head[0] >> SEQ_BITS for line in (timers.starts, timers.deadlines) if line.head]
+        return self._earliest_due(compress(self._jobs, self._queues)), min(by_wall, default=None)
+
+    def _earliest_due(self, parts: Iterable[tuple[NextDue, Any]]) -> int | None:
+        """Elapsed ms at which one of these is due, or a session ends."""
+        store = self._store
+        times = [time for first, line in parts if line and (time := first(store, line)) is not None]
+        session = first_to_expire(store)
+        if session is not None:
+            times.append(session.expires_elapsed)
+        return min(times, default=None)
+
+
+def _time_out_one(store: Store) -> bool:
+    seq = due_seq(store.timers.attempts, store.now.elapsed)
+    if seq is None:
+        return False
+    time_out(store, store.by_seq[seq])
+    return True
+
+
+def _wake_one(store: Store) -> bool:
+    return store.throttle_index.wake_one(store.now.elapsed)
+
+
+def _retry_one(store: Store) -> bool:
+    seq = due_seq(store.timers.retries, store.now.elapsed)
+    if seq is None:
+        return False
+    make_ready(store, store.by_seq[seq])
+    return True
+
+
+def _start_one(store: Store) -> bool:
+    seq = due_seq(store.timers.starts, store.wall_ms)
+    if seq is None:
+        return False
+    make_ready(store, store.by_seq[seq])
+    return True
+
+
+def _expire_one_tombstone(store: Store) -> bool:
+    """The next stub whose time has passed and that nothing keeps. Those that are kept go when the last reason does."""
+    ageing, elapsed = store.tombstone_expiry, store.now.elapsed
+    while ageing and ageing[0][0] <= elapsed:
+        _, ended, end_seq = ageing.popleft()
+        stub = store.tombstones.records.get(ended)
+        if stub is not None and stub.end_seq == end_seq and is_unused(store, stub):
+            drop(store, stub)
+            return True
+    return False
+
+
+def _due_from_tuple(_store: Store, line: Any) -> int:
+    """Sorted, the time first."""
+    time: int = line[0][0]
+    return time
+
+
+def _due_from_packed(_store: Store, line: Any) -> int:
+    """Sorted, time and `seq` in one number."""
+    number: int = line[0]
+    return number >> SEQ_BITS
+
+
+def _due_now(_store: Store, _line: Any) -> int:
+    return 0
+
+
+def _due_by_wall_clock(_store: Store, _line: Any) -> None:
+    """Not by elapsed time."""
+
+
+def _due_from(first: Callable[[Store], int | None]) -> NextDue:
+    return lambda store, _line: first(store)
+
+
+class HousekeepingJob(NamedTuple):
+    """One kind of derived work."""
+
+    queue: str
+    """Where it waits in the state: while that is empty, there is none."""
+    next_due: NextDue
+    step: Callable[[Store], bool]
+    """One unit of it. False: nothing is due."""
+
+
+JOBS: tuple[HousekeepingJob, ...] = (
+    HousekeepingJob("timers.attempts.head", _due_from_packed, _time_out_one),
+    HousekeepingJob("timers.totals.head", _due_from_packed, enforce_one_total_timeout),
+    HousekeepingJob("timers.deadlines.head", _due_by_wall_clock, enforce_one_deadline),
+    HousekeepingJob("notify_queue", _due_now, notify_one),
+    HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
+    HousekeepingJob("group_index.due.head", _due_now, advance_one),
+    HousekeepingJob("conflict_index.due.head", _due_now, follow_conflict),
+    HousekeepingJob("lock_index.expiring.head", _due_from_tuple, expire_client),
+    HousekeepingJob("lock_index.orphans.head", _due_now, remove_one_orphan),
+    HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, give_up_waiting_one),
+    HousekeepingJob("barrier_index.timers.head", _due_from_tuple, expire_one_barrier),
+    HousekeepingJob("vote_index.timers.head", _due_from_tuple, decide_or_forget_vote),
+    HousekeepingJob("lock_index.lock_delays.head", _due_from_tuple, wake_resting_one),
+    HousekeepingJob("lock_index.grantable.head", _due_now, grant_one),
+    HousekeepingJob("value_index.expiring.head", _due_from_tuple, expire_value),
+    HousekeepingJob("value_index.orphans.head", _due_now, expire_value),
+    HousekeepingJob("throttle_index.timers.head", _due_from_tuple, _wake_one),
+    HousekeepingJob("timers.retries.head", _due_from_packed, _retry_one),
+    HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),
+    HousekeepingJob("tombstone_expiry", _due_from(next_expiry), _expire_one_tombstone),
+    HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint),
+    HousekeepingJob("group_index.ended.head", _due_from(next_purge), forget_group_of_one),
+    HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
+    HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, forget_break_of_one),
+    HousekeepingJob("idempotency_expiry", _due_from(next_record_expiry), forget_command_of_one),
+    HousekeepingJob("limiter_expiry.head", _due_from(first_limiter_to_forget), forget_limiter),
+    HousekeepingJob("conflict_index.settled.head", _due_from(first_conflict_to_forget), forget_conflict),
+    HousekeepingJob("conflict_index.closed_episodes.head", _due_from(first_branch_to_forget), forget_branch),
+)
+TRACKED_QUEUES = frozenset(
+    (
+        "timers.attempts.head",
+        "timers.retries.head",
+        "timers.totals.head",
+        "tombstone_expiry",
+        "breaker_index.timers.head",
+    )
+)
+"""Who adds something there tells `Timers.expect`; with the sessions these are what `quiet_until` speaks of."""

@@ -1,0 +1,69 @@
+"""What was told of commands that came with a key of their own.
+
+Law: while it is remembered, a command is carried out once however often it comes, whichever peer it comes to. Only what
+was done is remembered, for `KEPT_MS` at least unless there are too many.
+"""
+
+from collections.abc import Callable
+from hashlib import blake2b
+
+import msgspec
+
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.records.core import IdempotencyRecord
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, Refused, RetryTask
+from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
+from quorate.consensus.protocol.levels import Since
+
+RETENTION_MS = 3_600_000
+MAX_RECORDS = 100_000
+DIGEST_BYTES = 16
+
+
+def apply_once(store: Store, command: IdempotentCommand, carry_out: Callable[[bytes], Applied]) -> Applied:
+    digest = blake2b(_without_lookup(store, command.command), digest_size=DIGEST_BYTES).digest()
+    known = store.idempotency.records.get(command.key)
+    if known is not None:
+        if known.digest == digest:
+            return known.result
+        return Refused("key_reused", "this key was used for something else", "Idempotency-Key")
+    outcome = carry_out(command.command)
+    if isinstance(outcome, Done):
+        _store_result(store, command.key, digest, outcome)
+    return outcome
+
+
+def _without_lookup(store: Store, data: bytes) -> bytes:
+    """The command, without what was looked up for it: that may differ the second time."""
+    if store.level < Since.ONE_WISH_IS_ONE:
+        return data
+    command = read_command(data)
+    return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
+
+
+def _store_result(store: Store, key: str, digest: bytes, told: Done) -> None:
+    if len(store.idempotency.records) >= MAX_RECORDS:
+        _drop_oldest(store)
+    store.now.idempotency_seq += 1
+    record = IdempotencyRecord(key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, told)
+    store.idempotency.put(key, record)
+    store.attach_idempotency_record(record)
+
+
+def expire_one(store: Store) -> bool:
+    due = next_record_expiry(store)
+    if due is None or due > store.now.elapsed:
+        return False
+    _drop_oldest(store)
+    return True
+
+
+def next_record_expiry(store: Store) -> int | None:
+    """Elapsed ms."""
+    return store.idempotency_expiry[0][1] if store.idempotency_expiry else None
+
+
+def _drop_oldest(store: Store) -> None:
+    _, _, key = store.idempotency_expiry.popleft()
+    store.idempotency.drop(key)

@@ -1,0 +1,60 @@
+"""What is kept for users beside their tasks, for reading: values and checkpoints.
+
+Law: nothing here changes anything; whoever reads treats the records as read-only.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
+from quorate.consensus.fsm.records.kv import KvRecord
+from quorate.consensus.fsm.resources import kv
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import checkpoint_retention, checkpoints
+from quorate.consensus.protocol.commands import (
+    Applied,
+    ChangeValue,
+    RejectCheckpoint,
+    RestoreCheckpoint,
+    SaveCheckpoint,
+)
+from quorate.scheduling.model.effects import SavedCheckpoint
+from quorate.scheduling.model.task import TaskId
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {
+    ChangeValue: kv.change,
+    SaveCheckpoint: checkpoints.save,
+    RejectCheckpoint: checkpoints.reject,
+    RestoreCheckpoint: checkpoints.restore_from,
+}
+
+
+class KvQueries:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def value(self, namespace: str, key: str) -> KvRecord | None:
+        return self._store.values.records.get((namespace, key))
+
+    def values(self, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
+        """In the order of their keys."""
+        return kv.select(self._store, namespace, prefix, after, limit)
+
+    @property
+    def value_count(self) -> int:
+        return len(self._store.values.records)
+
+    @property
+    def value_bytes(self) -> int:
+        return self._store.value_index.size
+
+    def checkpoints(self, task: TaskId) -> TaskCheckpoints | None:
+        return self._store.checkpoints.records.get(task)
+
+    @property
+    def checkpoint_bytes(self) -> int:
+        return self._store.checkpoint_index.size
+
+    def resume_candidates(self, task: TaskId) -> tuple[SavedCheckpoint, ...]:
+        """What the next attempt may begin from, the best first."""
+        return checkpoint_retention.resume_candidates(self._store, task)

@@ -1,0 +1,63 @@
+"""Named configurations in the state.
+
+Law: what names a configuration is accepted only with its current version, and only while it is active.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
+from quorate.scheduling.model.configs import CONFIGS_MAX, NAME_CHARS_MAX, TaskConfigRecord
+from quorate.scheduling.model.task import NewTask
+
+
+def put(store: Store, command: PutConfig) -> Applied:
+    known = store.configs.records.get(command.name)
+    version = known.version if known is not None else 0
+    if command.expect is not None and command.expect != version:
+        return Refused("version_mismatch", f"configuration {quoted(command.name)} has version {version}", "expect")
+    if not 0 < len(command.name) <= NAME_CHARS_MAX:
+        return Refused("malformed", f"the name of a configuration has 1 to {NAME_CHARS_MAX} characters", "name")
+    if known is None and len(store.configs.records) >= CONFIGS_MAX:
+        return Refused("too_many_configurations", f"there are {CONFIGS_MAX:,} already; delete some", "name")
+    if known is not None and known.config == command.config:
+        return Done([str(version)])  # asked again: nothing changes
+    now = store.now
+    record = TaskConfigRecord(command.name, max(now.index, version + 1), command.config, now.stamp, command.principal)
+    store.configs.put(command.name, record)
+    return Done([str(record.version)])
+
+
+def drop(store: Store, command: DeleteConfig) -> Applied:
+    if command.name not in store.configs.records:
+        return Refused("not_found", f"there is no configuration {quoted(command.name)}")
+    store.configs.drop(command.name)
+    return Done()
+
+
+def validate_task_configs(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
+    """Whether each that names a configuration was made with what it says now."""
+    for task in tasks:
+        if task.options is not None and task.options.config:
+            refused = validate_config_reference(store, task.options.config)
+            if refused is not None:
+                return refused
+    return None
+
+
+def validate_config_reference(store: Store, reference: str) -> Refused | None:
+    name, _, version = reference.rpartition("@")
+    known = store.configs.records.get(name)
+    if known is None:
+        return Refused("unknown_config", f"there is no configuration {quoted(name)}", "config")
+    if str(known.version) != version:
+        return Refused("stale_config", f"configuration {quoted(name)} has changed meanwhile; ask again", "config")
+    if not known.config.active:
+        return Refused("inactive_config", f"configuration {quoted(name)} is not active", "config")
+    return None
+
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {PutConfig: put, DeleteConfig: drop}

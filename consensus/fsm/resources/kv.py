@@ -1,0 +1,193 @@
+"""Kept values: small pieces of state by (namespace, key), changed by attempts and by whoever asks.
+
+Laws: every change gives the value a version greater than any before in the cluster, so a version names one content for
+ever, deleted and written again included. Changes that belong together are examined first and applied all or none; what
+they expect is compared with how it stood before the first of them.
+"""
+
+import msgspec
+
+from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
+from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
+from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused
+from quorate.consensus.protocol.events import ValueEvent
+from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
+
+Change = PutValue | DeleteValue | IncrementValue
+MAX_EVENT_BYTES = 4_096
+"""A larger value is not told with the event of its change: whoever watches reads it."""
+
+
+class KvChanges(msgspec.Struct):
+    """Changes that were examined and can all be made."""
+
+    versions: int = 0
+    """So many new contents, the ones that are replaced at once among them."""
+    after: dict[ValueKey, KvRecord | None] = {}
+    """What each key will hold."""
+
+
+def change(store: Store, command: ChangeValue) -> Applied:
+    changes = plan_changes(store, [command.change])
+    if isinstance(changes, Refused):
+        return changes
+    apply_changes(store, changes, "", command.principal)
+    record = store.values.records.get(_key(command.change))
+    if record is None:
+        return Done([""])
+    counted = [record.value.decode()] if isinstance(command.change, IncrementValue) else []
+    return Done([str(record.version), *counted])
+
+
+def plan_changes(store: Store, wanted: list[Change]) -> KvChanges | Refused:
+    """Whether all of these can be made; changes nothing."""
+    changes = KvChanges()
+    for one in wanted:
+        key = _key(one)
+        old = changes.after[key] if key in changes.after else store.values.records.get(key)
+        new = _check_version(store, one) or _new_record(store, changes, old, one)
+        if isinstance(new, Refused):
+            return new
+        changes.after[key] = new
+    return _check_limits(store, changes) or changes
+
+
+def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -> None:
+    """Make what was examined, as the work of a task ("": of no task) and a principal."""
+    store.now.version += changes.versions
+    for key, new in changes.after.items():
+        old = store.values.records.get(key)
+        if old is not None:
+            store.value_index.remove(old)
+        if new is not None:
+            new.task, new.principal = task, principal
+            store.values.put(key, new)
+            index_value(store, new)
+            _emit(store, "put", new)
+        elif old is not None:
+            store.values.drop(key)
+            _emit(store, "deleted", old)
+        if old is not None and old.session:
+            drop_session_if_drained(store, old.session)
+
+
+def index_value(store: Store, value: KvRecord) -> None:
+    """A new one, or one of a snapshot. What is counted up keeps its session, even one that has ended."""
+    store.value_index.add(value)
+    if value.session and not is_alive(store, value.session):
+        store.value_index.orphans.add(value.address)
+
+
+def expire_one(store: Store) -> bool:
+    """One whose time is over, or whose session has ended."""
+    index = store.value_index
+    expiring, orphans = index.expiring.head, index.orphans.head
+    if expiring and expiring[0][0] <= store.now.elapsed:
+        key = expiring[0][1]
+    elif orphans:
+        key = orphans[0]
+    else:
+        return False
+    old = store.values.drop(key)
+    index.remove(old)
+    _emit(store, "expired", old)
+    if old.session:
+        drop_session_if_drained(store, old.session)
+    return True
+
+
+def _key(change: Change) -> ValueKey:
+    return change.namespace, change.key
+
+
+def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: Change) -> KvRecord | Refused | None:
+    """What the key will hold."""
+    if isinstance(change, DeleteValue):
+        return None
+    if isinstance(change, IncrementValue):
+        new = _increment(old, change)
+    else:
+        new = _put(store, change)
+    if isinstance(new, Refused):
+        return new
+    changes.versions += 1
+    new.version, new.stamp = store.now.version + changes.versions, store.now.stamp
+    if old is not None and new.keep_versions:
+        new.previous = (PreviousVersion(old.version, old.stamp, old.value), *old.previous)[: new.keep_versions]
+    return new
+
+
+def _put(store: Store, change: PutValue) -> KvRecord | Refused:
+    limit = store.bounds.value_bytes
+    if len(change.value) > limit:
+        key, namespace = quoted(change.key), quoted(change.namespace)
+        detail = f"the value {key} of namespace {namespace} has {len(change.value)} bytes, at most {limit}"
+        return Refused("value_too_large", detail, "value")
+    if change.session and not is_alive(store, change.session):
+        return Refused("no_session", f"there is no session {change.session} (any more)", "session")
+    until = store.now.elapsed + change.ttl_ms if change.ttl_ms else 0
+    return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session, change.keep_versions)
+
+
+def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord | Refused:
+    number = _number_in(old)
+    if number is None:
+        return Refused("not_a_number", f"what is kept under {quoted(change.key)} is no whole number", "key")
+    number += change.delta
+    if abs(number) > COUNTER_MAX:
+        return Refused(
+            "out_of_range", f"{quoted(change.key)} would be {number}, beyond what JSON can tell exactly", "delta"
+        )
+    if old is None:
+        return KvRecord(*_key(change), b"%d" % number, 0, 0, "", "")
+    return msgspec.structs.replace(old, value=b"%d" % number, previous=())
+
+
+def _number_in(old: KvRecord | None) -> int | None:
+    if old is None:
+        return 0
+    digits = old.value.removeprefix(b"-")
+    return int(old.value) if digits.isdigit() and len(digits) <= len(str(COUNTER_MAX)) else None
+
+
+def _check_version(store: Store, change: Change) -> Refused | None:
+    if isinstance(change, IncrementValue) or change.expect is None:
+        return None
+    record = store.values.records.get(_key(change))
+    version = 0 if record is None else record.version
+    if version == change.expect:
+        return None
+    stands = f"has version {version}" if version else "is not there"
+    wanted = f"version {change.expect} was expected" if change.expect else "it was expected not to be there"
+    detail = f"the value {quoted(change.key)} of namespace {quoted(change.namespace)} {stands}, {wanted}"
+    return Refused("version_mismatch", detail, "expect")
+
+
+def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
+    """Only what grows can be too much, so that everybody may always delete."""
+    bounds, more_bytes = store.bounds, 0
+    more_keys: dict[str, int] = {}
+    for key, new in changes.after.items():
+        old = store.values.records.get(key)
+        more_bytes += (0 if new is None else new.size) - (0 if old is None else old.size)
+        more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
+    for namespace, more in sorted(more_keys.items()):
+        if more > 0 and store.value_index.keys_in(namespace) + more > bounds.value_keys:
+            detail = f"{more} more would be over the limit of {bounds.value_keys} kept values in {quoted(namespace)}"
+            return Refused("too_many_values", detail, "key")
+    if more_bytes > 0 and store.value_index.size + more_bytes > bounds.values_bytes:
+        detail = f"{more_bytes} more would be over the limit of {bounds.values_bytes} bytes of kept values"
+        return Refused("too_many_bytes", detail, "value")
+    return None
+
+
+def _emit(store: Store, kind: str, value: KvRecord) -> None:
+    told = value.value if kind == "put" and len(value.value) <= MAX_EVENT_BYTES else b""
+    store.events.append(ValueEvent(kind, value.namespace, value.key, value.version, told, store.now.stamp))
+
+
+def select(store: Store, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
+    """The first `limit` values of a namespace with keys that begin with `prefix` and stand behind `after`."""
+    return [store.values.records[namespace, key] for key in store.value_index.select(namespace, prefix, after, limit)]

@@ -1,0 +1,265 @@
+"""The stored tables and their hash.
+
+Law: every change of a record is announced by `touch` before it is made. So the hash is brought up to date by re-hashing
+only what was touched since it was last asked for, and a walk gets the image a record had at its cut.
+"""
+
+from collections.abc import Callable, Hashable, Sized
+from functools import partial
+from hashlib import blake2b
+from itertools import compress
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
+from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.fsm.records.breakers import Key as BreakerKey
+from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
+from quorate.consensus.fsm.records.conflicts import ConflictRecord, EpisodeKey, ReconciliationRecord
+from quorate.consensus.fsm.records.core import (
+    HandlerRecord,
+    IdempotencyRecord,
+    PeerLoss,
+    PeerSession,
+    ProposalResults,
+    ProposerRecord,
+    PurgedBlock,
+    StateCounters,
+    Tombstone,
+)
+from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
+from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
+from quorate.consensus.fsm.records.kv import KvRecord, ValueKey
+from quorate.consensus.fsm.records.locks import Address, ClientSession, LimiterRecord, LockTicket, Primitive
+from quorate.consensus.fsm.records.namespaces import (
+    NamespaceRecord,
+    PauseRecord,
+    RunTime,
+    ShareKey,
+    ThrottleKey,
+    ThrottleState,
+    VirtualTime,
+)
+from quorate.consensus.fsm.records.peer_failures import PeerFailure
+from quorate.consensus.fsm.records.rollouts import RolloutRecord
+from quorate.consensus.fsm.records.schedules import Address as ScheduleAddress
+from quorate.consensus.fsm.records.schedules import ScheduleRecord
+from quorate.consensus.fsm.records.votes import VoteRecord
+from quorate.consensus.protocol import levels
+from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.protocol.levels import NEWEST
+from quorate.scheduling.model.configs import TaskConfigRecord
+from quorate.scheduling.model.task import Task, TaskId
+
+HASH_BYTES = 16
+HASH_MODULUS = 1 << (8 * HASH_BYTES)
+MAX_UNHASHED = 1_000
+"""Records may wait for their hash: the more entries pass before somebody asks, the fewer are hashed, because a task
+that has come and gone meanwhile is not. Not more than this many of a table, because who asks waits for all of them.
+"""
+
+K = TypeVar("K", bound=Hashable)
+R = TypeVar("R", bound=msgspec.Struct)
+
+encode = levels.canonical
+from_bytes = int.from_bytes
+
+
+class StateTable(Generic[K, R]):
+    """Records of one kind by key."""
+
+    __slots__ = ("_level", "_saved", "hasher", "hashes", "key_of", "kind", "name", "records", "touch", "touched")
+
+    def __init__(self, name: str, kind: type[R], of: Callable[[R], K]) -> None:
+        self.name = name
+        self.kind = kind
+        self.key_of = of
+        """The key of a record."""
+        self.records: dict[K, R] = {}
+        self.hashes: dict[K, int] = {}
+        self.touched: dict[K, None] = {}
+        """Changed since these hashes were reckoned."""
+        self.touch: Callable[[K], object] = self.touched.setdefault
+        """The record under this key is about to change. Nothing is said more often, so it is a method of the dictionary
+        itself, except while images are saved."""
+        self.hasher = partial(blake2b, digest_size=HASH_BYTES, person=name.encode())
+        self._saved: dict[K, bytes] | None = None
+        self._level = NEWEST
+
+    def put(self, key: K, record: R) -> None:
+        """Insert or replace."""
+        self.touch(key)
+        self.records[key] = record
+
+    def drop(self, key: K) -> R:
+        """Remove a record that is there."""
+        self.touch(key)
+        return self.records.pop(key)
+
+    def load(self, record: R) -> bool:
+        """Insert a record of a snapshot. False: there is one with its key."""
+        key = self.key_of(record)
+        if key in self.records:
+            return False
+        self.put(key, record)
+        return True
+
+    def begin_snapshot(self, level: int) -> dict[K, bytes]:
+        """From now on the image of every record is kept here before its first change. `level`: of the cluster."""
+        self._saved, self._level, self.touch = {}, level, self._touch_and_save
+        return self._saved
+
+    def image(self, record: R) -> bytes:
+        """As a snapshot has it, for all versions in the cluster."""
+        return levels.encode_state_record(record, self._level)
+
+    def end_snapshot(self) -> None:
+        self._saved, self.touch = None, self.touched.setdefault
+
+    def _touch_and_save(self, key: K) -> None:
+        if key in self.touched:
+            return
+        self.touched[key] = None
+        record = self.records.get(key)
+        if self._saved is not None and record is not None and key not in self._saved:
+            self._saved[key] = self.image(record)
+
+
+AnyTable = StateTable[Any, Any]
+
+
+class Tables:
+    """Everything that is replicated, and its hash."""
+
+    def __init__(self) -> None:
+        self.counters = StateTable[str, StateCounters]("counters", StateCounters, lambda _: "")
+        self.limits = StateTable[str, Limits]("limits", Limits, lambda _: "")
+        self.tasks = StateTable[TaskId, Task]("tasks", Task, lambda record: record.id)
+        self.tombstones = StateTable[TaskId, Tombstone]("ended", Tombstone, lambda record: record.id)
+        self.sessions = StateTable[str, PeerSession]("sessions", PeerSession, lambda record: record.peer)
+        self.proposers = StateTable[str, ProposerRecord]("clients", ProposerRecord, lambda record: record.peer)
+        self.proposal_results = StateTable[tuple[str, int, int], ProposalResults](
+            "told", ProposalResults, lambda record: (record.peer, record.incarnation, record.index)
+        )
+        self.handlers = StateTable[str, HandlerRecord]("handlers", HandlerRecord, lambda record: record.name)
+        self.peer_losses = StateTable[str, PeerLoss]("deaths", PeerLoss, lambda record: record.peer)
+        self.schedules = StateTable[ScheduleAddress, ScheduleRecord](
+            "schedules", ScheduleRecord, lambda record: record.address
+        )
+        self.purged = StateTable[int, PurgedBlock]("forgotten", PurgedBlock, lambda record: record.block)
+        self.values = StateTable[ValueKey, KvRecord]("values", KvRecord, lambda record: (record.namespace, record.key))
+        self.checkpoints = StateTable[TaskId, TaskCheckpoints](
+            "checkpoints", TaskCheckpoints, lambda record: record.task
+        )
+        self.groups = StateTable[TaskId, GroupRecord]("groups", GroupRecord, lambda record: record.id)
+        self.members = StateTable[TaskId, GroupMember]("members", GroupMember, lambda record: record.task)
+        self.items = StateTable[tuple[TaskId, int], WorkItem](
+            "items", WorkItem, lambda record: (record.group, record.number)
+        )
+        self.configs = StateTable[str, TaskConfigRecord]("configurations", TaskConfigRecord, lambda record: record.name)
+        self.breakers = StateTable[BreakerKey, Breaker]("breakers", Breaker, lambda record: record.key)
+        self.shares = StateTable[ShareKey, VirtualTime](
+            "shares", VirtualTime, lambda record: (record.kind, record.namespace, record.queue)
+        )
+        self.namespaces = StateTable[str, NamespaceRecord]("namespaces", NamespaceRecord, lambda record: record.name)
+        self.pauses = StateTable[tuple[str, str], PauseRecord](
+            "pauses", PauseRecord, lambda record: (record.kind, record.name)
+        )
+        self.throttles = StateTable[ThrottleKey, ThrottleState](
+            "throttles", ThrottleState, lambda record: (record.namespace, record.key)
+        )
+        self.run_times = StateTable[str, RunTime]("run_times", RunTime, lambda record: record.handler)
+        self.client_sessions = StateTable[str, ClientSession](
+            "client_sessions", ClientSession, lambda record: record.id
+        )
+        self.primitives = StateTable[Address, Primitive]("primitives", Primitive, lambda record: record.address)
+        self.tickets = StateTable[int, LockTicket]("places", LockTicket, lambda record: record.number)
+        self.idempotency = StateTable[str, IdempotencyRecord](
+            "remembered", IdempotencyRecord, lambda record: record.key
+        )
+        self.generations = StateTable[int, BarrierGeneration]("rounds", BarrierGeneration, lambda record: record.number)
+        self.arrivals = StateTable[int, BarrierArrival]("arrivals", BarrierArrival, lambda record: record.number)
+        self.limiters = StateTable[tuple[str, str], LimiterRecord](
+            "limiters", LimiterRecord, lambda record: (record.namespace, record.name)
+        )
+        self.votes = StateTable[int, VoteRecord]("votes", VoteRecord, lambda record: record.number)
+        self.join_tokens = StateTable[str, JoinTokenRecord]("invitations", JoinTokenRecord, lambda record: record.name)
+        self.reconciliations = StateTable[EpisodeKey, ReconciliationRecord](
+            "reconciliations", ReconciliationRecord, lambda record: record.key
+        )
+        self.conflicts = StateTable[int, ConflictRecord]("conflicts", ConflictRecord, lambda record: record.number)
+        self.rollouts = StateTable[str, RolloutRecord]("rollouts", RolloutRecord, lambda record: record.name)
+        self.failures = StateTable[int, PeerFailure]("failures", PeerFailure, lambda record: record.number)
+        self._hash = 0
+        self._touched = [table.touched for table in self.all()]
+        self._hashed = [(table.touched, table.records, table.hashes, table.hasher) for table in self.all()]
+        self._growing: tuple[Sized, ...] = (self.tasks.touched, self.tombstones.touched, self.proposal_results.touched)
+
+    def all(self) -> tuple[AnyTable, ...]:
+        """In the order in which a snapshot has them."""
+        return (
+            self.counters,
+            self.limits,
+            self.handlers,
+            self.sessions,
+            self.client_sessions,
+            self.proposers,
+            self.peer_losses,
+            self.proposal_results,
+            self.tombstones,
+            self.tasks,
+            self.schedules,
+            self.purged,
+            self.values,
+            self.checkpoints,
+            self.groups,
+            self.members,
+            self.configs,
+            self.items,
+            self.breakers,
+            self.shares,
+            self.namespaces,
+            self.pauses,
+            self.throttles,
+            self.run_times,
+            self.primitives,
+            self.tickets,
+            self.idempotency,
+            self.limiters,
+            self.generations,
+            self.arrivals,
+            self.votes,
+            self.join_tokens,
+            self.reconciliations,
+            self.conflicts,
+            self.rollouts,
+            self.failures,
+        )
+
+    def rehash(self) -> None:
+        """Bring the hash up to date with what was touched."""
+        total = self._hash
+        for touched, records, hashes, hasher in compress(self._hashed, self._touched):
+            for key in touched:
+                total -= hashes.pop(key, 0)
+                if key in records:
+                    hashes[key] = new = from_bytes(hasher(encode(records[key])).digest(), "big")
+                    total += new
+            touched.clear()
+        self._hash = total % HASH_MODULUS
+
+    def rehash_if_needed(self) -> None:
+        """At the end of every entry. Of the other tables an entry touches little, or touches these as well."""
+        if max(map(len, self._growing)) > MAX_UNHASHED:
+            self.rehash()
+
+    @property
+    def state_hash(self) -> bytes:
+        """The sum of the hashes of all records modulo 2**128: the same whatever order they came in."""
+        self.rehash()
+        return self._hash.to_bytes(HASH_BYTES, "big")
+
+    def dump(self) -> bytes:
+        """All of it in canonical order and form. Equal states have equal dumps."""
+        return encode([[table.name, [table.records[key] for key in sorted(table.records)]] for table in self.all()])

@@ -1,0 +1,74 @@
+"""Forgetting ended tasks before their time.
+
+Law: each is decided alone, and what lives or is still needed by something that lives is not forgotten.
+
+Another priority for a live task.
+"""
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.core import NotifyState
+from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
+from quorate.consensus.fsm.tasks.tombstones import drop
+from quorate.consensus.fsm.tasks.transitions import record_event
+from quorate.consensus.protocol.commands import Applied, Done, PurgeTasks
+from quorate.consensus.protocol.commands.namespaces import SetPriority
+from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
+from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.task import State, TaskId
+
+
+def purge(store: Store, command: PurgeTasks) -> Applied:
+    if command.lookup_index < store.now.lookup_floor:
+        return STALE_LOOKUP
+    return Done([_purge_one(store, task, end_seq) for task, end_seq in command.tasks])
+
+
+def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
+    if task in store.tasks.records:
+        return "not_ended"
+    stub = store.tombstones.records.get(task)
+    if stub is not None:
+        if task in store.dependants or stub.notify_state is not NotifyState.COMPLETE:
+            return "needed"
+        if stub.end_seq != end_seq:
+            return "changed"
+        drop(store, stub)
+    elif is_purged(store, end_seq):
+        return ""
+    elif not is_retained(store, end_seq):
+        return "not_found"
+    mark_purged(store, end_seq)
+    return ""
+
+
+DONE = Done()
+
+
+def set_priority(store: Store, command: SetPriority) -> Applied:
+    """Whatever its state: one that runs keeps it for the attempts that may follow."""
+    task = store.tasks.records.get(command.task)
+    if task is None:
+        stub = store.tombstones.records.get(command.task)
+        if stub is None:
+            return Refused("not_found", f"there is no task {command.task}")
+        return Refused("already_ended", f"task {command.task} has ended; its state is {stub.state}")
+    store.tasks.touch(task.id)
+    is_ready = task.state is State.READY
+    if is_ready:
+        store.leave(task)
+    task.priority = command.priority
+    if task.options is not None and task.options.head_start_ms != command.head_start_ms:
+        task.options = replace(task.options, head_start_ms=command.head_start_ms)
+    elif task.options is None and command.head_start_ms is not None:
+        task.options = TaskOptions(head_start_ms=command.head_start_ms)
+    update_boost(store, task)
+    if is_ready:
+        store.enter(task)
+    record_event(store, task, "prioritized", str(command.priority))
+    propagate_urgency(store, [task], store.now.seq + 1)
+    store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
+    return DONE

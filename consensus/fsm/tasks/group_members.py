@@ -1,0 +1,251 @@
+"""Counting the members of groups as they come and end.
+
+Law: every change of a member is counted once, in O(log n), at the moment it happens; what follows from the counts is
+done later, as derived work (`groups.py`).
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
+from quorate.consensus.fsm.resources.priority import attempt_end_stamp
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.events import GroupEvent
+from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, MemberOutcome, exceeds_tolerance
+from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
+
+SUCCEEDED, FAILED, CANCELLED = State.SUCCEEDED, State.FAILED, State.CANCELLED
+
+ERROR_CHARS = 300
+STAGE_OF_CHILD = "child"
+"""Of what a member has submitted itself: it joins as long as its group has not ended."""
+AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
+"""Errors that do not come from the handler: what it did may stand."""
+_OUTCOMES: dict[State, MemberOutcome] = {SUCCEEDED: "succeeded", FAILED: "failed", CANCELLED: "cancelled"}
+
+
+def validate_members(store: Store, tasks: Iterable[NewTask], opening: TaskId) -> Refused | None:
+    """Whether the groups these name take them in. `opening`: the one that is being submitted with them."""
+    joining: dict[TaskId, int] = {}
+    for task in tasks:
+        terms = task.options
+        if terms is None or not terms.group or terms.group == opening:
+            continue
+        group = store.groups.records.get(TaskId(terms.group))
+        if group is None:
+            return Refused("unknown_group", f"there is no group {terms.group}", "group")
+        if not _accepts(group, terms.stage):
+            detail = f"group {group.id} takes no more tasks; submit it with `open: true` to add some later"
+            return Refused("group_closed", detail, "group")
+        if group.max_parallel and terms.throttle is not None:
+            detail = f"group {group.id} has max_parallel, which limits its members: they have no throttles of their own"
+            return Refused("malformed", detail, "throttle")
+        joining[group.id] = joining.get(group.id, 0) + 1
+        if group.last + joining[group.id] > MEMBERS_MAX:
+            return Refused("too_many_members", f"a group has at most {MEMBERS_MAX:,} members", "group")
+    return None
+
+
+def _accepts(group: GroupRecord, stage: str) -> bool:
+    if stage == STAGE_OF_CHILD:
+        return group.phase in ("running", "cancelling", "undoing") and not group.compensation_task
+    return group.open and group.phase == "running" and stage != COMPENSATION_STAGE
+
+
+def join(store: Store, task: Task) -> None:
+    """A new task becomes a member of the group it names."""
+    assert task.options is not None
+    terms = task.options
+    group = store.groups.records[TaskId(terms.group)]
+    store.groups.touch(group.id)
+    group.last += 1
+    if terms.stage != COMPENSATION_STAGE:
+        group.members += 1
+    if group.max_parallel and terms.throttle is None:
+        throttle = Throttle(f"group:{group.id}", group.max_parallel)
+        task.options = msgspec.structs.replace(terms, throttle=throttle)
+    ref = terms.ref or str(group.last)
+    member = GroupMember(task.id, group.id, group.last, terms.stage, ref, task.handler, task.after)
+    if group.mode == "saga" and terms.compensate is not None:
+        member.compensation, member.priority, member.labels = terms.compensate, task.priority, task.labels
+    store.members.put(task.id, member)
+    store.group_index.attach_member(member)
+
+
+def activate_member(store: Store, task: Task) -> None:
+    """A round of a member begins: it is among the live ones now."""
+    assert task.options is not None
+    group = store.groups.records.get(TaskId(task.options.group))
+    if group is not None:
+        store.group_index.refresh(group)
+
+
+def end_member(store: Store, task: Task) -> None:
+    """A member has ended."""
+    assert task.options is not None
+    group = store.groups.records.get(TaskId(task.options.group))
+    member = store.members.records.get(task.id)
+    if group is None or member is None:
+        return
+    store.groups.touch(group.id)
+    store.members.touch(task.id)
+    member.outcome, member.attempt, member.peer = _OUTCOMES[task.state], task.attempt, task.peer
+    member.end_seq, member.ran_ms = task.end_seq, _ran_ms(task)
+    member.error = "" if task.error is None else f"{task.error.type}: {task.error.message}"[:ERROR_CHARS]
+    if member.stage == COMPENSATION_STAGE:
+        _count_compensation(store, group, member)
+    else:
+        _count(store, group, member, task)
+    store.group_index.refresh(group)
+
+
+def _count(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
+    ran_well, ran_badly = group.by_peer.get(task.peer, (0, 0))
+    if task.state is SUCCEEDED:
+        group.succeeded += 1
+        group.ran_ms += member.ran_ms
+        group.by_peer[task.peer] = (ran_well + 1, ran_badly)
+    elif task.state is FAILED:
+        group.failed += 1
+        if task.peer:
+            group.by_peer[task.peer] = (ran_well, ran_badly + 1)
+    else:
+        group.cancelled += 1
+    if group.mode == "saga":
+        _count_step(store, group, member, task)
+    elif group.phase == "running" and exceeds_tolerance(group.failed, group.members, group.tolerance_percent):
+        group.phase, group.outcome = "cancelling", "failed"
+        group.cause = f"{group.failed} of {group.members} failed; the last was {member.ref}: {member.error}"
+        emit(store, group, "cancelling")
+
+
+def _count_step(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
+    if task.state is SUCCEEDED:
+        member.result = task.result
+        store.live_bytes += len(member.result or b"")
+        if member.result:
+            store.group_index.add_result(member)
+    if member.compensation is not None and (member.effects_unknown or may_have_effects(task)):
+        member.compensation_state = "owed"
+        store.group_index.add_uncompensated(member)
+    if task.state is not SUCCEEDED and group.phase == "running":
+        group.phase = "undoing"
+        group.cause = f"step {member.ref} {_ENDS[member.outcome]}" + (f": {member.error}" if member.error else "")
+        emit(store, group, "undoing")
+
+
+_ENDS = {"failed": "has failed", "cancelled": "was cancelled"}
+
+
+def may_have_effects(task: Task) -> bool:
+    """Whether an ended step of a saga may have left something behind. A handler that raises an error of its own says
+    that nothing is left; an attempt that was interrupted or lost, which is one that no failure counts, says nothing."""
+    if task.state is SUCCEEDED:
+        return True
+    if not task.attempt:
+        return False
+    was_lost = task.attempt > task.failures
+    return was_lost or (task.error is not None and task.error.type in AMBIGUOUS_ERRORS)
+
+
+def _count_compensation(store: Store, group: GroupRecord, member: GroupMember) -> None:
+    step = store.members.records.get(member.compensates)
+    if group.compensation_task != member.task or step is None:
+        return
+    if member.outcome == "succeeded":
+        settle_step(store, step, "undone")
+        group.compensated += 1
+        group.compensation_task = TaskId("")
+        return
+    group.phase = "parked"
+    group.cause = f"step {step.ref} could not be undone: {member.error or 'its compensation was cancelled'}"
+    emit(store, group, "parked")
+
+
+def settle_step(store: Store, step: GroupMember, undo_state: str) -> None:
+    """A step need not be undone any more."""
+    store.members.touch(step.task)
+    step.compensation_state = undo_state
+    store.group_index.remove_uncompensated(step)
+
+
+def revive_member(store: Store, task: Task) -> None:
+    """An ended member gets a fresh round, before it begins: what was counted is taken back, its group goes on."""
+    assert task.options is not None
+    group = store.groups.records.get(TaskId(task.options.group))
+    member = store.members.records.get(task.id)
+    if group is None or member is None:
+        return
+    store.groups.touch(group.id)
+    store.members.touch(task.id)
+    if member.outcome == "failed":
+        group.failed -= 1
+    elif member.outcome == "cancelled":
+        group.cancelled -= 1
+    member.outcome, member.error, member.end_seq = "", "", 0
+    reopen(store, group)
+
+
+def reopen(store: Store, group: GroupRecord) -> None:
+    """A group that has ended runs again."""
+    if group.phase == "running":
+        return
+    if group.phase == "ended":
+        store.group_index.remove_ended(group)
+    store.groups.touch(group.id)
+    group.phase, group.outcome, group.cause = "running", "", ""
+    group.ended_stamp = group.ended_elapsed = 0
+    emit(store, group, "reopened")
+
+
+def validate_member_retry(store: Store, task: Task) -> Refused | None:
+    """Whether the group of an ended task stands against a fresh round of it alone."""
+    group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
+    if group is None:
+        return None
+    if group.mode == "saga":
+        return Refused("in_saga", f"task {task.id} belongs to saga {group.id}, which decides what is tried again")
+    if group.phase == "cancelling":
+        return Refused("group_cancelling", f"group {group.id} is being cancelled; retry it when it has ended")
+    if is_being_evicted(group):
+        return Refused("group_forgotten", f"group {group.id} of task {task.id} is being forgotten; submit it anew")
+    return None
+
+
+def is_being_evicted(group: GroupRecord) -> bool:
+    """Whether it is being forgotten before its time, so that part of it may be gone."""
+    return group.phase == "ended" and not group.ended_elapsed
+
+
+def record_member_failure(store: Store, task: Task, error: TaskError) -> None:
+    """An attempt of a member has failed; others may follow, whose errors say nothing of what this one did."""
+    if error.type not in AMBIGUOUS_ERRORS:
+        return
+    member = store.members.records.get(task.id)
+    if member is not None and member.compensation is not None and not member.effects_unknown:
+        store.members.touch(task.id)
+        member.effects_unknown = True
+
+
+def record_failover(store: Store, task: Task) -> None:
+    """An attempt of a member was lost with its peer."""
+    assert task.options is not None
+    group = store.groups.records.get(TaskId(task.options.group))
+    if group is not None:
+        store.groups.touch(group.id)
+        group.failovers += 1
+
+
+def emit(store: Store, group: GroupRecord, kind: str) -> None:
+    store.events.append(
+        GroupEvent(kind, group.id, group.namespace, group.name, group.phase, group.outcome, store.now.stamp)
+    )
+
+
+def _ran_ms(task: Task) -> int:
+    started = wall_ms_of(task.started_stamp)
+    return max(0, wall_ms_of(attempt_end_stamp(task, task.ended_stamp)) - started) if started else 0

@@ -1,0 +1,383 @@
+"""Groups of tasks: taken in, cancelled, tried again, and what follows from the ends of their members.
+
+Law: a group is taken in with its first tasks, all or none. What follows is done one step at a time, as derived work,
+and each step follows from the stored records: the rest is cancelled newest first; a saga is undone in the reverse of
+the order in which its steps ended, one compensation after the other; at last the group ends.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
+from quorate.consensus.fsm.records.sort_keys import SEQ_MASK
+from quorate.consensus.fsm.resources.configs import validate_config_reference
+from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks.group_members import emit, is_being_evicted, settle_step
+from quorate.consensus.fsm.tasks.submit import (
+    SubmissionPlan,
+    apply_submission,
+    plan_submission,
+    restore_tombstone,
+    retry_in_group,
+)
+from quorate.consensus.fsm.tasks.work_queues import drop_one, enqueue_items, validate_items
+from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused
+from quorate.consensus.protocol.commands.groups import CancelGroup, CloseGroup, ResumeSaga, RetryGroup, SubmitGroup
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, NewGroup, exceeds_tolerance, first_task_key
+from quorate.scheduling.model.task import NewTask, Retry, State, TaskId, TaskOptions
+
+CAUSE_CHARS = 300
+MAX_ENDED_GROUPS = 10_000
+"""Of groups that have ended, the last so many, not longer than history is kept ..."""
+MAX_ENDED_MEMBERS = 200_000
+"""... and with so many members together."""
+
+MAX_LIVE_GROUPS = 100_000
+"""Groups that have not ended: an open or parked one may stay for ever, and has no live task that would be counted."""
+MAX_LIVE_MEMBERS = 2_000_000
+"""Members of these together."""
+
+DONE = Done()
+
+
+def submit_group(store: Store, command: SubmitGroup) -> Applied:
+    new = command.group
+    known = store.group_index.keys.get((new.namespace, new.key)) if new.key else None
+    if known is not None:
+        if store.groups.records[known].digest != new.digest:
+            return Refused("key_reused", f"key {quoted(new.key)} belongs to group {known} with other contents", "key")
+        return Done([known])
+    refused = _validate(store, command) or _check_purged_key(store, new) or _check_capacity(store, len(command.tasks))
+    if refused is not None:
+        return refused
+    refused = validate_config_reference(store, new.config) if new.config else None
+    if refused is not None:
+        return refused
+    plan = plan_submission(store, command.tasks, command.lookup_index, command.found, new.id)
+    if isinstance(plan, Refused):
+        return plan
+    refused = validate_items(store, command.items, 0)
+    if refused is not None:
+        return refused
+    group = _open(store, new)
+    enqueue_items(store, group, command.items)
+    apply_submission(store, plan)
+    return Done([new.id])
+
+
+def _validate(store: Store, command: SubmitGroup) -> Refused | None:
+    new = command.group
+    if not ulid.is_task_id(new.id):
+        return Refused("malformed", "the id of a group is a ULID", "id")
+    if new.id in store.groups.records:
+        return Refused("duplicate_id", f"there is a group {new.id} already", "id")
+    if not 0 < len(command.tasks) <= MEMBERS_MAX:
+        return Refused("malformed", f"a group has 1 to {MEMBERS_MAX:,} tasks", "tasks")
+    if any(task.options is None or task.options.group != new.id for task in command.tasks):
+        return Refused("malformed", "the tasks of a group name it", "tasks")
+    if new.max_parallel and any(task.options is not None and task.options.throttle for task in command.tasks):
+        return Refused("malformed", "the tasks of a group with max_parallel have no throttles of their own", "tasks")
+    first, rest = command.tasks[0], command.tasks[1:]
+    if first.key != first_task_key(new.key) or any(task.key for task in rest):
+        return Refused("malformed", "tasks of a group have no keys, but for that of the group in the first", "tasks")
+    if first.key and (first.digest, first.namespace) != (new.digest, new.namespace):
+        return Refused("malformed", "the first task of a group with a key has its digest and namespace", "tasks")
+    if command.items and new.mode != "worker_pool":
+        return Refused("malformed", "only a worker pool has a bag of items", "items")
+    return None
+
+
+def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
+    """The key of a group whose record is gone, while its first task is known."""
+    known = store.keys.get((new.namespace, first_task_key(new.key))) if new.key else None
+    if known is None:
+        return None
+    first = store.tasks.records.get(known) or store.tombstones.records[known]
+    return reject_purged_key(new, known, first.digest)
+
+
+def reject_purged_key(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
+    """`first`: the task that carries the key, `digest` the one it carries."""
+    if digest != new.digest:
+        detail = (
+            f"key {quoted(new.key)} belongs to a group that has ended, with other contents; its first task was {first}"
+        )
+        return Refused("key_reused", detail, "key")
+    detail = (
+        f"key {quoted(new.key)} belongs to a group that has ended and is no longer told; its first task was {first}"
+    )
+    return Refused("group_forgotten", f"{detail}; nothing was done", "key")
+
+
+def _check_capacity(store: Store, members: int) -> Refused | None:
+    grouped = store.group_index
+    if len(store.groups.records) - len(grouped.ended) >= MAX_LIVE_GROUPS:
+        detail = f"{MAX_LIVE_GROUPS:,} groups have not ended; close those that are open, resolve those that are parked"
+        return Refused("too_many_groups", detail)
+    if len(store.members.records) - grouped.ended_members + members > MAX_LIVE_MEMBERS:
+        detail = (
+            f"groups that have not ended would have more than {MAX_LIVE_MEMBERS:,} members; close those that are open"
+        )
+        return Refused("too_many_groups", detail)
+    return None
+
+
+def _open(store: Store, new: NewGroup) -> GroupRecord:
+    store.now.groups += 1
+    group = GroupRecord(
+        new.id,
+        store.now.groups,
+        new.mode,
+        new.namespace,
+        new.name,
+        new.key,
+        new.digest,
+        new.principal,
+        new.config,
+        new.max_parallel,
+        new.tolerance_percent,
+        new.open,
+        new.labels,
+        store.now.stamp,
+    )
+    store.groups.put(group.id, group)
+    store.group_index.attach(group)
+    emit(store, group, "submitted")
+    return group
+
+
+def cancel_group(store: Store, command: CancelGroup) -> Applied:
+    group = store.groups.records.get(command.group)
+    if group is None:
+        return _not_found(command.group)
+    if group.phase == "ended" and group.outcome not in ("cancelled", "undone"):
+        return Refused("already_ended", f"group {group.id} has ended; its outcome is {group.outcome}")
+    if group.phase != "running":
+        return DONE
+    store.groups.touch(group.id)
+    group.cause = (command.reason or "cancelled")[:CAUSE_CHARS]
+    if group.mode == "saga":
+        group.phase = "undoing"
+    else:
+        group.phase, group.outcome = "cancelling", "cancelled"
+    emit(store, group, group.phase)
+    store.group_index.refresh(group)
+    return DONE
+
+
+def close_group(store: Store, command: CloseGroup) -> Applied:
+    group = store.groups.records.get(command.group)
+    if group is None:
+        return _not_found(command.group)
+    store.groups.touch(group.id)
+    group.open = False
+    store.group_index.refresh(group)
+    return DONE
+
+
+def retry_group(store: Store, command: RetryGroup) -> Applied:
+    group = store.groups.records.get(command.group)
+    if group is None:
+        return _not_found(command.group)
+    if group.mode == "saga":
+        return Refused("in_saga", "a saga that was undone is not run again: submit it anew")
+    if group.phase == "cancelling":
+        return Refused("group_cancelling", f"group {group.id} is being cancelled; retry it when it has ended")
+    if is_being_evicted(group):
+        return _not_found(group.id)
+    told = []
+    for one in command.retries:
+        member = store.members.records.get(one.task)
+        if member is None or member.group != group.id:
+            told.append("not_found")
+            continue
+        outcome = retry_in_group(store, one)
+        told.append(outcome.reason if isinstance(outcome, Refused) else "")
+    return Done(told)
+
+
+def resume_saga(store: Store, command: ResumeSaga) -> Applied:
+    group = store.groups.records.get(command.group)
+    if group is None:
+        return _not_found(command.group)
+    if group.phase != "parked":
+        return Refused("not_parked", f"group {group.id} does not wait for a person; it is {group.phase}")
+    store.groups.touch(group.id)
+    compensation = store.members.records[group.compensation_task]
+    if command.resolved:
+        settle_step(store, store.members.records[compensation.compensates], "resolved")
+        group.resolved += 1
+    group.phase, group.compensation_task = "undoing", TaskId("")
+    emit(store, group, "resumed")
+    store.group_index.refresh(group)
+    return DONE
+
+
+def _not_found(group: TaskId) -> Refused:
+    return Refused("not_found", f"there is no group {group}")
+
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {
+    SubmitGroup: submit_group,
+    CancelGroup: cancel_group,
+    CloseGroup: close_group,
+    RetryGroup: retry_group,
+    ResumeSaga: resume_saga,
+}
+
+
+# --- what follows ---------------------------------------------------------------------------------
+
+
+def advance_one(store: Store) -> bool:
+    """One unit: the next step of the first group that has one. False: no group has."""
+    if not store.group_index.due.head:
+        return False
+    group = store.group_index.by_seq[store.group_index.due.head[0]]
+    match store.group_index.next_action(group):
+        case "cancel":
+            newest = store.group_index.live_of(group.id)[-1]
+            transitions.cancel(store, store.by_seq[newest], f"group {group.id}: {group.cause}")
+        case "undo":
+            _compensate_one(store, group)
+        case "drop":
+            _drop_result(store, store.members.records[store.group_index.last_with_result(group.id)])
+        case _:
+            _end(store, group)
+    store.group_index.refresh(group)
+    return True
+
+
+def _end(store: Store, group: GroupRecord) -> None:
+    store.groups.touch(group.id)
+    if group.phase == "undoing":
+        group.outcome = "undone"
+    elif group.phase == "running":
+        beyond = exceeds_tolerance(group.failed, group.members, group.tolerance_percent)
+        left = group.items - group.items_done
+        group.outcome = "failed" if beyond or left else "done"
+        if left and not beyond:
+            group.cause = f"{left} items are left, and no worker"
+    group.phase = "ended"
+    group.ended_stamp, group.ended_elapsed = store.now.stamp, store.now.elapsed
+    store.group_index.add_ended(group)
+    emit(store, group, "ended")
+
+
+def _compensate_one(store: Store, group: GroupRecord) -> None:
+    """A compensation for the step that ended last among those still to be undone."""
+    owed = store.group_index.last_uncompensated(group.id)
+    step = store.members.records[owed] if owed else None
+    if step is None or step.compensation is None:
+        return
+    undo = step.compensation
+    store.groups.touch(group.id)
+    for need in undo.needs:
+        _restore_result(store, need)
+    nth = group.last + 1
+    while (task := ulid.derive(group.id, nth)) in store.tasks.records or task in store.tombstones.records:
+        nth += MEMBERS_MAX
+    new = NewTask(
+        task,
+        undo.handler,
+        undo.args,
+        namespace=group.namespace,
+        queue=undo.queue,
+        priority=step.priority,
+        after=undo.needs,
+        run_after_failure=True,
+        timeout_ms=undo.timeout_ms,
+        retry=Retry(max=undo.retries),
+        labels=step.labels or group.labels,
+        principal=group.principal,
+        options=TaskOptions(group=group.id, stage=COMPENSATION_STAGE, ref=f"undo-{step.ref}"[:128]),
+    )
+    group.compensation_task = task
+    apply_submission(store, SubmissionPlan(ids=[task], new={task: new}, after={task: undo.needs}))
+    compensation = store.members.records[task]
+    store.members.touch(task)
+    compensation.compensates = step.task
+
+
+def _restore_result(store: Store, need: TaskId) -> None:
+    """What a compensation is handed: the state may have forgotten the step, its group has not."""
+    if need in store.tasks.records or need in store.tombstones.records:
+        return
+    member: GroupMember | None = store.members.records.get(need)
+    state = State(member.outcome) if member is not None and member.outcome else State.CANCELLED
+    restore_tombstone(store, FinishedDependency(need, state, member.result if member is not None else None))
+
+
+def _drop_result(store: Store, step: GroupMember) -> None:
+    """Of a saga that has ended. Its task has it, for as long as history does."""
+    store.members.touch(step.task)
+    store.group_index.remove_result(step)
+    store.live_bytes -= len(step.result or b"")
+    step.result = None
+
+
+# --- what is forgotten ----------------------------------------------------------------------------
+
+
+def purge_one(store: Store) -> bool:
+    """One unit: an item or a member of the group that ended first, or the group when it has none left."""
+    due = next_purge(store)
+    if due is None or due > store.now.elapsed:
+        return False
+    pressing = _eviction_candidate(store)
+    if pressing is not None:
+        _start_eviction(store, pressing)
+    group = store.group_index.by_seq[store.group_index.ended.head[0] & SEQ_MASK]
+    if drop_one(store, group):
+        return True
+    store.group_index.remove_ended(group)
+    members = store.group_index.members.get(group.id)
+    if members:
+        member = store.members.drop(members.pop())
+        store.live_bytes -= len(member.result or b"")
+        if member.result:
+            store.group_index.remove_result(member)
+        if member.compensation_state == "owed":
+            store.group_index.remove_uncompensated(member)
+        store.group_index.add_ended(group)
+        return True
+    store.group_index.members.pop(group.id, None)
+    store.groups.drop(group.id)
+    store.group_index.detach(group)
+    return True
+
+
+def next_purge(store: Store) -> int | None:
+    """Elapsed ms at which a group is forgotten; 0: there are too many, or their items take too much room."""
+    grouped = store.group_index
+    if not grouped.ended.head:
+        return None
+    if (
+        len(grouped.ended) > MAX_ENDED_GROUPS
+        or grouped.ended_members > MAX_ENDED_MEMBERS
+        or _eviction_candidate(store) is not None
+    ):
+        return 0
+    first = grouped.by_seq[grouped.ended.head[0] & SEQ_MASK]
+    return first.ended_elapsed + store.bounds.history_ms if first.ended_elapsed else 0
+
+
+def _eviction_candidate(store: Store) -> GroupRecord | None:
+    """The group that ended first of those whose items stand in the way: they count as live bytes, and these are over
+    half their limit."""
+    bags = store.group_index.ended_with_items
+    if not bags or store.live_bytes * 2 <= store.bounds.live_bytes:
+        return None
+    group = store.group_index.by_seq[bags[0] & SEQ_MASK]
+    return group if group.ended_elapsed else None
+
+
+def _start_eviction(store: Store, group: GroupRecord) -> None:
+    """It is the next to go, and goes whole, however much room its first items make."""
+    store.group_index.remove_ended(group)
+    store.groups.touch(group.id)
+    group.ended_elapsed = 0
+    store.group_index.add_ended(group)

@@ -1,0 +1,162 @@
+"""Sessions: the life sign of a peer, on which all it holds hangs.
+
+Law: a session lasts by elapsed time only, and a new leader's first entry renews every one in full. When it ends,
+whatever it held is ready again in the same entry. A session can hold no more than one entry may put back.
+"""
+
+from operator import attrgetter
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.fsm.coordination.sessions import renew_all as renew_clients
+from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
+from quorate.consensus.fsm.tasks.poison import record_peer_loss
+from quorate.consensus.fsm.tasks.transitions import requeue
+from quorate.consensus.protocol.commands import (
+    Applied,
+    CloseSession,
+    Done,
+    OpenSession,
+    PeerDescriptor,
+    Refused,
+    RenewSession,
+)
+from quorate.consensus.protocol.events import SessionEvent
+from quorate.scheduling.model.task import Task
+
+MAX_SESSIONS = 1_000
+MAX_HANDLERS = 10_000
+
+DONE = Done()
+
+
+def open_session(store: Store, command: OpenSession) -> Applied:
+    session = store.sessions.records.get(command.peer)
+    if session is not None and session.incarnation > command.incarnation:
+        return Refused("superseded", f"peer {command.peer} has a session of incarnation {session.incarnation}")
+    if session is None and len(store.sessions.records) >= MAX_SESSIONS:
+        return Refused("too_many_sessions", f"there are {MAX_SESSIONS} sessions already")
+    fresh = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
+    if len(store.handlers.records) + len(fresh) > MAX_HANDLERS:
+        return Refused("too_many_handlers", f"more than {MAX_HANDLERS} handler names", "handlers")
+    for name in fresh:
+        store.handlers.put(name, HandlerRecord(name))
+    info = _extract_declarations(store, command.info)
+    if session is not None and session.incarnation == command.incarnation:
+        _update(store, session, command, info)
+        return DONE
+    ended = None if session is None else _lose_session(store, session, "replaced")
+    expires = store.now.elapsed + command.ttl_ms
+    store.timers.expect(expires)
+    store.sessions.put(
+        command.peer, PeerSession(command.peer, command.incarnation, command.ttl_ms, expires, info, info.slots)
+    )
+    _emit(store, "opened", command.peer, command.incarnation)
+    if session is not None and ended is not None:
+        assess(store, session, "restarted", ended.lost, correlated=ended.correlated)
+    record_return(store, command.peer)
+    return DONE
+
+
+def _extract_declarations(store: Store, info: PeerDescriptor) -> PeerDescriptor:
+    """They are kept with the handlers, once; of peers that differ, as in a rolling upgrade, the last one is heard."""
+    served = frozenset(info.handlers)
+    for declared in info.declared:
+        handler = store.handlers.records.get(declared.name)
+        if handler is not None and declared.name in served and handler.declared != declared:
+            store.handlers.touch(declared.name)
+            handler.declared = declared
+    return msgspec.structs.replace(info, declared=()) if info.declared else info
+
+
+def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
+    store.sessions.touch(session.peer)
+    changed = session.info != info
+    session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
+    session.expires_elapsed = store.now.elapsed + session.ttl_ms
+    store.timers.expect(session.expires_elapsed)
+    if changed:
+        _emit(store, "renewed", session.peer, session.incarnation)
+
+
+def renew(store: Store, command: RenewSession) -> Applied:
+    session = store.sessions.records.get(command.peer)
+    if session is None or session.incarnation != command.incarnation:
+        return _no_session(command)
+    store.sessions.touch(session.peer)
+    session.slots, session.load = command.slots, command.load
+    session.expires_elapsed = store.now.elapsed + session.ttl_ms
+    return DONE
+
+
+def close(store: Store, command: CloseSession) -> Applied:
+    """In peace: what it still holds is put back, and nobody has died."""
+    session = store.sessions.records.get(command.peer)
+    if session is None or session.incarnation != command.incarnation:
+        return _no_session(command)
+    for task in held_by(store, session):
+        requeue(store, task, "requeued", f"peer {session.peer} left")
+    store.sessions.drop(session.peer)
+    _emit(store, "closed", session.peer, session.incarnation)
+    return DONE
+
+
+def renew_all(store: Store) -> None:
+    """A new leader's first entry: nobody is to suffer for the time without one."""
+    for peer, session in store.sessions.records.items():
+        store.sessions.touch(peer)
+        session.expires_elapsed = store.now.elapsed + session.ttl_ms
+    renew_clients(store)
+
+
+_expiry_and_name = attrgetter("expires_elapsed", "peer")
+
+
+def first_to_expire(store: Store) -> PeerSession | None:
+    """Of few sessions, so a search is enough; of two the one whose peer's name is less."""
+    return min(store.sessions.records.values(), key=_expiry_and_name, default=None)
+
+
+def expire_one(store: Store, budget: int) -> int:
+    """End the session that is due first, as derived work; what it cost. 0: none is due, or the rest of the budget is
+    too small."""
+    session = first_to_expire(store)
+    if session is None or session.expires_elapsed > store.now.elapsed:
+        return 0
+    cost = 1 + session.running
+    if cost > budget:
+        return 0
+    ended = _lose_session(store, session, "expired")
+    assess(store, session, "silent", ended.lost, correlated=ended.correlated)
+    return cost
+
+
+class _SessionLoss(NamedTuple):
+    lost: list[Task]
+    correlated: bool
+    """With another peer."""
+
+
+def _lose_session(store: Store, session: PeerSession, kind: str) -> _SessionLoss:
+    """An end without a word. What it held goes back, or into quarantine."""
+    lost = held_by(store, session)
+    together = record_peer_loss(store, session, lost)
+    store.sessions.drop(session.peer)
+    _emit(store, kind, session.peer, session.incarnation)
+    return _SessionLoss(lost, together)
+
+
+def held_by(store: Store, session: PeerSession) -> list[Task]:
+    """Its attempts, in order of acceptance of their tasks."""
+    return sorted(store.running.get(session.peer, {}).values(), key=lambda task: task.seq)
+
+
+def _emit(store: Store, kind: str, peer: str, incarnation: int) -> None:
+    store.events.append(SessionEvent(kind, peer, incarnation, store.now.stamp))
+
+
+def _no_session(command: RenewSession | CloseSession) -> Refused:
+    return Refused("no_session", f"peer {command.peer} has no session of incarnation {command.incarnation}")

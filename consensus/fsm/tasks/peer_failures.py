@@ -1,0 +1,101 @@
+"""The failure of a peer, on the record: assessed and planned in the entry that finds it, then followed until all that
+it was running runs again or has ended.
+
+Laws: it follows from the log alone, so it is the same on every peer. Whoever leaves in peace has not failed. The record
+decides nothing: what is put back, and where it runs next, is decided as ever.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.peer_failures import FailoverPlan, PeerFailure, PeerFailureKind
+from quorate.consensus.fsm.resources.priority import expected_ms
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.events import PeerFailureEvent
+from quorate.scheduling.model.task import State, Task
+
+MAX_RECORDS = 100
+REASSIGN_MS = 100
+"""Until the others have claimed what is back in line, if they have room."""
+MAX_UNSERVED = 16
+
+
+def assess(
+    store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequence[Task], *, correlated: bool
+) -> None:
+    """The session is gone, and `lost` has been put back (or held, or ended, if that was decided beforehand)."""
+    if len(store.failures.records) >= MAX_RECORDS:
+        _drop_oldest(store)
+    store.now.failures += 1
+    again = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
+    unserved = _unserved(store, again)
+    plan: FailoverPlan = "await" if unserved else "elsewhere" if again else "none"
+    failure = PeerFailure(
+        number=store.now.failures,
+        peer=session.peer,
+        incarnation=session.incarnation,
+        kind=kind,
+        stamp=store.now.stamp,
+        at_elapsed=store.now.elapsed,
+        correlated=correlated,
+        lost=len(lost),
+        quarantined=sum(task.state is State.HELD for task in lost),
+        dependants=sum(len(store.dependants.get(task.id, ())) for task in lost),
+        unserved=unserved[:MAX_UNSERVED],
+        plan=plan,
+        expected_ms=_estimate_recovery_ms(store, again) if plan == "elsewhere" else 0,
+        open=sorted(task.id for task in again),
+        recovered_elapsed=0 if again else store.now.elapsed,
+    )
+    store.failures.put(failure.number, failure)
+    store.attach_failure(failure)
+    _emit(store, "assessed", failure)
+
+
+def record_recovery(store: Store, task: Task) -> None:
+    """It runs again, or has ended."""
+    number = store.recovering.pop(task.id, 0)
+    if not number:
+        return
+    failure = store.failures.records[number]
+    store.failures.touch(number)
+    del failure.open[bisect_left(failure.open, task.id)]
+    if not failure.open:
+        failure.recovered_elapsed = store.now.elapsed
+        _emit(store, "recovered", failure)
+
+
+def record_return(store: Store, peer: str) -> None:
+    """It has a session again."""
+    last = max((one.number for one in store.failures.records.values() if one.peer == peer), default=0)
+    if last and not store.failures.records[last].returned_elapsed:
+        store.failures.touch(last)
+        store.failures.records[last].returned_elapsed = store.now.elapsed
+        _emit(store, "returned", store.failures.records[last])
+
+
+def _drop_oldest(store: Store) -> None:
+    oldest = store.failures.drop(min(store.failures.records))
+    for task in oldest.open:
+        del store.recovering[task]
+
+
+def _unserved(store: Store, tasks: Sequence[Task]) -> list[str]:
+    """Their handlers that no peer with a session has."""
+    served = {handler for session in store.sessions.records.values() for handler in session.info.handlers}
+    return sorted({task.current_handler for task in tasks} - served)
+
+
+def _estimate_recovery_ms(store: Store, tasks: Sequence[Task]) -> int:
+    """If nothing else were waiting: at once as far as there is room, then as places become free."""
+    slots = sum(session.slots for session in store.sessions.records.values())
+    room = sum(max(0, session.slots - session.running) for session in store.sessions.records.values())
+    if len(tasks) <= room or not slots:
+        return REASSIGN_MS
+    mean_ms = sum(expected_ms(store, task.current_handler) for task in tasks) // len(tasks)
+    return REASSIGN_MS + mean_ms * -(-(len(tasks) - room) // slots)
+
+
+def _emit(store: Store, kind: str, failure: PeerFailure) -> None:
+    store.events.append(PeerFailureEvent(kind, failure.number, failure.peer, failure.incarnation, store.now.stamp))

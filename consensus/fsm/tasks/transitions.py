@@ -1,0 +1,309 @@
+"""The moves of a task from state to state, one function each: everything that changes a task is made of these.
+
+Law: each follows `scheduling.lifecycle`, appends one moment to the timeline and tells one event.
+"""
+
+import msgspec
+
+from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.records.locks import attempt_lease
+from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
+from quorate.consensus.fsm.resources.priority import record_run_time, update_boost
+from quorate.consensus.fsm.resources.rollouts import assign_variants as note_given
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
+from quorate.consensus.fsm.tasks.group_members import end_member, record_failover
+from quorate.consensus.fsm.tasks.peer_failures import record_recovery
+from quorate.consensus.fsm.tasks.recovery_plans import close_plan
+from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
+from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.scheduling.model.task import State, Task, TaskError, TimelineEvent, total_args_bytes
+
+MAX_TIMELINE_EVENTS = 64
+DETAIL_CHARS = 200
+NEEDS_INTERVENTION = "needs_person"
+"""The reason of a held task that a recovery strategy has left to a person."""
+CUSTOM_EVENT = "event"
+"""The kind of a user's own event."""
+TOMBSTONE_MS = 15_000
+"""Longer than any request's deadline: whoever looked a task up before it left can still hear of it."""
+TOMBSTONE_STEP_MS = 1_000
+"""Stubs go in steps of this, so that a leader is not called for each of them."""
+
+HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
+
+_timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
+
+
+def record_custom_event(store: Store, task: Task, name: str, data: str) -> None:
+    """An event of the user's own."""
+    record_event(store, task, CUSTOM_EVENT, f"{name} {data}" if data else name)
+
+
+def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
+    """Timeline and event of what has just been done to `task`. What is told with it is cut; a remark is not, because
+    whoever takes it in bounds it."""
+    stamp = store.now.stamp
+    if len(detail) > DETAIL_CHARS and kind != CUSTOM_EVENT:
+        detail = detail[:DETAIL_CHARS]
+    if task.event_count >= MAX_TIMELINE_EVENTS:
+        task.timeline = _without_oldest(task.timeline)
+    task.timeline += encode(TimelineEvent(kind, stamp, task.attempt, task.peer, detail))
+    task.event_count += 1
+    store.events.append(
+        TaskEvent(
+            kind,
+            task.id,
+            task.namespace,
+            task.queue,
+            task.handler,
+            task.state,
+            stamp,
+            task.attempt,
+            task.fence,
+            task.peer,
+            task.incarnation,
+            detail,
+            task,
+        )
+    )
+
+
+def enqueue(store: Store, task: Task, kind: str) -> None:
+    """Where a round begins, or goes on: behind its dependencies, its earliest time, or ready.
+
+    The caller has taken the task out of the state it was in.
+    """
+    if task.pending_dependencies:
+        task.state = BLOCKED
+    elif task.not_before_ms > store.wall_ms:
+        task.state, task.due_ms, task.due_by_elapsed = SCHEDULED, task.not_before_ms, False
+    else:
+        task.state, task.due_ms, task.ready_stamp = READY, 0, store.now.stamp
+        update_boost(store, task)
+    task.reason = ""
+    store.enter(task)
+    record_event(store, task, kind, "" if task.state is READY else str(task.state))
+
+
+def submit_held(store: Store, task: Task) -> None:
+    """Where a round begins that its submitter wants held."""
+    task.state = HELD
+    store.enter(task)
+    record_event(store, task, "submitted", "held")
+
+
+def unblock(store: Store, task: Task) -> None:
+    """A blocked task whose dependencies have all ended."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    enqueue(store, task, "scheduled" if task.not_before_ms > store.wall_ms else "ready")
+
+
+def make_ready(store: Store, task: Task) -> None:
+    """A scheduled task whose time has come."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    task.state, task.due_ms, task.due_by_elapsed, task.ready_stamp = READY, 0, False, store.now.stamp
+    update_boost(store, task)
+    store.enter(task)
+    record_event(store, task, "ready")
+
+
+def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
+    """A ready task is granted to a peer: a new attempt under a new fence."""
+    now = store.now
+    store.tasks.touch(task.id)
+    if store.ready.active > 1:
+        store.ready.charge(task)
+    if task.options is not None:
+        store.throttle_index.start(task, now.elapsed)
+    store.leave(task)
+    now.fence += 1
+    task.state, task.peer, task.incarnation = RUNNING, peer, incarnation
+    task.attempt, task.fence, task.started_stamp = task.attempt + 1, now.fence, now.stamp
+    if task.timeout_ms:
+        task.due_ms, task.due_by_elapsed = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms, True
+    store.enter(task)
+    adjust_running(store, peer, 1)
+    if store.breaker_index.tripped:
+        start_probe(store, task)
+    if store.rollouts.records or task.runtime is not None:
+        note_given(store, task)
+    if store.recovering:
+        record_recovery(store, task)
+    record_event(store, task, "running", describe_resume_point(store, task.id) if store.checkpoints.records else "")
+
+
+def adjust_running(store: Store, peer: str, change: int) -> None:
+    """Count an attempt of a session."""
+    session = store.sessions.records.get(peer)
+    if session is not None:
+        store.sessions.touch(peer)
+        session.running += change
+
+
+def stop(store: Store, task: Task) -> None:
+    """An attempt is over, whatever comes of it. The record still says whose it was."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    if task.state is RUNNING:
+        adjust_running(store, task.peer, -1)
+        if task.id in store.group_index.taken:
+            requeue_item(store, task)
+        if store.breaker_index.tripped:
+            end_probe(store, task)
+        if store.lock_index.by_lease or store.value_index.by_lease:
+            store.orphan(attempt_lease(task))
+    task.due_ms, task.due_by_elapsed = 0, False
+
+
+def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
+    """A running task is ready again, at its old place in the order: it has waited already."""
+    stop(store, task)
+    task.state = READY
+    store.enter(task)
+    record_event(store, task, kind, detail)
+    if kind == "requeued" and task.options is not None and task.options.group:
+        record_failover(store, task)
+    task.peer, task.incarnation = "", 0
+
+
+def requeue_later(store: Store, task: Task, delay_ms: int, detail: str) -> None:
+    """An attempt was lost with its peer, and another will follow after `delay_ms` of elapsed time."""
+    _schedule_attempt(store, task, delay_ms, "requeued", detail)
+    if task.options is not None and task.options.group:
+        record_failover(store, task)
+
+
+def quarantine(store: Store, task: Task, detail: str) -> None:
+    """A running task is held: it is suspected of killing peers."""
+    stop(store, task)
+    task.state, task.reason = HELD, "quarantined"
+    store.enter(task)
+    record_event(store, task, "quarantined", detail)
+    task.peer, task.incarnation = "", 0
+
+
+def reschedule(store: Store, task: Task, delay_ms: int, detail: str) -> None:
+    """A failed attempt will be followed by another after `delay_ms` of elapsed time."""
+    _schedule_attempt(store, task, delay_ms, "retrying", detail)
+
+
+def snooze(store: Store, task: Task, delay_ms: int, detail: str) -> None:
+    """The handler has asked for another attempt, later."""
+    _schedule_attempt(store, task, delay_ms, "snoozed", detail)
+
+
+def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
+    stop(store, task)
+    task.state, task.due_ms, task.due_by_elapsed = SCHEDULED, store.now.elapsed + delay_ms, True
+    store.enter(task)
+    record_event(store, task, kind, detail)
+    task.peer, task.incarnation = "", 0
+
+
+def park(store: Store, task: Task, detail: str) -> None:
+    """A live task is held: what is to become of it, a person has to say."""
+    stop(store, task)
+    task.state, task.reason = HELD, NEEDS_INTERVENTION
+    store.enter(task)
+    record_event(store, task, "parked", detail)
+    task.peer, task.incarnation = "", 0
+
+
+def start_failure_handler(store: Store, task: Task, detail: str) -> None:
+    """The task has failed, and its failure handler is next. The caller has stopped it."""
+    task.state, task.reason, task.ready_stamp = READY, "", store.now.stamp
+    update_boost(store, task)
+    store.enter(task)
+    record_event(store, task, "failing", detail)
+    task.peer, task.incarnation = "", 0
+
+
+def succeed(store: Store, task: Task, result: bytes) -> None:
+    record_run_time(store, task)
+    if task.id in store.group_index.taken:
+        finish_item(store, task)
+    stop(store, task)
+    task.result, task.error = result, None
+    _end(store, task, SUCCEEDED, "")
+
+
+def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
+    """For good, from any state."""
+    stop(store, task)
+    task.error, task.reason = error, reason
+    _end(store, task, FAILED, reason or error.type)
+
+
+def cancel(store: Store, task: Task, reason: str) -> None:
+    stop(store, task)
+    task.reason = reason[:DETAIL_CHARS]
+    _end(store, task, CANCELLED, reason)
+
+
+def _end(store: Store, task: Task, state: State, detail: str) -> None:
+    """Out of the live table: the stub stays, the complete record goes to every peer's history."""
+    now = store.now
+    now.end_seq += 1
+    if task.runtime is not None:
+        close_plan(task, "ended")
+    task.state, task.ended_stamp, task.end_seq = state, now.stamp, now.end_seq
+    record_event(store, task, str(state), detail)
+    if store.checkpoints.records:
+        start_retention(store, task.id, state)
+    if store.recovering:
+        record_recovery(store, task)
+    store.tasks.drop(task.id)
+    store.detach(task)
+    stub = tombstone_of(
+        task, now.index, (now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
+    )
+    if task.id in store.dependants:
+        stub.notify_state = NotifyState.PENDING
+    store.tombstones.put(task.id, stub)
+    store.attach_tombstone(stub)
+    store.rows.append(task)
+    if task.options is not None and task.options.group:
+        end_member(store, task)
+    if task.after:
+        store.stale_priorities.update(dict.fromkeys(task.after))
+        for dependency in task.after:
+            drop_if_unused(store, dependency)
+
+
+def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
+    """What stays of an ended task."""
+    result, task.result = task.result, None
+    packed = encode(task)
+    task.result = result
+    handled = task.runtime.handled if task.runtime is not None else None
+    size = len(task.args) if task.options is None else total_args_bytes(task)
+    size += len(result or b"") + len(handled or b"")
+    return Tombstone(
+        task.id,
+        task.seq,
+        task.namespace,
+        task.key,
+        task.digest,
+        task.state,
+        result,
+        index,
+        task.end_seq,
+        until_elapsed,
+        size,
+        packed,
+    )
+
+
+def _without_oldest(timeline: bytes) -> bytes:
+    """The timeline without its first moment; the moments stand one after the other, so an array header makes a list
+    of them."""
+    try:
+        moments = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
+    except msgspec.MsgspecError:
+        return b""
+    return timeline[len(bytes(moments[0])) :]

@@ -1,0 +1,131 @@
+"""The bags of items that the workers of a group pull from.
+
+Law: an item is given to one running attempt at a time, under its fence. It is done when that attempt asks for the next
+or succeeds; if the attempt ends in any other way the item goes back to its place in the bag.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.consensus.fsm.records.groups import GroupRecord, WorkItem
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
+from quorate.scheduling.model.task import State, Task, TaskId
+
+ITEMS_MAX = 100_000
+"""In one bag at once."""
+ITEM_BYTES_MAX = 256 * 1024
+
+RUNNING = State.RUNNING
+WAIT, CLOSED = Done(["", "wait"]), Done(["", "closed"])
+
+
+def add_items(store: Store, command: AddItems) -> Applied:
+    group = store.groups.records.get(command.group)
+    if group is None:
+        return Refused("not_found", f"there is no group {command.group}")
+    if group.mode != "worker_pool":
+        return Refused("no_bag", f"group {group.id} is of mode {group.mode}: only a worker pool has a bag", "id")
+    if not group.open or group.phase != "running":
+        return Refused("group_closed", f"group {group.id} takes no more items", "id")
+    return validate_items(store, command.items, group.items - group.items_done) or enqueue_items(
+        store, group, command.items
+    )
+
+
+def validate_items(store: Store, items: tuple[bytes, ...], there: int) -> Refused | None:
+    if there + len(items) > ITEMS_MAX:
+        return Refused("too_many_items", f"a bag holds at most {ITEMS_MAX:,} items; {there:,} are there", "items")
+    size = sum(map(len, items))
+    if max(map(len, items), default=0) > ITEM_BYTES_MAX:
+        return Refused("too_large", f"an item has at most {ITEM_BYTES_MAX:,} bytes", "items")
+    if store.live_bytes + size > store.bounds.live_bytes:
+        return Refused("too_many_bytes", f"{size} more would be over the limit of {store.bounds.live_bytes} bytes")
+    return None
+
+
+def enqueue_items(store: Store, group: GroupRecord, items: tuple[bytes, ...]) -> Applied:
+    """The items join the bag."""
+    store.groups.touch(group.id)
+    for value in items:
+        group.items += 1
+        item = WorkItem(group.id, group.items, value)
+        store.items.put((group.id, item.number), item)
+        store.attach_item(item)
+    return Done()
+
+
+def take_item(store: Store, command: TakeItem) -> Applied:
+    task = store.tasks.records.get(command.task)
+    if task is None or task.state is not RUNNING or task.fence != command.fence:
+        return Refused("stale_fence", f"fence {command.fence} is not that of a running attempt", "fence")
+    group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
+    if group is None or group.mode != "worker_pool":
+        return Refused("no_bag", f"task {task.id} belongs to no worker pool", "task")
+    held = store.group_index.taken.get(task.id)
+    if held is not None and held == command.done:
+        finish_item(store, task)
+    elif held is not None:
+        return _item_result(store.items.records[group.id, held])
+    waiting = store.group_index.waiting.get(group.id)
+    if not waiting:
+        return WAIT if group.open else CLOSED
+    number = waiting[0]
+    item = store.items.records[group.id, number]
+    store.items.touch((group.id, number))
+    store.group_index.remove_item(item)
+    item.worker = task.id
+    store.group_index.add_item(item)
+    return _item_result(item)
+
+
+def _item_result(item: WorkItem) -> Done:
+    return Done([str(item.number), item.value.decode("utf-8", "replace")])
+
+
+def finish_item(store: Store, task: Task) -> None:
+    """The item that an attempt holds, if any, is done."""
+    item = _held_item(store, task)
+    if item is None:
+        return
+    store.groups.touch(item.group)
+    store.groups.records[item.group].items_done += 1
+    store.group_index.remove_item(item)
+    store.items.drop((item.group, item.number))
+    store.live_bytes -= len(item.value)
+
+
+def requeue_item(store: Store, task: Task) -> None:
+    """The item that an attempt holds, if any, goes back to its place."""
+    item = _held_item(store, task)
+    if item is None:
+        return
+    store.items.touch((item.group, item.number))
+    store.group_index.remove_item(item)
+    item.worker = TaskId("")
+    store.group_index.add_item(item)
+
+
+def _held_item(store: Store, task: Task) -> WorkItem | None:
+    number = store.group_index.taken.get(task.id)
+    if number is None or task.options is None:
+        return None
+    return store.items.records[TaskId(task.options.group), number]
+
+
+def drop_one(store: Store, group: GroupRecord) -> bool:
+    """One unit of forgetting what is left in the bag of a group that has ended."""
+    waiting = store.group_index.waiting.get(group.id)
+    if not waiting:
+        return False
+    item = store.items.records[group.id, waiting[-1]]
+    store.group_index.remove_ended(group)
+    store.group_index.remove_item(item)
+    store.group_index.add_ended(group)
+    store.items.drop((group.id, item.number))
+    store.live_bytes -= len(item.value)
+    return True
+
+
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {AddItems: add_items, TakeItem: take_item}

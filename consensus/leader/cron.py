@@ -1,0 +1,185 @@
+"""The occasions of recurring tasks: reckoned by the leader, decided by the state.
+
+Laws:
+- Only a leader looks at its wall clock and its table of zones, and what it finds goes as data into a `Fire`. So peers
+  with different tables have equal states, and an occasion is decided once whatever leaders do.
+- Nothing is reckoned by a clock that may not stamp: a proposal outlives the leadership in which it was made.
+- One proposal for a schedule at a time, and at most `AT_ONCE` in all: what is due meanwhile waits its turn.
+- What cannot be reckoned (a zone this peer does not know) is said in the schedule, which then stands still until some
+  leader can.
+"""
+
+from functools import lru_cache
+from typing import Protocol
+
+from quorate.consensus.execution.plugins import PriorityOffsets
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
+from quorate.consensus.leader.leader import Leader
+from quorate.consensus.protocol.commands import FireSchedule, Outcome, Refused
+from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.raft import Raft
+from quorate.consensus.replica.proposer import Proposer
+from quorate.scheduling.cron.calendar import ScheduleRule, jitter_ms, parse_rule
+from quorate.scheduling.cron.calendar import next_ms as following_ms
+from quorate.scheduling.cron.schedule import decide
+from quorate.scheduling.model.task import TaskId
+
+MAX_IN_FLIGHT = 100
+PROPOSAL_TIMEOUT_S = 10.0
+INITIAL_BACKOFF_S = 1.0
+"""Before an occasion that was refused (its namespace is closed, a limit is reached) is proposed again. Those of other
+schedules do not wait for it ..."""
+MAX_BACKOFF_S = 60.0
+"""... because it rests twice as long each time, up to this."""
+STALLED_RETRY_S = 10.0
+"""Between two looks at what stands still because no leader so far could reckon on (it did not know the zone, say)."""
+POLL_S = 0.25
+"""Between two looks at what is due while some of it rests, or the leader cannot tell the time."""
+
+_parse_cached = lru_cache(maxsize=1_000)(parse_rule)
+
+
+class UnknownZoneError(ValueError):
+    """This peer's table has no such zone."""
+
+
+class Surroundings(Protocol):
+    """What occasions need of their peer."""
+
+    machine: StateMachine
+    ports: Ports
+    proposer: Proposer
+    raft: Raft
+    leading: Leader
+    priority_offsets: PriorityOffsets
+
+    def new_id(self) -> TaskId: ...
+
+
+class CronScheduler:
+    def __init__(self, peer: Surroundings) -> None:
+        self._peer = peer
+        self._in_flight: set[Address] = set()
+        """Proposed and not yet answered."""
+        self._backoffs: dict[Address, tuple[float, float]] = {}
+        """Refused when last proposed: until when it is left alone, and for how long that is."""
+        self._poll_at = 0.0
+        self._retry_stalled_at = 0.0
+        self._now = 0.0
+
+    def step(self, now: float) -> None:
+        self._now = now
+        if now >= self._retry_stalled_at and self._peer.raft.leading:
+            self._retry_stalled_at = now + STALLED_RETRY_S
+            self._retry_stalled(now)
+        due_ms = self._peer.machine.schedules.next_ms()
+        if due_ms is None or not self._peer.raft.leading or now < self._poll_at:
+            return
+        if due_ms > self._peer.leading.wall_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
+            return
+        if not self._peer.leading.is_clock_trusted():
+            self._poll_at = now + POLL_S
+            return
+        wall_ms = self._peer.leading.wall_ms()  # as just compared with the others
+        due = []
+        for schedule in self._peer.machine.schedules.due(wall_ms):
+            if schedule.address not in self._in_flight and self._backoff_until(schedule.address) <= now:
+                due.append(schedule)
+            if len(due) + len(self._in_flight) >= MAX_IN_FLIGHT:
+                break
+        if self._backoffs:
+            self._poll_at = now + POLL_S
+            records = self._peer.machine.schedules.records
+            self._backoffs = {address: rest for address, rest in self._backoffs.items() if address in records}
+        for schedule in due:
+            self._propose(schedule, wall_ms, now)
+
+    def wake_at(self) -> float:
+        """When the next occasion comes. What is proposed already steps us when it is answered."""
+        due_ms = self._peer.machine.schedules.next_ms()
+        if not self._peer.raft.leading:
+            return float("inf")
+        return min(self._retry_stalled_at, self._next_at(due_ms))
+
+    def _next_at(self, due_ms: int | None) -> float:
+        if due_ms is None:
+            return float("inf")
+        wait_ms = due_ms - self._peer.leading.wall_ms()
+        if wait_ms <= 0 and self._in_flight:
+            return float("inf")
+        return max(self._now + max(0, wait_ms) / 1000, self._poll_at)
+
+    def _backoff_until(self, address: Address) -> float:
+        rest = self._backoffs.get(address)
+        return 0.0 if rest is None else rest[0]
+
+    def _back_off(self, address: Address) -> None:
+        _, last_s = self._backoffs.get(address, (0.0, INITIAL_BACKOFF_S / 2))
+        rest_s = min(2 * last_s, MAX_BACKOFF_S)
+        self._backoffs[address] = (self._now + rest_s, rest_s)
+        self._poll_at = self._now + POLL_S
+
+    def _propose(self, schedule: ScheduleRecord, wall_ms: int, now: float) -> None:
+        address = schedule.address
+        self._in_flight.add(address)
+
+        def answered(outcome: Outcome, _index: int) -> None:
+            self._in_flight.discard(address)
+            if isinstance(outcome, Refused) and outcome.reason != "decided":
+                self._back_off(address)
+            else:
+                self._backoffs.pop(address, None)
+
+        self._peer.proposer.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, answered)
+
+    def _retry_stalled(self, now: float) -> None:
+        """What nobody could reckon on goes on from its last occasion, if this peer can; what was missed meanwhile is
+        caught up like after any other outage."""
+        for schedule in self._peer.machine.schedules.stuck():
+            next_ms = self._next_after_last(schedule)
+            if next_ms is None or schedule.address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
+                continue
+            address = schedule.address
+            self._in_flight.add(address)
+
+            def answered(_outcome: Outcome, _index: int, address: Address = address) -> None:
+                self._in_flight.discard(address)
+
+            revival = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._peer.new_id())
+            self._peer.proposer.propose(revival, now + PROPOSAL_TIMEOUT_S, answered)
+
+    def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
+        zone = self._peer.ports.zones(schedule.spec.zone)
+        try:
+            return None if zone is None else following_ms(_parse_cached(schedule.spec.rule), zone, schedule.last_ms)
+        except ValueError:
+            return None
+
+    def _build_command(self, schedule: ScheduleRecord, wall_ms: int) -> FireSchedule:
+        asked, (namespace, name) = schedule.spec, schedule.address
+        try:
+            rule: ScheduleRule = _parse_cached(asked.rule)
+            zone = self._peer.ports.zones(asked.zone)
+            if zone is None:
+                raise UnknownZoneError(f"peer {self._peer.proposer.me} knows no time zone {asked.zone!r}")
+            decision = decide(asked, rule, zone, schedule.next_ms, wall_ms)
+        except ValueError as error:
+            due_ms, problem = schedule.next_ms, f"what follows cannot be reckoned: {error}"[:500]
+            return FireSchedule(
+                namespace, name, schedule.generation, due_ms, due_ms, 0, self._peer.new_id(), problem=problem
+            )
+        late_ms = jitter_ms(schedule.full_name, decision.fires_ms, asked.jitter_ms)
+        task = self._peer.new_id()
+        return FireSchedule(
+            namespace,
+            name,
+            schedule.generation,
+            schedule.next_ms,
+            decision.fires_ms,
+            decision.next_ms,
+            task,
+            not_before_ms=decision.fires_ms + late_ms if late_ms else 0,
+            missed=decision.missed,
+            head_start_ms=self._peer.priority_offsets.for_occurrence(schedule, task, self._peer.machine, wall_ms),
+        )

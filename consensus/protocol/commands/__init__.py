@@ -1,0 +1,181 @@
+"""The operations that may stand in the log, and what is told of each.
+
+Law: a command is plain data, complete in itself. Formats only grow (append fields with defaults, add tags); a peer
+that does not know a tag or a field refuses that operation and changes nothing, so a new one is sent only when all know
+it: `quorate.consensus.protocol.levels` lists the level of each. Every number has bounds, in its type, that keep what is reckoned
+with it valid.
+"""
+
+from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
+from quorate.consensus.protocol.commands.breakers import ResetBreaker
+from quorate.consensus.protocol.commands.cluster import Limit, Limits, RaiseLevel, SetLimits
+from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
+from quorate.consensus.protocol.commands.coordination import (
+    Acquire,
+    CloseClientSession,
+    ForceRelease,
+    OpenClientSession,
+    Proclaim,
+    Release,
+    RenewClientSessions,
+    Withdraw,
+)
+from quorate.consensus.protocol.commands.entry import LogEntry, Op
+from quorate.consensus.protocol.commands.groups import CancelGroup, CloseGroup, ResumeSaga, RetryGroup, SubmitGroup
+from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
+from quorate.consensus.protocol.commands.join_tokens import CreateJoinToken, Join, RevokeJoinToken
+from quorate.consensus.protocol.commands.kv import ChangeValue, RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
+from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
+from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands.rate_limiters import ReservePermits
+from quorate.consensus.protocol.commands.reconciliation import (
+    OfflineResult,
+    PartitionEpisode,
+    Reconcile,
+    ResolveConflict,
+)
+from quorate.consensus.protocol.commands.rollouts import DeleteRollout, FinishRollout, SetRollout
+from quorate.consensus.protocol.commands.schedules import (
+    DeleteSchedule,
+    FireSchedule,
+    PauseSchedule,
+    ResumeSchedule,
+    SetSchedule,
+    TriggerSchedule,
+)
+from quorate.consensus.protocol.commands.sessions import (
+    MAX_SLOTS,
+    CloseSession,
+    OpenSession,
+    PeerDescriptor,
+    RenewSession,
+    Slots,
+)
+from quorate.consensus.protocol.commands.tasks import (
+    MAX_PURGE,
+    Cancel,
+    Claim,
+    Finish,
+    FinishedDependency,
+    FinishOp,
+    MakeReady,
+    OutcomeOp,
+    PlannedRecovery,
+    PurgeTasks,
+    Requeue,
+    RetryTask,
+    SetError,
+    SetResult,
+    SnoozeAttempt,
+    StageTasks,
+    Submit,
+)
+from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
+from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
+
+Command = (
+    OpenSession | RenewSession | CloseSession | Submit | Claim | Finish | MakeReady | Cancel | RetryTask
+    | SetLimits | RaiseLevel
+    | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
+    | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
+    | PutConfig | DeleteConfig | AddItems | TakeItem
+    | SubmitGroup | CancelGroup | CloseGroup | RetryGroup | ResumeSaga
+    | ResetBreaker
+    | SetNamespace | Pause | Resume | SetPriority
+    | OpenClientSession | RenewClientSessions | CloseClientSession | Acquire | Release | Withdraw | Proclaim | ForceRelease
+    | IdempotentCommand | ReservePermits
+    | Arrive | Depart | CreateLatch | ResolveBarrier | OpenVote | CastVote | CloseVote
+    | CreateJoinToken | RevokeJoinToken | Join
+    | Reconcile | ResolveConflict
+    | SetRollout | FinishRollout | DeleteRollout
+)  # fmt: skip
+
+
+__all__ = [
+    "MAX_PURGE",
+    "MAX_SLOTS",
+    "Acquire",
+    "AddItems",
+    "Applied",
+    "Arrive",
+    "Cancel",
+    "CancelGroup",
+    "CastVote",
+    "ChangeValue",
+    "Claim",
+    "CloseClientSession",
+    "CloseGroup",
+    "CloseSession",
+    "CloseVote",
+    "Command",
+    "CreateJoinToken",
+    "CreateLatch",
+    "DeleteConfig",
+    "DeleteRollout",
+    "DeleteSchedule",
+    "Depart",
+    "Done",
+    "Finish",
+    "FinishOp",
+    "FinishRollout",
+    "FinishedDependency",
+    "FireSchedule",
+    "ForceRelease",
+    "IdempotentCommand",
+    "Join",
+    "Limit",
+    "Limits",
+    "LogEntry",
+    "MakeReady",
+    "OfflineResult",
+    "Op",
+    "OpenClientSession",
+    "OpenSession",
+    "OpenVote",
+    "Outcome",
+    "OutcomeOp",
+    "PartitionEpisode",
+    "Pause",
+    "PauseSchedule",
+    "PeerDescriptor",
+    "PlannedRecovery",
+    "Proclaim",
+    "PurgeTasks",
+    "PutConfig",
+    "RaiseLevel",
+    "Reconcile",
+    "Refused",
+    "RejectCheckpoint",
+    "Release",
+    "RenewClientSessions",
+    "RenewSession",
+    "Requeue",
+    "ReservePermits",
+    "ResetBreaker",
+    "ResolveBarrier",
+    "ResolveConflict",
+    "RestoreCheckpoint",
+    "Resume",
+    "ResumeSaga",
+    "ResumeSchedule",
+    "RetryGroup",
+    "RetryTask",
+    "RevokeJoinToken",
+    "SaveCheckpoint",
+    "SetError",
+    "SetLimits",
+    "SetNamespace",
+    "SetPriority",
+    "SetResult",
+    "SetRollout",
+    "SetSchedule",
+    "Slots",
+    "SnoozeAttempt",
+    "StageTasks",
+    "Submit",
+    "SubmitGroup",
+    "TakeItem",
+    "TriggerSchedule",
+    "Unknown",
+    "Withdraw",
+]

@@ -1,0 +1,184 @@
+"""Feature levels: what the versions of Quorate may say to each other in the log.
+
+Laws:
+- The cluster has one level, in its state, and it only rises. Nothing of a higher level reaches the log: a peer that did
+  not know it would refuse what the others carry out, and its state would differ from theirs.
+- What is new gets the next level. Every command, and every field that was added to one, is listed here at the first
+  level that knows it.
+"""
+
+from collections.abc import Mapping, Set
+from functools import cache
+from typing import Any
+
+import msgspec
+from msgspec import inspect, structs
+
+from quorate.consensus.protocol import commands
+from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.options import TaskOptions
+
+Kind = type[msgspec.Struct]
+Hints = Set[tuple[Kind, str]]
+
+
+class FeatureLevel(msgspec.Struct, frozen=True):
+    """What it has added: commands, and fields by the struct that has them. Where fields have no names on the wire they
+    are the last ones.
+
+    `hints`: fields without which a command still means what it meant before; who does not know them is not told.
+    `fields`: what says something in them has to wait until all know them.
+    """
+
+    commands: tuple[Kind, ...]
+    fields: Mapping[Kind, tuple[str, ...]] = {}
+    hints: Mapping[Kind, tuple[str, ...]] = {}
+
+
+LEVELS: Mapping[int, FeatureLevel] = {
+    1: FeatureLevel(
+        (
+            commands.OpenSession, commands.RenewSession, commands.CloseSession, commands.Submit, commands.Claim, commands.Finish, commands.MakeReady, commands.Cancel, commands.RetryTask,
+            commands.SetLimits, commands.RaiseLevel,
+            commands.SetSchedule, commands.DeleteSchedule, commands.PauseSchedule, commands.ResumeSchedule, commands.FireSchedule, commands.TriggerSchedule,
+            commands.PurgeTasks, commands.ChangeValue, commands.SaveCheckpoint, commands.RejectCheckpoint, commands.RestoreCheckpoint,
+            commands.PutConfig, commands.DeleteConfig, commands.AddItems, commands.TakeItem,
+            commands.SubmitGroup, commands.CancelGroup, commands.CloseGroup, commands.RetryGroup, commands.ResumeSaga, commands.ResetBreaker,
+            commands.SetNamespace, commands.Pause, commands.Resume, commands.SetPriority,
+            commands.OpenClientSession, commands.RenewClientSessions, commands.CloseClientSession, commands.Acquire, commands.Release, commands.Withdraw, commands.Proclaim, commands.ForceRelease,
+            commands.IdempotentCommand, commands.ReservePermits,
+            commands.Arrive, commands.Depart, commands.CreateLatch, commands.ResolveBarrier, commands.OpenVote, commands.CastVote, commands.CloseVote,
+        )
+    ),
+    2: FeatureLevel(
+        (
+            commands.CreateJoinToken, commands.RevokeJoinToken, commands.Join, commands.Reconcile, commands.ResolveConflict,
+            commands.SetRollout, commands.DeleteRollout, commands.FinishRollout,
+        ),
+        fields={ScheduleSpec: ("config", "own")},
+        hints={
+            Declaration: ("idempotent", "islands"), commands.PeerDescriptor: ("versions",),
+            commands.FireSchedule: ("head_start_ms",), commands.TriggerSchedule: ("head_start_ms",), TaskOptions: ("foreseen",),
+            QueuedOccurrence: ("head_start_ms",),
+        },
+    ),
+}  # fmt: skip
+
+
+class Since:
+    """From which level on `apply` does otherwise what older versions do as well, each by its name.
+
+    There it says `if store.level >= Since.NAME`, and else does what it did before, to the last field. When `OLDEST` has
+    come that far, the name goes, and the old way with it.
+    """
+
+    DOOMED_WAIT_NO_LONGER = 2
+    """A task that is submitted after what has failed already no longer counts that among what it waits for."""
+    HELD_AS_LONG_AS_TOLD = 2
+    """Who asks for a session anew with a shorter TTL keeps the longer one for as long as anything hangs on it."""
+    ONE_WISH_IS_ONE = 2
+    """To try a task again under a key is one wish, whatever was looked up for it."""
+
+
+OLDEST, NEWEST = min(LEVELS), max(LEVELS)
+"""The levels that this version knows: it works in any cluster whose level is one of them."""
+
+_KINDS = {kind: number for number, level in LEVELS.items() for kind in level.commands}
+_FIELDS: dict[Kind, dict[str, int]] = {}
+"""Those that came later, hints too."""
+for _number, _level in LEVELS.items():
+    for _kind, _names in (*_level.fields.items(), *_level.hints.items()):
+        _FIELDS.setdefault(_kind, {}).update(dict.fromkeys(_names, _number))
+_HINTS: Hints = {(kind, name) for level in LEVELS.values() for kind, names in level.hints.items() for name in names}
+
+canonical = msgspec.msgpack.Encoder(order="deterministic").encode
+"""The canonical encoding: dictionary keys in order."""
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(commands.Command).decode
+
+
+class FeatureLevelError(Exception):
+    """Not every peer would understand it. `level`: from which on all do."""
+
+    def __init__(self, level: int) -> None:
+        super().__init__(f"feature level {level}")
+        self.level = level
+
+
+def encode(command: commands.Command, level: int) -> bytes:
+    """As versions that know no more than `level` understand it. Raises NotYet. Below the newest level it takes time."""
+    if level >= NEWEST:
+        return _encode(command)
+    known_from = _KINDS.get(type(command), NEWEST)
+    if known_from > level:
+        raise FeatureLevelError(known_from)
+    return _encode(_downgrade(command, level, _HINTS))
+
+
+def encode_state_record(record: msgspec.Struct, level: int) -> bytes:
+    """A record of the state, in canonical form, as versions that know no more than `level` read it."""
+    if level < NEWEST and _has_newer_fields(type(record)):
+        try:
+            return canonical(_downgrade(record, level, frozenset()))
+        except FeatureLevelError:
+            pass  # who does not know it has to say so, rather than lose it
+    return canonical(record)
+
+
+def _downgrade(value: Any, level: int, hints: Hints) -> Any:
+    """What msgspec encodes as it would the value, without newer fields. Raises NotYet if one that is no hint says
+    something."""
+    if isinstance(value, commands.IdempotentCommand):
+        return structs.replace(value, command=encode(_decode(value.command), level))
+    if isinstance(value, msgspec.Struct):
+        return _downgrade_struct(value, level, hints) if _has_newer_fields(type(value)) else value
+    if isinstance(value, dict):
+        return {key: _downgrade(one, level, hints) for key, one in value.items()}
+    return [_downgrade(one, level, hints) for one in value] if isinstance(value, tuple | list) else value
+
+
+def _downgrade_struct(value: msgspec.Struct, level: int, hints: Hints) -> Any:
+    kind, config = type(value), value.__struct_config__
+    newer, defaults = _FIELDS.get(kind, {}), _defaults(kind)
+    told = {} if config.tag is None else {config.tag_field: config.tag}
+    for name in kind.__struct_fields__:
+        said = getattr(value, name)
+        is_default = name in defaults and said == defaults[name]
+        if newer.get(name, OLDEST) > level:
+            if not is_default and (kind, name) not in hints:
+                raise FeatureLevelError(newer[name])
+        elif config.array_like or not is_default:
+            told[name] = _downgrade(said, level, hints)
+    return list(told.values()) if config.array_like else told
+
+
+@cache
+def _defaults(kind: Kind) -> dict[str, Any]:
+    fields = structs.fields(kind)
+    made = {field.name: field.default_factory() for field in fields if callable(field.default_factory)}
+    return made | {field.name: field.default for field in fields if field.default is not msgspec.NODEFAULT}
+
+
+@cache
+def _has_newer_fields(kind: Kind) -> bool:
+    """Whether it, or anything in it, has fields that an older version does not know."""
+    return not structs_in(kind, NEWEST).isdisjoint(_FIELDS)
+
+
+def structs_in(kind: Any, level: int) -> frozenset[Kind]:
+    """Of which its values are made up to that level, itself included."""
+    found: dict[Kind, None] = {}
+    waiting: list[Any] = [inspect.type_info(kind)]
+    while waiting:
+        node = waiting.pop()
+        if isinstance(node, inspect.StructType):
+            if node.cls not in found:
+                found[node.cls] = None
+                newer = _FIELDS.get(node.cls, {})
+                waiting += [field.type for field in node.fields if newer.get(field.name, OLDEST) <= level]
+            continue
+        for inner in ("type", "item_type", "key_type", "value_type"):
+            waiting += [getattr(node, inner)] if hasattr(node, inner) else []
+        waiting += [*getattr(node, "types", ()), *getattr(node, "item_types", ())]
+    return frozenset(found)

@@ -1,0 +1,363 @@
+"""PySyncObj, one private copy per peer.
+
+Laws:
+- The source is the one that was audited, byte for byte; any other is refused, because what we override by its private
+  name would fail silently in another version.
+- Nothing global is patched: the audited code is executed into a module of its own, in which clock, chance,
+  journal, poller, serializer and resolver are ours, and the name `pickle` means a codec that makes and takes bytes.
+- Only this file and `engine.py` know PySyncObj's names. It keeps: role, term, vote, election timer, commit rule,
+  check-quorum, the queue of commands and the one replicated method. We override `__sendAppendEntries`,
+  `__applyLogEntries`, `__connectedToAnyone` and `__tryLogCompaction`; messages do not come to it.
+- What it knows stands in `State`, under readable names: there is one place for each figure.
+
+The engine of one peer: PySyncObj, typed and driven from outside.
+
+Law: only this drives it, and what it knows is read from `State`.
+"""
+
+import functools
+import hashlib
+import importlib.util
+from collections.abc import Callable
+from operator import attrgetter
+from types import CodeType, ModuleType
+from typing import Any, Protocol
+
+from pysyncobj.config import SyncObjConf
+from pysyncobj.node import Node
+from pysyncobj.transport import Transport
+
+from quorate.consensus.protocol.messages import RequestVote
+from quorate.consensus.protocol.ports import Clock, Entropy, PeerId
+from quorate.consensus.raft.core.log import RaftLog
+from quorate.consensus.raft.core.roster import Roster
+from quorate.consensus.raft.core.settings import RaftSettings
+from quorate.consensus.raft.core.state import RaftState
+
+AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
+"""SHA-256 of pysyncobj/syncobj.py of version 0.3.17."""
+
+
+class UnauditedEngineError(Exception):
+    """The installed PySyncObj is not the one this program was checked against."""
+
+
+@functools.cache
+def audited_code() -> CodeType:
+    """The engine's source, compiled. Raises UnauditedEngine."""
+    found = importlib.util.find_spec("pysyncobj.syncobj")
+    if found is None or found.origin is None:
+        raise UnauditedEngineError("pysyncobj is not installed; install pysyncobj==0.3.17")
+    with open(found.origin, "rb") as file:
+        source = file.read()
+    digest = hashlib.sha256(source).hexdigest()
+    if digest != AUDITED_SHA256:
+        raise UnauditedEngineError(
+            f"{found.origin} has SHA-256 {digest}, expected {AUDITED_SHA256} (pysyncobj 0.3.17); reinstall pysyncobj==0.3.17"
+        )
+    return compile(source, found.origin, "exec")
+
+
+class EngineHost(Protocol):
+    """What the engine calls back."""
+
+    def replicate(self) -> None: ...
+    def apply_committed(self) -> None: ...
+    def may_campaign(self) -> bool: ...
+    def request_vote(self, to: PeerId, message: RequestVote) -> None: ...
+    def role_changed(self, role: str) -> None: ...
+
+
+class EngineNode(Node):  # type: ignore[misc]  # the engine carries no types
+    """A peer as the engine sees it. Its hash is the order in which it was met, so that no set of them depends on a
+    string's hash.
+    """
+
+    def __init__(self, peer: PeerId, place: int) -> None:
+        super().__init__(peer)
+        self.peer = peer
+        self.ordinal = place
+
+    def __hash__(self) -> int:
+        return self.ordinal
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+
+def _state_property(name: str) -> property:
+    """What the engine calls otherwise."""
+    return property(attrgetter(f"state.{name}"), lambda self, value: setattr(self.state, name, value))
+
+
+class _Overrides:
+    """In front of SyncObj: the private methods that are ours."""
+
+    host: EngineHost
+    state: RaftState
+
+    _SyncObj__raftCurrentTerm = _state_property("term")
+    _SyncObj__raftElectionDeadline = _state_property("election_at")
+    _SyncObj__raftLastApplied = _state_property("applied_index")
+    _SyncObj__noopIDx = _state_property("first_of_term")
+    _SyncObj__raftCommitIndex = property(
+        attrgetter("state.committed"), lambda self, index: self.state.committed_to(index)
+    )
+    _SyncObj__raftLeader = property(
+        attrgetter("state.leader"),
+        lambda self, node: setattr(self.state, "leader", None if node is None else node.peer),
+    )
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - the engine's name
+        self.host.replicate()
+
+    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - the engine's name
+        self.host.apply_committed()
+        return False
+
+    def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802 - the engine's name
+        return self.host.may_campaign()
+
+    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - the engine's name
+        """Snapshots are taken beside the engine."""
+
+
+class _Codec:
+    """In place of the name `pickle`: the replicated method takes bytes, and they are the command."""
+
+    @staticmethod
+    def dumps(call: tuple[int, tuple[bytes]]) -> bytes:
+        return call[1][0]
+
+    @staticmethod
+    def loads(command: bytes) -> tuple[int, tuple[bytes]]:
+        return 0, (command,)
+
+
+class _Random:
+    def __init__(self, entropy: Entropy) -> None:
+        self.random = entropy.random
+
+
+class _NoPoller:
+    def poll(self, timeout: float) -> None:
+        """The shell waits, not the engine."""
+
+
+class _NoResolver:
+    def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - the engine's name
+        """Names are resolved by the shell."""
+
+    def setPreferredAddrFamily(self, family: str) -> None:  # noqa: N802 - the engine's name
+        """Likewise."""
+
+
+def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
+    """Its attributes `host`, `state` and `run` are to be set."""
+    module = ModuleType("pysyncobj.syncobj")
+    module.__package__ = "pysyncobj"
+    names: Any = vars(module)
+    exec(audited_code(), names)  # noqa: S102 - the audited source of an installed package, checked by its hash
+    names.update(
+        monotonicTime=clock.monotonic,
+        random=_Random(entropy),
+        pickle=_Codec,
+        createJournal=lambda _name: log,
+        createPoller=lambda _kind: _NoPoller(),
+        Serializer=lambda *_anything: None,
+        globalDnsResolver=_NoResolver,
+    )
+
+    class PrivateSyncObj(_Overrides, module.SyncObj):  # type: ignore[misc, name-defined]
+        @module.replicated  # type: ignore[untyped-decorator]  # the engine carries no types
+        def entry(self, data: bytes) -> None:
+            self.run(data)
+
+    return PrivateSyncObj
+
+
+ROLES = ("follower", "candidate", "leader")
+LEADER = 2
+PLACEHOLDER_VOTER = ""
+"""No peer has this id."""
+
+
+class _VoteTransport(Transport):  # type: ignore[misc]  # the engine carries no types
+    """Carries the only message the engine still sends itself: its request for votes."""
+
+    ready = True
+
+    def __init__(self, host: EngineHost) -> None:
+        super().__init__(None, None, None)
+        self._host = host
+
+    def send(self, node: EngineNode, message: dict[str, Any]) -> None:
+        if message["type"] != "request_vote":
+            raise AssertionError(f"the engine wants to send {message['type']!r}; every other message is ours")
+        if node.peer == PLACEHOLDER_VOTER:
+            return
+        request = RequestVote(message["term"], message["last_log_index"], message["last_log_term"])
+        self._host.request_vote(node.peer, request)
+
+
+class Engine:
+    """Created after the log has been read."""
+
+    def __init__(
+        self,
+        roster: Roster,
+        settings: RaftSettings,
+        clock: Clock,
+        entropy: Entropy,
+        log: RaftLog,
+        state: RaftState,
+        host: EngineHost,
+    ) -> None:
+        self._state = state
+        self._clock = clock
+        self._host = host
+        self._check_quorum_s = settings.election_max_s
+        self._roster = roster
+        self._nodes: dict[PeerId, EngineNode] = {}
+        conf = SyncObjConf(
+            autoTick=False,
+            appendEntriesUseBatch=True,
+            appendEntriesPeriod=settings.heartbeat_s,
+            raftMinTimeout=settings.election_min_s,
+            raftMaxTimeout=settings.election_max_s,
+            leaderFallbackTimeout=self._check_quorum_s,
+            connectionTimeout=settings.election_max_s,
+            commandsWaitLeader=False,
+            onStateChanged=self._role_changed,
+        )
+        engine_class = load_engine_class(clock, entropy, log)
+        engine_class.host, engine_class.state = host, state
+        self._sync: Any = engine_class(self._node(roster.me), [], conf, transport=_VoteTransport(host))
+        self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
+        """Seconds to wait for a leader."""
+        self._counted: tuple[EngineNode, ...] = ()
+        """Beside this peer, whom the engine always counts."""
+        self.quorum_valid_until = float("-inf")
+        """Until then a leader has heard a majority lately enough, whoever is silent from now on."""
+        self._sync_voters()
+        roster.when_changed(self._sync_voters)
+
+    def _node(self, peer: PeerId) -> EngineNode:
+        node = self._nodes.get(peer)
+        if node is None:
+            node = self._nodes[peer] = EngineNode(peer, len(self._nodes))
+        return node
+
+    def _sync_voters(self) -> None:
+        """The engine counts the other voters and one for itself. While this peer has no vote, an empty chair that never
+        answers makes up for that one: of n voters, 1 + k > (n + 2) / 2 is k > n / 2.
+        """
+        sync, roster = self._sync, self._roster
+        counted = [self._node(peer) for peer in roster.others]
+        if not roster.is_voter:
+            counted.append(self._node(PLACEHOLDER_VOTER))
+        for node in counted:
+            if node not in self._counted:
+                sync._SyncObj__raftMatchIndex[node] = 0
+                sync._SyncObj__lastResponseTime[node] = self._clock.monotonic()
+        self._counted = tuple(counted)
+        sync._SyncObj__otherNodes = set(counted)
+        self.quorum_valid_until = float("-inf")
+        self._publish_role()
+
+    # --- its role -----------------------------------------------------------------------------------------------------
+
+    @property
+    def role(self) -> str:
+        """Whether or not this disk has a vote."""
+        return ROLES[self._sync._SyncObj__raftState]
+
+    def _role_changed(self, _old: int, new: int) -> None:
+        """Told by the engine's only setter of its state, at once."""
+        self._state.leading = new == LEADER
+        self.quorum_valid_until = float("-inf")
+        self._publish_role()
+        self._host.role_changed(ROLES[new])
+
+    def _publish_role(self) -> None:
+        self._state.role = self.role if self._roster.is_voter or self._state.leading else "learner"
+
+    # --- driving ------------------------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """One turn: its rules, applying and replicating."""
+        self._sync._onTick(0.0)
+
+    def propose(self, entry: bytes) -> None:
+        """The next one of the log, at a leader."""
+        before = self._state.last_index
+        self._sync.entry(entry)
+        while self._state.last_index == before:  # it looks for a heartbeat's time, and a process may be stopped as long
+            self._sync._checkCommandsToApply()
+
+    def when_applied(self, run: Callable[[bytes], None]) -> None:
+        """What the replicated method does with an entry."""
+        self._sync.run = run
+
+    def apply(self, command: bytes) -> None:
+        self._sync._SyncObj__doApplyCommand(command)
+
+    def check_quorum_failed(self, now: float) -> bool:
+        """Check-quorum deposes this leader. Asked when the answers that were there at the last time would not do any
+        more.
+        """
+        answers = self._sync._SyncObj__lastResponseTime
+        if not self._roster.is_voter:
+            answers[self._node(PLACEHOLDER_VOTER)] = float("-inf")
+        needed = (len(self._counted) + 1) // 2
+        newest = sorted([answers[node] for node in self._counted], reverse=True)
+        self.quorum_valid_until = newest[needed - 1] + self._check_quorum_s if needed else float("inf")
+        return now >= self.quorum_valid_until
+
+    def last_response_at(self, peer: PeerId) -> float:
+        """When a leader heard from that voter last."""
+        return float(self._sync._SyncObj__lastResponseTime[self._nodes[peer]])
+
+    def call_election(self) -> None:
+        """At the next tick, if we may campaign."""
+        self._state.election_at = float("-inf")
+
+    def step_down(self) -> None:
+        self._sync._SyncObj__setState(0)
+        self._state.leader = None
+
+    def adopt_term(self, term: int) -> None:
+        """A higher term was seen: nobody leads in it as far as we know, and we have not voted in it."""
+        self._sync._SyncObj__setCurrentTerm(term, None)
+        self.step_down()
+
+    def follow(self, leader: PeerId) -> None:
+        self._sync._SyncObj__setState(0)
+        self._state.leader = leader
+
+    def vote_for(self, peer: PeerId) -> None:
+        self._sync._SyncObj__setCurrentTerm(self._state.term, peer)
+        self._sync._SyncObj__votedForNodeId = peer
+
+    def count_vote(self) -> None:
+        """One more voter is for us."""
+        sync = self._sync
+        sync._SyncObj__votesCount += 1
+        if sync._SyncObj__votesCount > (len(self._counted) + 1) / 2:
+            sync._SyncObj__onBecomeLeader()
+
+    def record_response(self, peer: PeerId) -> None:
+        self._sync._SyncObj__lastResponseTime[self._nodes[peer]] = self._clock.monotonic()
+
+    def set_match_index(self, peer: PeerId, index: int) -> None:
+        """What the commit rule may count for that voter."""
+        self._sync._SyncObj__raftMatchIndex[self._nodes[peer]] = index
+
+    def commit_to(self, index: int) -> None:
+        if index > self._state.committed:
+            self._state.committed_to(index)
+
+    def jump_to(self, index: int) -> None:
+        """A snapshot stands for everything up to there."""
+        self._state.applied_index = index
+        self.commit_to(index)

@@ -1,0 +1,166 @@
+"""Read index: from which log index on an answer is linearizable, without a disk write (Raft thesis, section 6.4).
+
+Laws:
+- An index is given out when a majority echoed a probe that was sent after the read was asked for, and an entry of the
+  leader's own term is committed. Reads that wait at the same moment share one probe.
+- Followers ask the leader; a read asked for while a question is out goes into the next one, never into an older answer.
+"""
+
+from collections.abc import Callable
+
+from quorate.consensus.protocol.messages import ReadIndexReply, ReadIndexRequest
+from quorate.consensus.protocol.ports import Entropy, PeerId
+from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.replication import Replication
+
+IndexReply = Callable[[int | None], None]
+
+
+class _ReadRound:
+    """Reads that share one probe (at the leader) or one question (at a follower)."""
+
+    __slots__ = ("deadline", "index", "number", "replies")
+
+    def __init__(self, number: int, index: int, deadline: float, replies: list[IndexReply]) -> None:
+        self.number = number
+        self.index = index
+        self.deadline = deadline
+        self.replies = replies
+
+
+class ReadIndexTracker:
+    def __init__(self, core: RaftContext, entropy: Entropy, replication: Replication) -> None:
+        self._settings = core.settings
+        self._clock = core.clock
+        self._state = core.state
+        self._replication = replication
+        self._wire = core.wire
+        self._failpoints = core.failpoints
+        self._counters = core.counters
+        self.busy = False
+        """Somebody waits for an index, or did before the last step."""
+        self._waiting: list[IndexReply] = []
+        self._since = 0.0
+        self._rounds: list[_ReadRound] = []
+        self._request: _ReadRound | None = None
+        self._request_leader: PeerId | None = None
+        self._next_request = entropy.getrandbits(48) << 12
+
+    def read_index(self, reply: IndexReply) -> None:
+        """`reply(None)`: not confirmed, ask again."""
+        self._counters.reads += 1
+        if self._state.leader is None or len(self._waiting) >= self._settings.waiting_reads:
+            reply(None)
+            return
+        if not self._waiting:
+            self._since = self._clock.monotonic()
+        self._waiting.append(reply)
+        self.busy = True
+
+    def step(self, now: float) -> None:
+        if self._state.leading:
+            self._drop_request()
+            self._step_leader(now)
+        else:
+            if self._rounds:
+                self._drop_rounds()
+            self._step_follower(now)
+        if self._waiting and now > self._since + self._settings.election_max_s:
+            self._fail(self._take_waiting())
+        self.busy = bool(self._waiting or self._rounds) or self._request is not None
+
+    # --- at the leader ------------------------------------------------------------------------------------------------
+
+    def _step_leader(self, now: float) -> None:
+        commit_index = self._state.commit_index
+        if self._waiting and commit_index >= self._state.first_of_term:
+            self._replication.probe += 1
+            deadline = now + self._settings.election_max_s
+            self._rounds.append(_ReadRound(self._replication.probe, commit_index, deadline, self._take_waiting()))
+        if not self._rounds:
+            return
+        confirmed = self._replication.echoed_by_majority()
+        while self._rounds and self._rounds[0].number <= confirmed:
+            self._failpoints.hit("read.confirm")
+            done = self._rounds.pop(0)
+            for reply in done.replies:
+                reply(done.index)
+        while self._rounds and self._rounds[0].deadline < now:
+            self._fail(self._rounds.pop(0).replies)
+
+    def on_request(self, frm: PeerId, message: ReadIndexRequest) -> None:
+        def answer(index: int | None) -> None:
+            self._wire.send(frm, ReadIndexReply(message.request, index or 0))
+
+        if self._state.leading:
+            self.read_index(answer)
+        else:
+            answer(None)
+
+    def _drop_rounds(self) -> None:
+        rounds, self._rounds = self._rounds, []
+        for dropped in rounds:
+            self._fail(dropped.replies)
+
+    # --- at a follower ------------------------------------------------------------------------------------------------
+
+    def _step_follower(self, now: float) -> None:
+        leader = self._state.leader
+        if leader is None:
+            self._drop_request()
+            self._fail(self._take_waiting())
+            return
+        question = self._request
+        if question is not None and (self._request_leader != leader or question.deadline < now):
+            self._drop_request()
+        if self._request is None and self._waiting:
+            self._next_request += 1
+            deadline = now + self._settings.election_max_s
+            self._request = _ReadRound(self._next_request, 0, deadline, self._take_waiting())
+            self._request_leader = leader
+            self._wire.send(leader, ReadIndexRequest(self._next_request))
+
+    def on_reply(self, frm: PeerId, message: ReadIndexReply) -> None:
+        question = self._request
+        if question is None or frm != self._request_leader or message.request != question.number:
+            return
+        self._request = None
+        for reply in question.replies:
+            reply(message.index or None)
+
+    def _drop_request(self) -> None:
+        question, self._request = self._request, None
+        if question is not None:
+            self._fail(question.replies)
+
+    def disconnected(self, peer: PeerId) -> None:
+        """Its answer may be lost with the connection."""
+        if peer == self._request_leader:
+            self._drop_request()
+
+    # --- both ---------------------------------------------------------------------------------------------------------
+
+    def _take_waiting(self) -> list[IndexReply]:
+        waiting, self._waiting = self._waiting, []
+        return waiting
+
+    @staticmethod
+    def _fail(replies: list[IndexReply]) -> None:
+        for reply in replies:
+            reply(None)
+
+    def wake_at(self) -> float:
+        wake = self._rounds[0].deadline if self._rounds else float("inf")
+        if self._request is not None and self._request.deadline < wake:
+            wake = self._request.deadline
+        if self._waiting:
+            wake = min(
+                wake, self._clock.monotonic() if self._can_send() else self._since + self._settings.election_max_s
+            )
+        return wake
+
+    def _can_send(self) -> bool:
+        """The next step sends what waits on its way."""
+        if self._state.leading:
+            return self._state.commit_index >= self._state.first_of_term
+        return self._request is None

@@ -1,0 +1,56 @@
+"""Handing leadership to a chosen follower (Raft thesis, section 3.10).
+
+Law: the chosen one is told to campaign only when it holds the whole log; until then, and for one election timeout at
+most, nothing new is proposed, so that it can catch up.
+"""
+
+from quorate.consensus.protocol.messages import TimeoutNow
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.replication import Replication
+
+
+class LeadershipTransfer:
+    def __init__(self, core: RaftContext, replication: Replication) -> None:
+        self._settings = core.settings
+        self._state = core.state
+        self._wire = core.wire
+        self._failpoints = core.failpoints
+        self._replication = replication
+        self.in_progress = False
+        self._target: PeerId | None = None
+        """Whom to tell, while it is under way."""
+        self._deadline = 0.0
+
+    def begin(self, to: PeerId | None, now: float) -> bool:
+        """To that follower, or to the one that holds most (None). False: nobody can take over."""
+        if not self._state.leading or self._target is not None:
+            return False
+        able = [
+            peer
+            for peer, progress in self._replication.progress.items()
+            if progress.connected and self._replication.counts(peer) and to in (None, peer)
+        ]
+        if not able:
+            return False
+        self._failpoints.hit("handover.begin")
+        self._target = max(able, key=lambda peer: self._replication.progress[peer].match)
+        self.in_progress = self._state.busy = True
+        self._deadline = now + self._settings.election_min_s
+        return True
+
+    def step(self, now: float) -> None:
+        if self._target is None:
+            return
+        if not self._state.leading or now > self._deadline:
+            self.cancel()
+        elif self._replication.progress[self._target].match == self._state.last_index:
+            self._failpoints.hit("handover.tell")
+            self._wire.send(self._target, TimeoutNow(self._state.term))
+
+    def cancel(self) -> None:
+        self.in_progress = False
+        self._target = None
+
+    def wake_at(self) -> float:
+        return float("inf") if self._target is None else self._deadline

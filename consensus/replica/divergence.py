@@ -1,0 +1,79 @@
+"""Divergence is noticed: peers whose states differ at the same log index cannot all be right.
+
+Laws:
+- A peer that differs from a majority quarantines itself (a leader steps down first); without a majority of equals all
+  refuse writes.
+- Only versions that keep the same records are compared: while two are mixed, each with its like.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.snapshot import schema_hash
+from quorate.consensus.protocol.failpoints import Failpoints
+from quorate.consensus.protocol.members import majority_of
+from quorate.consensus.protocol.messages import HashVerdict, Message
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft import Raft
+from quorate.consensus.replica.settings import PeerSettings
+
+COMPARE_INTERVAL = 1_000
+"""Log entries between two comparisons."""
+
+
+class DivergenceDetector:
+    def __init__(
+        self, settings: PeerSettings, raft: Raft, send: Callable[[PeerId, Message], bool], points: Failpoints
+    ) -> None:
+        self._failpoints = points
+        self._settings = settings
+        self._raft = raft
+        self._send = send
+        self.latest: tuple[int, bytes] = (0, b"")
+        """(multiple of EVERY, shape of the records and state hash after the first entry at or beyond it)"""
+        self.quarantined = ""
+        self._compared = 0
+        self._schema = schema_hash()
+
+    def on_applied(self, before: int, index: int, machine: StateMachine) -> None:
+        """`before`: the entry applied last before this one. Only who crossed a mark entry by entry knows the state."""
+        mark = index - index % COMPARE_INTERVAL
+        if before < mark:
+            self.latest = (mark, self._schema + machine.state_hash)
+
+    def compare(self, index: int, hashes: Mapping[PeerId, bytes]) -> None:
+        """At the leader, when a majority reported for the same index; `hashes` contains its own."""
+        if index <= self._compared:
+            return
+        winner, votes = Counter(hashes.values()).most_common(1)[0]
+        voters = self._raft.config.voters
+        if votes >= majority_of(voters):
+            self._compared = index
+            self._announce(HashVerdict(index, winner))
+        elif len(hashes) == len(voters) and all(map(self._has_same_schema, hashes.values())):
+            self._compared = index
+            self._announce(HashVerdict(index, b""))
+
+    def _announce(self, verdict: HashVerdict) -> None:
+        self._failpoints.hit("divergence.verdict")
+        for peer in self._raft.config.members:
+            if peer != self._settings.me:
+                self._send(peer, verdict)
+        self.on_verdict(verdict)
+
+    def on_verdict(self, verdict: HashVerdict) -> None:
+        if not verdict.state_hash:
+            self._quarantine(f"the states of all peers differ at log index {verdict.index}; nobody may write")
+            return
+        index, own = self.latest
+        if index == verdict.index and own != verdict.state_hash and self._has_same_schema(verdict.state_hash):
+            self._quarantine(f"the state of this peer differs from the majority's at log index {verdict.index}")
+
+    def _has_same_schema(self, state_hash: bytes) -> bool:
+        """Whether a peer that keeps the same records as this one reckoned it."""
+        return state_hash.startswith(self._schema)
+
+    def _quarantine(self, why: str) -> None:
+        self.quarantined = why
+        self._raft.stand_down()

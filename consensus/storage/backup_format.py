@@ -1,0 +1,136 @@
+"""Bytes of a saved cluster: its state at one log index, and the history of what had ended.
+
+Laws:
+- Every frame has a checksum, and the last one a digest of all before it: a file that is not whole is no copy.
+- The state travels as the bytes of a snapshot file (`snapshot.py`), which has checksums of its own.
+- Version 1 is readable for ever: `tests/formats` has files of each version.
+
+Frame: length u32, checksum u32, kind u8, payload. A header; slices of the snapshot; lists of ended tasks; an end.
+"""
+
+import hashlib
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Protocol
+from zlib import crc32
+
+import msgspec
+
+from quorate.scheduling.model.task import Task
+
+MAGIC = b"QRTSAVE1"
+VERSION = 1
+_HEADER, _STATE, _ROWS, _END = 1, 2, 3, 4
+_FRAME = struct.Struct("<IIB")
+MAX_PAYLOAD = 64 * 1024 * 1024
+
+
+class InvalidBackupError(Exception):
+    """Not a complete, unchanged copy of a cluster. Says where and why."""
+
+
+class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
+    """`index`: of the last log entry whose effects are in it. `by`: version of Quorate that wrote it."""
+
+    version: int
+    quorate_version: str
+    cluster: str
+    peer: str
+    at_ms: int
+    index: int
+    state_bytes: int
+
+
+class BackupState(msgspec.Struct, frozen=True):
+    """A slice of the snapshot file."""
+
+    data: bytes
+
+
+class BackupRows(msgspec.Struct, frozen=True):
+    """Ended tasks, lowest `end_seq` first."""
+
+    rows: list[Task]
+
+
+BackupPart = BackupHeader | BackupState | BackupRows
+
+_encoder = msgspec.msgpack.Encoder()
+_header = msgspec.msgpack.Decoder(BackupHeader)
+_rows = msgspec.msgpack.Decoder(list[Task])
+
+
+def write(header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[Task]]) -> Iterator[bytes]:
+    """The file, piece by piece; `state` and `pages` are asked for as it goes."""
+    digest = hashlib.blake2b(MAGIC, digest_size=32)
+    yield MAGIC
+
+    def framed(kind: int, payload: bytes) -> bytes:
+        frame = _FRAME.pack(len(payload), crc32(payload, kind), kind) + payload
+        digest.update(frame)
+        return frame
+
+    yield framed(_HEADER, _encoder.encode(header))
+    for data in state:
+        yield framed(_STATE, data)
+    for rows in pages:
+        yield framed(_ROWS, _encoder.encode(rows))
+    yield framed(_END, digest.digest())
+
+
+class Readable(Protocol):
+    def read(self, size: int, /) -> bytes: ...
+
+
+def read(file: Readable) -> Iterator[BackupPart]:
+    """Its parts in order, the header first; nothing is to be believed before the end has come. Raises BadCopy."""
+    digest = hashlib.blake2b(digest_size=32)
+    magic = file.read(len(MAGIC))
+    if magic != MAGIC:
+        raise InvalidBackupError("it does not begin like a saved cluster")
+    digest.update(magic)
+    offset, begun = len(MAGIC), False
+    while True:
+        kind, frame, payload = _next_frame(file, offset)
+        if kind == _END:
+            break
+        if (kind == _HEADER) == begun:
+            raise InvalidBackupError(f"the frame at offset {offset} does not belong there")
+        begun = True
+        digest.update(frame)
+        digest.update(payload)
+        offset += len(frame) + len(payload)
+        yield _decode_part(kind, payload, offset)
+    if payload != digest.digest() or file.read(1):
+        raise InvalidBackupError("the digest differs, or something follows the end")
+
+
+def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
+    frame = file.read(_FRAME.size)
+    if len(frame) < _FRAME.size:
+        raise InvalidBackupError(f"it ends at offset {offset}, before it is complete")
+    length, check, kind = _FRAME.unpack(frame)
+    if length > MAX_PAYLOAD:
+        raise InvalidBackupError(f"no frame can stand at offset {offset}")
+    payload = file.read(length)
+    if len(payload) < length or crc32(payload, kind) != check:
+        raise InvalidBackupError(f"the frame at offset {offset} is cut off or fails its checksum")
+    return kind, frame, payload
+
+
+def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
+    try:
+        if kind == _HEADER:
+            header = _header.decode(payload)
+            if header.version != VERSION:
+                raise InvalidBackupError(
+                    f"it has version {header.version}, this program reads {VERSION}; use that which wrote it"
+                )
+            return header
+        if kind == _STATE:
+            return BackupState(payload)
+        if kind == _ROWS:
+            return BackupRows(_rows.decode(payload))
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise InvalidBackupError(f"the frame before offset {offset} cannot be read: {error}") from error
+    raise InvalidBackupError(f"the frame before offset {offset} is of no known kind")

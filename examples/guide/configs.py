@@ -1,0 +1,52 @@
+"""How tasks are to be run, said once: `docs/guide/configurations.md` explains this program.
+
+python -m examples.guide.configs examples/guide/cluster.yaml a
+"""
+
+import sys
+from typing import Any
+
+import quorate
+
+
+@quorate.task("guide.total")
+def total(day: str) -> str:
+    return f"the total of {day}"
+
+
+HANDLERS = [total]
+
+
+def out_of_range(client: quorate.Client) -> str:
+    try:
+        client.configs.put("nightly", retries=11)
+    except quorate.RequestRejectedError as refused:
+        return str(refused)
+    return "taken"
+
+
+def run(client: quorate.Client) -> dict[str, Any]:
+    client.configs.put("nightly", max_parallel=4, timeout=600, retries=3, failure_tolerance=20)
+    before = client.options(config="nightly").submit(total, "monday").info()
+    client.configs.put("nightly", max_parallel=4, timeout=900, retries=3, failure_tolerance=20)
+    after = client.options(config="nightly").submit(total, "tuesday").info()
+    own = client.options(config="nightly", timeout=5).submit(total, "wednesday").info()
+    group = client.groups.parallel([total.request("thursday"), total.request("friday")], config="nightly")
+    return {
+        "timeouts": (before.timeout, after.timeout, own.timeout),
+        "retries": after.retry and after.retry["max"],
+        "group": group.result(timeout=30),
+        "tolerated": group.info().failure_tolerance,
+        "refused": out_of_range(client),
+    }
+
+
+def main() -> None:
+    file, peer_id = sys.argv[1:]
+    with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
+        for what, value in run(client).items():
+            print(f"{what}: {value}")
+
+
+if __name__ == "__main__":
+    main()

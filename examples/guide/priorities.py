@@ -1,0 +1,72 @@
+"""Order, throttles, pauses and namespaces: `docs/guide/order.md` and `docs/guide/namespaces.md` explain this program.
+
+python -m examples.guide.priorities examples/guide/cluster.yaml a
+"""
+
+import sys
+from typing import Any
+
+import quorate
+
+
+def start_order(client: quorate.Client) -> list[str]:
+    """Which of four tasks was granted first, second ..."""
+    client.pause("queue", "default/door", reason="until all stand there")
+    plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "door"})
+    urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "door", "priority": 50})
+    needed = client.submit_task({"handler": "builtin.echo", "args": ["needed"], "queue": "door"})
+    client.submit_task(
+        {"handler": "builtin.echo", "args": ["behind"], "queue": "door", "priority": 90, "after": [needed.id]}
+    )
+    reason = plain.info().reason
+    client.resume("queue", "default/door")
+    for handle in (plain, urgent, needed):
+        handle.result(timeout=30)
+    by_fence = sorted((handle.info() for handle in (plain, urgent, needed)), key=lambda info: info.fence)
+    return [str(reason), *[str(info.args[0]) for info in by_fence]]
+
+
+def one_at_a_time(client: quorate.Client) -> bool:
+    """Whether the second of two tasks with one concurrency key began when the first had ended."""
+    gateway = {"key": "gateway", "running": 1}
+    calls = [
+        client.submit_task({"handler": "builtin.sleep", "args": {"seconds": 0.1}, "throttle": gateway})
+        for _ in range(2)
+    ]
+    for call in calls:
+        call.result(timeout=30)
+    first, second = sorted((call.info() for call in calls), key=lambda info: info.fence)
+    return bool(first.ended_at and second.started_at and first.ended_at <= second.started_at)
+
+
+def exceed_quota(client: quorate.Client) -> str:
+    """What the third task of a namespace that may have two is told, once a client has asked for as long as it may."""
+    client.namespaces.set("guest", weight=1, live=2)
+    for _ in range(2 - client.namespaces.get("guest").live_now):
+        client.submit_task({"handler": "builtin.noop", "namespace": "guest", "held": True})
+    with quorate.Client(client.endpoints, timeout=1) as impatient:
+        try:
+            impatient.submit_task({"handler": "builtin.noop", "namespace": "guest"})
+        except quorate.RequestRejectedError as refused:
+            return str(refused)
+    return "taken"
+
+
+def run(client: quorate.Client) -> dict[str, Any]:
+    return {
+        "order": start_order(client),
+        "one at a time": one_at_a_time(client),
+        "quota": exceed_quota(client),
+        "live": client.namespaces.get("guest").live_now,
+    }
+
+
+def main() -> None:
+    file, peer_id = sys.argv[1:]
+    with quorate.Peer(file, peer_id, []) as peer, quorate.Client([peer.url]) as client:
+        for what, value in run(client).items():
+            print(f"{what}: {value}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,174 @@
+"""The shop, the gateway and the peers as they are set up, and what they leave behind.
+
+Law: what is read at the end was written by other processes.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from collections.abc import Set as AbstractSet
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+
+from examples.orders.checks.books import Books, Interruption, Outage
+from examples.orders.demo.api import ClusterApi, DemoError
+from examples.orders.demo.cluster_file import DemoPeer, write_cluster_file
+from examples.orders.demo.end_of_day import REPORT_EVERY_S, FinalState
+from examples.orders.demo.incidents import Incident
+from examples.orders.demo.progress import Display
+from examples.orders.demo.submission import Acknowledged
+from examples.orders.expectations import FAILS_AT, Obstacle, obstacles
+from examples.orders.gateway.ledger import read_ledger
+from examples.orders.order import Order, stock_change
+from examples.orders.processes import Processes, gateway_command, peer_command
+from examples.orders.shop.attempts import AttemptReader
+from examples.orders.shop.inventory import Inventory
+from examples.orders.shop.reports import Reports
+from examples.orders.shop.services import (
+    ATTEMPTS,
+    FOLDER_VARIABLE,
+    GATEWAY_VARIABLE,
+    INVENTORY,
+    PEER_VARIABLE,
+    REPORTS,
+    SHIPPING,
+)
+from examples.orders.shop.shipping import Shipping
+from quorate.netsim.live.network.ports import free_ports
+
+READY_WITHIN_S = 60.0
+POLL_INTERVAL_S = 0.1
+
+
+class DemoEnvironment:
+    """The shop, the gateway and the peers as they are set up."""
+
+    def __init__(self, folder: Path, places: tuple[DemoPeer, ...], processes: Processes, seed: int) -> None:
+        self.folder = folder
+        self.processes = processes
+        self._members = places
+        self._seed = seed
+        self._cluster_file = folder / "cluster.yaml"
+        self._gateway_port = free_ports(1)[0]
+        self._ledger = folder / "ledger.ndjson"
+        self.obstacles: dict[str, Obstacle] = {}
+
+    def open_shop(self, orders: tuple[Order, ...]) -> dict[str, int]:
+        """Shelves full enough for every order to be served in whatever order they come, but for those that ask for
+        what is sold out; gives the opening stock.
+        """
+        self.obstacles = obstacles(self._seed, orders)
+        opening = Counter({order.country: 0 for order in orders})
+        for order in orders:
+            opening[order.country] += max(0, -stock_change(order))
+        inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
+        inventory.initialize(opening, [number for number, what in self.obstacles.items() if what is Obstacle.SOLD_OUT])
+        shipping.initialize(
+            [(number, FAILS_AT[what]) for number, what in self.obstacles.items() if what is not Obstacle.SOLD_OUT]
+        )
+        inventory.close()
+        shipping.close()
+        Reports(self.folder / REPORTS).close()
+        (self.folder / ATTEMPTS).mkdir()
+        return dict(opening)
+
+    async def start_gateway(self, *, key_check: bool) -> None:
+        self.processes.start(
+            "gateway", gateway_command(self._gateway_port, self._ledger, self._seed, key_check=key_check), {}
+        )
+        async with aiohttp.ClientSession() as session:
+
+            async def answers() -> bool:
+                try:
+                    async with session.get(f"http://127.0.0.1:{self._gateway_port}/livez") as answer:
+                        return answer.status == 200
+                except aiohttp.ClientError:
+                    return False
+
+            await self.wait_until(answers, "the gateway answers")
+
+    async def start_peers(self, peers: ClusterApi, display: Display) -> None:
+        write_cluster_file(self._cluster_file, self._members)
+        for place in self._members:
+            pid = self.start_peer(place.id)
+            display.log(f"peer {place.id} at http://{place.http} (process {pid})")
+        for place in self._members:
+            await self.wait_until(partial(peers.ready, place.id), f"peer {place.id} is ready")
+
+    def start_peer(self, peer: str) -> int:
+        environment = {
+            FOLDER_VARIABLE: str(self.folder),
+            GATEWAY_VARIABLE: f"127.0.0.1:{self._gateway_port}",
+            PEER_VARIABLE: peer,
+        }
+        return self.processes.start(peer, peer_command(self._cluster_file, peer), environment)
+
+    def expect_alive(self, except_for: AbstractSet[str]) -> None:
+        """Raises DemoFailed with the end of its log if a process has ended by itself."""
+        for name, code in self.processes.exited().items():
+            if name not in except_for:
+                raise DemoError(f"{name} ended by itself with exit code {code}:\n{_tail(self.processes.log(name))}")
+
+    async def wait_until(self, fact: Callable[[], Coroutine[Any, Any, bool]], what: str) -> None:
+        deadline = time.monotonic() + READY_WITHIN_S
+        while not await fact():
+            self.expect_alive(except_for=frozenset())
+            if time.monotonic() > deadline:
+                raise DemoError(f"not within {READY_WITHIN_S:g} s: {what}; the logs are in {self.folder / 'logs'}")
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    def logs(self) -> dict[str, list[str]]:
+        """What each process has written to its log so far."""
+        names = ["gateway", *(place.id for place in self._members)]
+        return {name: self.processes.log(name).read_text("utf-8", errors="replace").splitlines() for name in names}
+
+    @property
+    def gateway(self) -> str:
+        return f"http://127.0.0.1:{self._gateway_port}"
+
+    def books(
+        self,
+        orders: tuple[Order, ...],
+        opening: dict[str, int],
+        acknowledged: Acknowledged,
+        attempts: AttemptReader,
+        mishaps: list[Incident],
+        outages: list[Outage],
+        told: FinalState,
+    ) -> Books:
+        attempts.follow()
+        inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
+        reports = Reports(self.folder / REPORTS)
+        try:
+            return Books(
+                orders=orders,
+                obstacles=self.obstacles,
+                acknowledged=tuple(acknowledged),
+                ledger=tuple(read_ledger(self._ledger)),
+                opening_stock=opening,
+                closing_stock=inventory.stock(),
+                movements=tuple(inventory.movements()),
+                parcels=tuple(shipping.parcels()),
+                answers=told.answers,
+                sagas=told.sagas,
+                begun=tuple(attempts.starts),
+                ended=tuple(attempts.ends),
+                interruptions=tuple(Interruption(mishap.pid, mishap.at_ns) for mishap in mishaps),
+                outages=tuple(outages),
+                report_tasks=told.report_tasks,
+                reports=tuple(reports.all()),
+                report_every_ms=REPORT_EVERY_S * 1000,
+                sales=told.sales,
+            )
+        finally:
+            inventory.close()
+            shipping.close()
+            reports.close()
+
+
+def _tail(log: Path) -> str:
+    return "\n".join(log.read_text("utf-8", errors="replace").splitlines()[-20:])

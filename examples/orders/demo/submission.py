@@ -1,0 +1,93 @@
+"""Submits the orders through all peers, batch by batch: chains together, every saga on its own.
+
+Law: a batch goes to the peers in turn, and to the next one if its own does not answer; keys make that safe. No more
+orders are under way than `ORDERS_UNDER_WAY`, as in a shop where orders come in all day: there is always a queue for
+VIPs to pass, and never one without bounds. Beyond that, whoever brings about the mishaps says how many may come in:
+however fast the cluster is, there is work left for a peer that comes back.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+
+from examples.orders.demo.api import ClusterApi
+from examples.orders.order import Order, steps_of
+from examples.orders.workflows import is_saga, saga_of, tasks_of
+
+BATCH_ORDERS = 50
+MAX_ORDERS_IN_FLIGHT = 1_000
+POLL_INTERVAL_S = 0.05
+
+SAGA = "saga"
+Acknowledged = list[tuple[str, str, str]]
+"""(step of a chain or `SAGA`, order number, id)."""
+
+
+def batches(submissions: Iterable[Order]) -> Iterator[list[Order]]:
+    """Cut into batches of at most `BATCH_ORDERS`, no order twice in one: within a request a name means one task."""
+    batch: list[Order] = []
+    numbers: set[str] = set()
+    for order in submissions:
+        if len(batch) == BATCH_ORDERS or order.number in numbers:
+            yield batch
+            batch, numbers = [], set()
+        batch.append(order)
+        numbers.add(order.number)
+    if batch:
+        yield batch
+
+
+class Submission:
+    """The submitting side of the demo; `acknowledged` grows as answers come in."""
+
+    def __init__(self, peers: ClusterApi, submissions: list[Order], orders_done: Callable[[], int]) -> None:
+        self._peers = peers
+        self._batches = batches(submissions)
+        self._orders_done = orders_done
+        self._seen: set[str] = set()
+        self._total = len({order.number for order in submissions})
+        self._share = 0.0
+        self.acknowledged: Acknowledged = []
+
+    @property
+    def orders_submitted(self) -> int:
+        """Different orders that were handed to a peer so far."""
+        return len(self._seen)
+
+    def admit(self, share: float) -> None:
+        """From now on this share of the orders, from 0 to 1, may come in."""
+        self._share = share
+
+    def admit_more(self, share: float) -> None:
+        """This share of the orders besides those that may come in already."""
+        self._share = min(1.0, self._share + share)
+
+    async def run(self) -> None:
+        """Until everything is acknowledged: one batch under way per peer."""
+        async with asyncio.TaskGroup() as group:
+            for peer in self._peers.base:
+                group.create_task(self._submit_batches(peer))
+
+    async def _submit_batches(self, peer: str) -> None:
+        for batch in self._batches:
+            # Orders are done by other processes, which set no event here.
+            while not self._has_capacity(batch):  # noqa: ASYNC110
+                await asyncio.sleep(POLL_INTERVAL_S)
+            self._seen.update(order.number for order in batch)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._submit_chains([order for order in batch if not is_saga(order)], peer))
+                for order in filter(is_saga, batch):
+                    group.create_task(self._submit_saga(order, peer))
+
+    async def _submit_chains(self, orders: list[Order], peer: str) -> None:
+        if not orders:
+            return
+        names = [(str(step), order.number) for order in orders for step in steps_of(order)]
+        ids = await self._peers.submit([task for order in orders for task in tasks_of(order)], first=peer)
+        self.acknowledged += [(step, number, task) for (step, number), task in zip(names, ids, strict=True)]
+
+    async def _submit_saga(self, order: Order, peer: str) -> None:
+        self.acknowledged.append((SAGA, order.number, await self._peers.submit_group(saga_of(order), first=peer)))
+
+    def _has_capacity(self, batch: list[Order]) -> bool:
+        submitted = len(self._seen.union(order.number for order in batch))
+        return submitted <= self._share * self._total and submitted - self._orders_done() <= MAX_ORDERS_IN_FLIGHT

@@ -1,0 +1,42 @@
+"""Kept values are linearizable registers with compare-and-set.
+
+Law: judged by the general checker over what clients asked of each key and were told, what was never answered included.
+A version stands for the content it was told with.
+"""
+
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.linearizability import CAS_REGISTER, OperationHistory, SearchBudget, check
+from quorate.netsim.linearizability.operation import Json
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.host import SimHost
+
+
+class KvLinearizable:
+    name = "values_linearizable"
+    trigger = CheckTrigger.END
+
+    def __init__(self, record: ClientRecord) -> None:
+        self._record = record
+        self._checked = 0
+
+    def step(self, machine: SimHost) -> None:
+        """A history is judged as a whole."""
+
+    def end(self) -> None:
+        entries = self._record.kv_history
+        if len(entries) == self._checked:
+            return
+        self._checked = len(entries)
+        history = OperationHistory(CAS_REGISTER)
+        for entry in entries:
+            value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
+            history.record(entry.process, entry.type, entry.f, value, entry.key)
+        verdict = check(history.operations(), CAS_REGISTER, SearchBudget())
+        if verdict.result != "linearizable":
+            part = (
+                "; ".join(str(operation) for operation in verdict.counterexample.operations)
+                if verdict.counterexample
+                else ""
+            )
+            raise Violation(self.name, f"what clients were told of value {verdict.key!r} is {verdict.result}: {part}")

@@ -1,0 +1,43 @@
+"""Log Matching (Raft, figure 3): same index and term, same entry and same entry before it.
+
+Law: over everything that was ever flushed anywhere, also what was cut later.
+"""
+
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.durable_log import DurableLog, DurableLogs
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.host import SimHost
+
+
+class LogMatching:
+    name = "log_matching"
+    trigger = CheckTrigger.END
+
+    def __init__(self, logs: DurableLogs) -> None:
+        self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
+        """(fingerprint, term of the entry before, machine) by index and term."""
+        logs.append_listeners.append(self.on_append)
+
+    def on_append(self, log: DurableLog, index: int, term: int, fingerprint: int) -> None:
+        before = log.term_at(index - 1)
+        first = self._seen.get((index, term))
+        if first is None or first[1] is None:
+            self._seen[index, term] = (fingerprint, before, log.machine.id)
+        if first is None:
+            return
+        if first[0] != fingerprint:
+            raise Violation(
+                self.name, f"entry {index} of term {term} is one on {first[2]} and another on {log.machine.id}"
+            )
+        if before is not None and first[1] is not None and before != first[1]:
+            raise Violation(
+                self.name,
+                f"entry {index} of term {term} follows one of term {first[1]} on {first[2]} and one of term {before} "
+                f"on {log.machine.id}",
+            )
+
+    def step(self, machine: SimHost) -> None:
+        """Judged as it is flushed."""
+
+    def end(self) -> None:
+        """Every entry has been judged."""

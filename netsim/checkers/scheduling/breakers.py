@@ -1,0 +1,75 @@
+"""Circuit breakers: nothing is granted while one is open, probes only while it is half-open, and it does half-open.
+
+Law: by the events of breakers and grants in the order of the log. While half-open, no more attempts granted since are
+under way than may probe.
+"""
+
+from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
+from quorate.scheduling.model.task import State, TaskId
+
+BreakerKey = tuple[str, str]
+
+
+class BreakersEnforced(LedgerChecker):
+    name = "breaker_kept"
+
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._rule = world.conditions.breaker
+        self._open: dict[BreakerKey, int] = {}
+        """Those that are open, with the elapsed ms at which they half-open."""
+        self._probing: dict[BreakerKey, set[TaskId]] = {}
+        """Of those that are half-open, what was granted since and runs."""
+        self._failing: dict[TaskId, str] = {}
+
+    def read(self, line: LedgerEntry) -> None:
+        for event in line.events:
+            if isinstance(event, BreakerEvent):
+                self._on_breaker_event(line, event)
+            elif isinstance(event, TaskEvent):
+                self._on_task_event(line.at, event)
+        for name, due in self._open.items():
+            if due <= line.elapsed:
+                raise Violation(self.name, f"the breaker of {' '.join(name)} is open after entry {line.at}, past {due}")
+
+    def _on_breaker_event(self, line: LedgerEntry, event: BreakerEvent) -> None:
+        name = (event.breaker, event.name)
+        self._open.pop(name, None)
+        self._probing.pop(name, None)
+        if event.kind == "opened":
+            self._open[name] = line.elapsed + self._rule_of(name).open_ms
+        elif event.kind == "half_open":
+            self._probing[name] = set()
+
+    def _rule_of(self, name: BreakerKey) -> BreakerRule:
+        return self._rule if name[0] == "handler" and self._rule is not None else DEFAULT_PEER_RULE
+
+    def _on_task_event(self, at: int, event: TaskEvent) -> None:
+        terms = event.record.options
+        if event.kind == "failing" and terms is not None and terms.on_failure is not None:
+            self._failing[event.task] = terms.on_failure.handler
+        elif event.kind == "again":
+            self._failing.pop(event.task, None)
+        if event.state is not State.RUNNING:
+            for probing in self._probing.values():
+                probing.discard(event.task)
+        if event.kind != "running" or not (self._open or self._probing):
+            return
+        for name in (("handler", self._failing.get(event.task, event.handler)), ("peer", event.peer)):
+            if name in self._open:
+                raise Violation(
+                    self.name, f"entry {at} grants {event.task} though the breaker of {' '.join(name)} is open"
+                )
+            probes = self._probing.get(name)
+            if probes is not None:
+                probes.add(event.task)
+                if len(probes) > self._rule_of(name).probes:
+                    raise Violation(
+                        self.name,
+                        f"entry {at} grants {event.task}, attempt {len(probes)} at once of {' '.join(name)}, whose "
+                        f"breaker is half-open",
+                    )

@@ -1,0 +1,46 @@
+"""Whether what clients were told could have come from one sequential object: a linearizability checker.
+
+Law: `linearizable` and `not linearizable` are proofs; what could not be proved within the budget is `unknown`, and that
+is no success.
+
+    history = History(REGISTER)
+    history.note(1, "invoke", "write", 5)
+    history.note(1, "ok", "write", 5)
+    verdict = check(history.operations(), REGISTER, Budget())
+
+Models: `MODELS`, by name; or a `Model` of one's own.
+"""
+
+from quorate.netsim.linearizability.budget import SearchBudget
+from quorate.netsim.linearizability.check import LinearizabilityVerdict, check
+from quorate.netsim.linearizability.counterexample import Counterexample
+from quorate.netsim.linearizability.history import MalformedHistoryError, OperationHistory
+from quorate.netsim.linearizability.locks import LOCK
+from quorate.netsim.linearizability.model import IMPOSSIBLE, OperationSignature, SequentialModel
+from quorate.netsim.linearizability.operation import NEVER, UNKNOWN, HistoryOperation
+from quorate.netsim.linearizability.queues import QUEUE
+from quorate.netsim.linearizability.registers import CAS_REGISTER, REGISTER
+from quorate.netsim.linearizability.submissions import SUBMISSIONS
+
+MODELS = {model.name: model for model in (REGISTER, LOCK, CAS_REGISTER, QUEUE, SUBMISSIONS)}
+
+__all__ = [
+    "CAS_REGISTER",
+    "IMPOSSIBLE",
+    "LOCK",
+    "MODELS",
+    "NEVER",
+    "QUEUE",
+    "REGISTER",
+    "SUBMISSIONS",
+    "UNKNOWN",
+    "Counterexample",
+    "HistoryOperation",
+    "LinearizabilityVerdict",
+    "MalformedHistoryError",
+    "OperationHistory",
+    "OperationSignature",
+    "SearchBudget",
+    "SequentialModel",
+    "check",
+]

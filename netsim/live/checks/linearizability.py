@@ -1,0 +1,38 @@
+"""The clients' history, held against what one sequential object for each key would do.
+
+Law: the history is the very one that is written for `quorate netsim check --model submissions`; out of time is
+`unknown`, and unknown is no pass.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from quorate.netsim.linearizability import SUBMISSIONS, OperationHistory, SearchBudget, check
+from quorate.netsim.linearizability.operation import format_value
+from quorate.netsim.live.checks.guarantees import LiveCheckResult
+
+BUDGET_S = 60.0
+NAME = "client_history_is_linearizable"
+GUARANTEE = "5: what all clients were told fits one order of events for each key"
+
+
+def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
+    """`lines`: as `evidence.history_lines` gives them."""
+    history = OperationHistory(SUBMISSIONS)
+    for line in lines:
+        history.record(line["process"], line["type"], line["f"], line["value"], line["key"])
+    verdict = check(history.operations(), SUBMISSIONS, SearchBudget(seconds=BUDGET_S))
+    if verdict.result == "linearizable":
+        return LiveCheckResult(NAME, GUARANTEE, verdict.operations, [])
+    if verdict.result == "unknown":
+        return LiveCheckResult(
+            NAME, GUARANTEE, verdict.operations, [f"no verdict on key {format_value(verdict.key)} in time"]
+        )
+    told = (
+        [str(operation) for operation in verdict.counterexample.operations]
+        if verdict.counterexample is not None
+        else []
+    )
+    return LiveCheckResult(
+        NAME, GUARANTEE, verdict.operations, [f"key {format_value(verdict.key)}: " + "; ".join(told)]
+    )

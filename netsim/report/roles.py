@@ -1,0 +1,94 @@
+"""Who leads and who lives, as far as events tell, and whom a fault struck.
+
+Law: the roles `leader`, `follower`, `all`, `others` are taken as they were when the fault struck.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from quorate.netsim.scenario.trace import TraceEvent
+
+DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
+UP_EVENTS = ("start", "thaw")
+LINK_FAULTS = ("partition", "partial", "one_way", "drop", "half_open", "stall", "slow_link", "leftovers", "narrow")
+"""Kinds of fault that lie between peers."""
+INSTANT_FAULTS = (
+    "drop",
+    "leftovers",
+    "torn",
+    "everybody_kill",
+    "everybody_power",
+    "rolling",
+    "twice",
+    "handover",
+    "member",
+    "overload",
+    "kill_at",
+    "power_at",
+    "bit_rot",
+    "disk_error",
+)
+"""Kinds whose end says nothing, or is seen by somebody starting."""
+
+
+class FaultTargets(NamedTuple):
+    """`to`: the other side; of faults that lie between peers only."""
+
+    on: tuple[str, ...]
+    to: tuple[str, ...]
+
+
+class RoleTracker:
+    """Given the events of a run in order."""
+
+    def __init__(self, peers: Iterable[str]) -> None:
+        self._peers = tuple(peers)
+        self._live: set[str] = set()
+        self._leader_terms: dict[str, int] = {}
+        """Peer -> term, of all that believe they lead."""
+
+    def observe(self, event: TraceEvent) -> None:
+        if event.kind in DOWN_EVENTS:
+            self._live.discard(event.peer)
+        elif event.kind in UP_EVENTS:
+            self._live.add(event.peer)
+        if event.kind in (*DOWN_EVENTS[:-1], "start"):
+            self._leader_terms.pop(event.peer, None)
+        elif event.kind == "role":
+            self._leader_terms.pop(event.peer, None)
+            if event.fields.get("role") == "leader":
+                self._leader_terms[event.peer] = int(event.fields.get("term", 0))
+
+    def targets_of(self, fault: TraceEvent) -> FaultTargets:
+        on = self._resolve(str(fault.fields.get("on", "")), ()) or self._peers
+        if fault.fields.get("do") not in LINK_FAULTS:
+            return FaultTargets(on, ())
+        to = self._resolve(str(fault.fields.get("to", "others")), on)
+        return FaultTargets(on, tuple(peer for peer in to if peer not in on))
+
+    def _resolve(self, names: str, here: tuple[str, ...]) -> tuple[str, ...]:
+        found: set[str] = set()
+        for name in names.replace(",", " ").split():
+            match name:
+                case "leader":
+                    found.add(self._leader())
+                case "follower":
+                    leads = self._leader()
+                    found.update([peer for peer in self._peers if peer in self._live and peer != leads][:1])
+                case "all":
+                    found.update(self._peers)
+                case "others":
+                    found.update(peer for peer in self._peers if peer not in here)
+                case _:
+                    found.add(name)
+        return tuple(peer for peer in self._peers if peer in found)
+
+    def _leader(self) -> str:
+        """Of the highest term, among those that live."""
+        leaders = [peer for peer in self._leader_terms if peer in self._live]
+        return max(leaders, key=lambda peer: self._leader_terms[peer], default="")
+
+
+def peers_of(events: Iterable[TraceEvent]) -> tuple[str, ...]:
+    """All that ever started."""
+    return tuple(sorted({event.peer for event in events if event.kind == "start"}))

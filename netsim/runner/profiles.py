@@ -1,0 +1,376 @@
+"""Profiles: which faults a seed may draw, how hard it pushes, in what kind of world.
+
+Law: a profile is bounds, a scenario is one draw within them (`swarm.draw`). Pairs are (least, most).
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.levels import NEWEST
+from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.world.failpoints import ISLAND_FAILPOINTS
+from quorate.scheduling.model.breaker import BreakerRule
+
+FREQUENT_SNAPSHOTS = (30, 80)
+"""Entries from one snapshot to the next: several in every run."""
+HETEROGENEOUS_PEERS = Conditions(
+    regions={"east": ("a", "b"), "west": ("c",)},
+    resources={"a": {"gpu": 1_000}, "b": {"gpu": 2_000}, "c": {"gpu": 1_500}},
+    run_s=(0.01, 0.5),
+    breaker=BreakerRule(failures=5, percent=60, window_ms=1_500, open_ms=500, probes=2),
+)
+"""Peers that differ, and handlers that are spared when they fail too often."""
+COMMON_FAULTS = {
+    "kill": 1.0,
+    "freeze": 0.5,
+    "partition": 0.7,
+    "one_way": 0.5,
+    "partial": 0.4,
+    "drop": 0.7,
+    "stall": 0.4,
+    "slow_link": 0.4,
+    "half_open": 0.3,
+    "everybody_kill": 0.2,
+}
+
+
+class Profile(msgspec.Struct, frozen=True, kw_only=True):
+    """`faults`: kinds and their weights; a seed leaves some of them out. `always`: those it never leaves out.
+    `pace_s`: between two faults. `rate`: operations per virtual second. `wants`, `controls`: as of `Load`.
+    """
+
+    name: str
+    faults: dict[str, float]
+    always: tuple[str, ...] = ()
+    seconds: float = 7.0
+    peers: tuple[int, int] = (3, 3)
+    reads: float | None = None
+    option_share: float = 0.0
+    controls: dict[str, float] = {}
+    rate: tuple[float, float] = (20.0, 30.0)
+    fault_interval_s: tuple[float, float] = (0.4, 1.5)
+    duration_factor: float = 1.0
+    """So many times as long as elsewhere a fault lasts."""
+    failpoints: tuple[str, ...] = ()
+    """Where `kill_at` strikes; none: at any point that every cluster comes to."""
+    snapshot_entries: tuple[int, int] = (400, 400)
+    keep_entries: tuple[int, int] = (20, 100)
+    segment_bytes: tuple[int, int] = (32_768, 65_536)
+    step_delay_s: tuple[float, float] = (0.0, 0.004)
+    conditions: Conditions = Conditions()
+    """What does not vary."""
+    parent_count: tuple[int, int] | None = None
+    """Each seed crosses so many of the other profiles (`crossing.py`)."""
+
+
+PROFILES = {
+    profile.name: profile
+    for profile in (
+        Profile(name="plain", faults=COMMON_FAULTS, rate=(22.0, 26.0), reads=0.8),
+        Profile(
+            name="pipelining",
+            faults={"slow_link": 2.0, "stall": 1.0, "drop": 1.0, "partition": 0.5, "kill": 0.5, "handover": 0.5},
+            always=("slow_link",),
+            rate=(60.0, 90.0),
+            seconds=5.0,
+            conditions=Conditions(delay_s=(0.01, 0.06)),
+        ),
+        Profile(
+            name="compaction",
+            faults=COMMON_FAULTS,
+            rate=(30.0, 50.0),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            conditions=Conditions(events_kept=300),
+        ),
+        Profile(
+            name="kill-anywhere",
+            faults={"kill_at": 8.0, "kill": 0.3, "twice": 0.5, "partition": 0.5, "handover": 0.3, "freeze": 0.3},
+            always=("kill_at",),
+            fault_interval_s=(0.15, 0.5),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            segment_bytes=(8_192, 32_768),
+        ),
+        Profile(
+            name="power",
+            faults={"power": 2.0, "torn": 1.5, "everybody_power": 0.5, "kill": 0.3, "partition": 0.5, "power_at": 3.0},
+            always=("power", "torn", "power_at"),
+            snapshot_entries=(60, 300),
+            segment_bytes=(8_192, 65_536),
+        ),
+        Profile(
+            name="slow-disks",
+            faults={"power": 2.0, "everybody_power": 1.0, "torn": 1.0, "disk_slow": 2.0, "kill": 0.3},
+            always=("power",),
+            snapshot_entries=(100, 300),
+            conditions=Conditions(flush_s=(0.002, 0.06)),
+        ),
+        Profile(
+            name="leftovers",
+            faults={"leftovers": 4.0, "drop": 1.0, "stall": 0.5, "half_open": 1.0, "handover": 0.7, "partition": 0.3},
+            always=("leftovers",),
+            fault_interval_s=(0.15, 0.5),
+            conditions=Conditions(delay_s=(0.001, 0.02)),
+        ),
+        Profile(name="five", faults={**COMMON_FAULTS, "rolling": 0.3}, peers=(5, 5), seconds=6.0, rate=(20.0, 20.0)),
+        Profile(
+            name="slow-links",
+            faults=COMMON_FAULTS,
+            rate=(30.0, 40.0),
+            conditions=Conditions(
+                delay_s=(0.005, 0.03),
+                regions={"east": ("a", "b"), "west": ("c",)},
+                region_delay_s={"east-west": 0.06},
+            ),
+        ),
+        Profile(
+            name="clocks",
+            faults={**COMMON_FAULTS, "clock_jump": 3.0, "clock_rate": 3.0},
+            always=("clock_jump", "clock_rate"),
+            conditions=Conditions(drift=0.005),
+        ),
+        Profile(
+            name="wiped",
+            faults={"wipe": 2.0, "kill": 0.4, "drop": 0.5, "partition": 0.3, "freeze": 0.3},
+            always=("wipe",),
+            fault_interval_s=(1.0, 2.5),
+            snapshot_entries=(60, 150),
+        ),
+        Profile(
+            name="installs",
+            faults={"kill": 2.0, "wipe": 0.5, "everybody_kill": 0.4, "partition": 1.0, "drop": 1.0, "kill_at": 1.5},
+            always=("kill",),
+            rate=(40.0, 50.0),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(3, 8),
+        ),
+        Profile(
+            name="alone",
+            faults={"kill": 1.0, "power": 1.0, "torn": 1.0, "freeze": 0.3, "power_at": 3.0, "disk_slow": 0.5},
+            always=("power", "power_at"),
+            peers=(1, 1),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 20),
+        ),
+        Profile(
+            name="pair", faults=COMMON_FAULTS, peers=(2, 2), snapshot_entries=FREQUENT_SNAPSHOTS, keep_entries=(5, 20)
+        ),
+        Profile(
+            name="forgotten",
+            faults={"wipe": 2.0, "kill": 1.0, "power": 0.5, "everybody_kill": 0.3, "partition": 0.5, "kill_at": 1.5},
+            always=("wipe",),
+            seconds=24.0,
+            rate=(6.0, 10.0),
+            fault_interval_s=(1.0, 2.5),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(3, 10),
+        ),
+        Profile(
+            name="four",
+            faults={**COMMON_FAULTS, "handover": 1.0},
+            peers=(4, 4),
+            seconds=6.0,
+            controls={"rollouts": 1.2},
+            conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",), "d": ("1", "2")}),
+        ),
+        Profile(
+            name="handover",
+            faults={"handover": 4.0, "freeze": 1.0, "kill": 0.5, "drop": 0.7, "partition": 0.5},
+            always=("handover",),
+            fault_interval_s=(0.2, 0.6),
+        ),
+        Profile(
+            name="unfit-leaders",
+            faults={"starve": 2.0, "disk_slow": 2.0, "handover": 0.5, "kill": 0.5, "partition": 0.3},
+            always=("starve", "disk_slow"),
+            seconds=20.0,
+            rate=(8.0, 12.0),
+            fault_interval_s=(1.5, 4.0),
+            conditions=replace(HETEROGENEOUS_PEERS, leader_rest_s=6.0, leader_regions=("east",)),
+        ),
+        Profile(
+            name="members",
+            faults={
+                "member": 5.0,
+                "kill": 0.7,
+                "power": 0.5,
+                "partition": 0.7,
+                "drop": 0.4,
+                "freeze": 0.3,
+                "kill_at": 1.0,
+            },
+            always=("member",),
+            seconds=10.0,
+            peers=(4, 6),
+            fault_interval_s=(0.15, 0.5),
+            duration_factor=2.0,
+            controls={"letters": 2.0},
+            snapshot_entries=(60, 400),
+            conditions=Conditions(spares=2),
+        ),
+        Profile(
+            name="versions",
+            faults={"version": 6.0, "kill": 0.5, "partition": 0.7, "drop": 0.5, "handover": 0.7, "freeze": 0.3},
+            always=("version",),
+            fault_interval_s=(0.2, 0.6),
+            duration_factor=2.0,
+            controls={"letters": 2.0},
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            conditions=Conditions(first_level=NEWEST - 1),
+        ),
+        Profile(
+            name="overload",
+            faults={"overload": 2.0, "kill": 0.5, "disk_slow": 0.7, "freeze": 0.4, "slow_link": 0.5},
+            always=("overload",),
+            seconds=5.0,
+            conditions=Conditions(pending_ops=60, deadline_s=2.0),
+        ),
+        Profile(
+            name="narrow",
+            faults=COMMON_FAULTS,
+            rate=(25.0, 35.0),
+            seconds=6.0,
+            conditions=Conditions(pending_ops=6, deadline_s=0.4),
+        ),
+        Profile(
+            name="sick-disks",
+            faults={"disk_error": 2.0, "disk_full": 1.0, "disk_slow": 1.0, "power": 1.0, "bit_rot": 1.5, "torn": 0.7},
+            always=("disk_error", "bit_rot"),
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            segment_bytes=(8_192, 32_768),
+            conditions=Conditions(history_flush_s=1.0),
+        ),
+        Profile(
+            name="long-work",
+            faults={"freeze": 3.0, "twice": 1.0, "kill": 1.0, "partition": 1.0, "rolling": 0.5, "clock_rate": 0.5},
+            always=("freeze",),
+            rate=(10.0, 15.0),
+            conditions=Conditions(run_s=(0.2, 2.5), drift=0.01),
+        ),
+        Profile(
+            name="scheduling",
+            faults={**COMMON_FAULTS, "clock_jump": 0.5},
+            rate=(20.0, 30.0),
+            option_share=0.6,
+            controls={"pauses": 0.6, "priorities": 0.5, "values": 4.0, "forgetting": 0.7},
+            snapshot_entries=(60, 400),
+            conditions=HETEROGENEOUS_PEERS,
+        ),
+        Profile(
+            name="tenants",
+            faults={**COMMON_FAULTS, "overload": 0.4},
+            seconds=5.0,
+            rate=(30.0, 50.0),
+            option_share=0.2,
+            controls={"tenants": 1.5, "pauses": 0.3},
+            snapshot_entries=(60, 400),
+        ),
+        Profile(
+            name="sagas",
+            faults=COMMON_FAULTS,
+            rate=(5.0, 10.0),
+            controls={"sagas": 2.0, "groups": 1.5, "families": 1.0, "pools": 0.5, "persons": 2.5},
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+        ),
+        Profile(
+            name="calendar",
+            faults={**COMMON_FAULTS, "clock_jump": 2.0, "everybody_kill": 0.5},
+            always=("clock_jump",),
+            rate=(5.0, 10.0),
+            option_share=0.3,
+            controls={"schedules": 2.0},
+            snapshot_entries=(60, 400),
+            conditions=Conditions(drift=0.005),
+        ),
+        Profile(
+            name="locks",
+            faults={**COMMON_FAULTS, "clock_jump": 1.5, "handover": 0.5, "everybody_kill": 0.4, "kill_at": 1.0},
+            always=("clock_jump",),
+            rate=(3.0, 6.0),
+            controls={"locks": 4.0, "barriers": 0.6, "counters": 2.0},
+            snapshot_entries=(60, 400),
+            keep_entries=(5, 60),
+        ),
+        Profile(
+            name="long-cuts",
+            faults={**COMMON_FAULTS, "handover": 0.3},
+            always=("partition",),
+            seconds=16.0,
+            rate=(2.0, 4.0),
+            fault_interval_s=(1.0, 3.0),
+            duration_factor=4.0,
+            controls={"locks": 3.0, "counters": 1.0, "letters": 0.5, "schedules": 0.3},
+            snapshot_entries=(60, 400),
+            keep_entries=(5, 60),
+            conditions=Conditions(deadline_s=3.0),
+        ),
+        Profile(
+            name="islands",
+            faults={
+                "partition": 4.0,
+                "partial": 1.0,
+                "one_way": 1.0,
+                "kill": 0.7,
+                "kill_at": 1.5,
+                "power": 0.5,
+                "freeze": 0.3,
+            },
+            failpoints=ISLAND_FAILPOINTS,
+            always=("partition",),
+            seconds=14.0,
+            peers=(3, 5),
+            rate=(2.0, 4.0),
+            fault_interval_s=(1.5, 4.0),
+            duration_factor=3.0,
+            controls={"letters": 4.0},
+            snapshot_entries=(60, 400),
+        ),
+        Profile(
+            name="together",
+            faults={**COMMON_FAULTS, "clock_jump": 1.0, "everybody_kill": 0.4},
+            rate=(2.0, 4.0),
+            seconds=5.0,
+            controls={"doors": 0.6, "latches": 0.5, "votes": 0.8, "paces": 0.8, "rings": 2.0},
+            snapshot_entries=(60, 400),
+            keep_entries=(5, 60),
+        ),
+        Profile(
+            name="anything",
+            faults={
+                **COMMON_FAULTS,
+                "power": 0.5,
+                "torn": 0.3,
+                "everybody_power": 0.2,
+                "kill_at": 1.0,
+                "power_at": 0.7,
+                "twice": 0.4,
+                "rolling": 0.3,
+                "leftovers": 0.5,
+                "handover": 0.5,
+                "overload": 0.2,
+                "wipe": 0.3,
+                "bit_rot": 0.3,
+                "disk_slow": 0.4,
+                "disk_error": 0.4,
+                "disk_full": 0.3,
+                "clock_jump": 0.4,
+                "clock_rate": 0.4,
+            },
+            controls={"sagas": 0.3, "groups": 0.4, "families": 0.2, "pools": 0.2, "persons": 0.5},
+            peers=(3, 5),
+            fault_interval_s=(0.2, 1.0),
+            snapshot_entries=(30, 400),
+        ),
+        Profile(name="crossed", faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
+    )
+}
+"""By name. `anything` draws from all kinds and leaves open how many peers there are."""
+
+
+def with_duration(profile: Profile, seconds: float) -> Profile:
+    """The same for fewer (or more) seconds of faults and load."""
+    return replace(profile, seconds=seconds)

@@ -1,0 +1,303 @@
+"""A failing scenario made small.
+
+Laws:
+- What comes out fails with the same check as what went in: nothing is kept that was not seen to fail.
+- The same scenario and the same number of runs give the same result, on every machine.
+- Leaving much out moves every later moment, and may lose a failure that is only a matter of luck: then other seeds are
+  tried too.
+
+Source: Zeller and Hildebrandt, Simplifying and Isolating Failure-Inducing Input (2002), for the lists (ddmin).
+"""
+
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.netsim.scenario.operations import GroupParams, HandlerScript, OperationParams, TaskOptionsSpec
+from quorate.netsim.scenario.scenario import PEER_NAMES, Conditions, Fault, Flow, Load, Scenario, TaskFlow
+
+T = TypeVar("T")
+Candidates = Callable[[Scenario], Iterator[Scenario]]
+FRACTIONS = (0.1, 0.25, 0.5, 0.75, 0.9)
+MIN_SECONDS = 0.1
+SEEDS_TRIED = 3
+COARSE_PIECES = 4
+DIGITS = (0, 1, 2, 3)
+"""After the point: what a person likes to read, fewest first."""
+
+
+class ShrinkResult(msgspec.Struct, frozen=True):
+    scenario: Scenario
+    runs: int
+    """How many candidates were played."""
+    finished: bool
+    """False: the allowance was used up, more might have been possible."""
+
+
+class _BudgetExhausted(Exception):
+    """The allowance is used up; the best so far is known."""
+
+
+class _ShrinkSearch:
+    """The smallest scenario seen to fail, and how many more may be tried."""
+
+    def __init__(
+        self, scenario: Scenario, fails: Callable[[Scenario], bool], runs: int, may_go_on: Callable[[], bool]
+    ) -> None:
+        self.best = scenario
+        self.runs = 0
+        self._fails = fails
+        self._max_runs = runs
+        self._should_continue = may_go_on
+        self._seed = scenario.seed
+        self._tried = {msgspec.json.encode(scenario)}
+
+    def try_candidate(self, candidate: Scenario) -> bool:
+        """Whether it fails too; then it is the best. Each is played once."""
+        encoded = msgspec.json.encode(candidate)
+        if encoded in self._tried:
+            return False
+        if self.runs >= self._max_runs or not self._should_continue():
+            raise _BudgetExhausted
+        self._tried.add(encoded)
+        self.runs += 1
+        if not self._fails(candidate):
+            return False
+        self.best = candidate
+        return True
+
+    def try_with_seeds(self, candidate: Scenario) -> bool:
+        """The same with another seed will do."""
+        if candidate == self.best:
+            return False
+        others = (replace(candidate, seed=self._seed + more) for more in range(SEEDS_TRIED))
+        return self.try_candidate(candidate) or any(self.try_candidate(other) for other in others)
+
+    def descend(self, candidates: Candidates) -> None:
+        """From the best to the first candidate that fails, until none does."""
+        while any(self.try_candidate(candidate) for candidate in candidates(self.best)):
+            continue
+
+    def descend_with_seeds(self, candidates: Candidates) -> None:
+        while any(self.try_with_seeds(candidate) for candidate in candidates(self.best)):
+            continue
+
+    def ddmin(self, items: tuple[T, ...], whole: Callable[[tuple[T, ...]], Scenario]) -> None:
+        """ddmin: leave out ever smaller pieces. `whole`: the best scenario with these items only."""
+        if items and self.try_with_seeds(whole(())):
+            return
+        pieces = 2
+        while len(items) > 1:
+            size = -(-len(items) // pieces)
+            for start in range(0, len(items), size):
+                kept = items[:start] + items[start + size :]
+                take = self.try_with_seeds if pieces <= COARSE_PIECES else self.try_candidate
+                if take(whole(kept)):
+                    items, pieces = kept, max(pieces - 1, 2)
+                    break
+            else:
+                if size == 1:
+                    return
+                pieces = min(pieces * 2, len(items))
+
+
+def shrink(
+    scenario: Scenario,
+    fails: Callable[[Scenario], bool],
+    runs: int = 300,
+    should_continue: Callable[[], bool] = lambda: True,
+) -> ShrinkResult:
+    """`scenario` must fail. `fails`: whether a scenario fails with the check that is looked for. `runs`: at most so
+    many candidates are played. `may_go_on`: asked before each; a clock may end it early.
+    """
+    search = _ShrinkSearch(scenario, fails, runs, should_continue)
+    try:
+        before = None
+        while before != search.best:
+            before = search.best
+            _shrink_pass(search)
+    except _BudgetExhausted:
+        return ShrinkResult(search.best, search.runs, False)
+    return ShrinkResult(search.best, search.runs, True)
+
+
+def _shrink_pass(search: _ShrinkSearch) -> None:
+    """Coarse first: what leaves out most saves most runs later."""
+    for candidates in (_shorter, _without_a_kind, _flows_of_one_task):
+        search.descend_with_seeds(candidates)
+    search.ddmin(search.best.faults, lambda kept: replace(search.best, faults=kept))
+    search.ddmin(search.best.operations, lambda kept: replace(search.best, operations=kept))
+    for candidates in (
+        _less_load,
+        _fewer_peers,
+        _smaller_flows,
+        _simpler_operations,
+        _default_conditions,
+        _milder_faults,
+        _rounder_operations,
+    ):
+        search.descend(candidates)
+
+
+def _shorter(best: Scenario) -> Iterator[Scenario]:
+    """What would come after the new end goes with it."""
+    for share in FRACTIONS:
+        seconds = _rounded(max(best.seconds * share, MIN_SECONDS))
+        if seconds < best.seconds:
+            faults = tuple(fault for fault in best.faults if fault.at < seconds)
+            operations = tuple(operation for operation in best.operations if operation.at < seconds)
+            yield replace(best, seconds=seconds, faults=faults, operations=operations)
+
+
+def _without_a_kind(best: Scenario) -> Iterator[Scenario]:
+    for kind in sorted({operation.do for operation in best.operations}):
+        yield replace(best, operations=tuple(operation for operation in best.operations if operation.do != kind))
+    for kind in sorted({fault.do for fault in best.faults}):
+        yield replace(best, faults=tuple(fault for fault in best.faults if fault.do != kind))
+
+
+def _flows_of_one_task(best: Scenario) -> Iterator[Scenario]:
+    """All at once; one by one comes later."""
+    yield replace(best, operations=tuple(replace(operation, flow=None) for operation in best.operations))
+
+
+def _less_load(best: Scenario) -> Iterator[Scenario]:
+    if best.load is None:
+        return
+    yield replace(best, load=None)
+    for load in _lighter(best.load, best.seconds):
+        yield replace(best, load=load)
+
+
+def _lighter(load: Load, seconds: float) -> Iterator[Load]:
+    until_s = seconds if load.until_s is None else load.until_s
+    for share in FRACTIONS:
+        if (rate := _rounded(load.rate * share)) > 0:
+            yield replace(load, rate=rate)
+        yield replace(load, until_s=_rounded(until_s * share))
+    if load.wants:
+        yield replace(load, wants=0.0)
+    for kind in sorted(load.controls):
+        yield replace(load, controls={name: rate for name, rate in load.controls.items() if name != kind})
+
+
+def _fewer_peers(best: Scenario) -> Iterator[Scenario]:
+    """The last of them goes, and whatever speaks of it."""
+    left = best.conditions.peers - 1
+    if not left:
+        return
+    gone = PEER_NAMES[left]
+    regions = {name: tuple(peer for peer in peers if peer != gone) for name, peers in best.conditions.regions.items()}
+    yield replace(
+        best,
+        conditions=replace(best.conditions, peers=left, regions=regions),
+        faults=tuple(fault for fault in best.faults if gone not in (*fault.on, *fault.to)),
+        operations=tuple(operation for operation in best.operations if operation.via != gone),
+    )
+
+
+def _smaller_flows(best: Scenario) -> Iterator[Scenario]:
+    for n, operation in enumerate(best.operations):
+        for flow in _simpler(operation.flow):
+            yield replace(best, operations=_with(best.operations, n, replace(operation, flow=flow)))
+
+
+def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
+    """Any part of a flow is a flow: it may stand for the whole."""
+    if flow is None:
+        return
+    yield None
+    if isinstance(flow, TaskFlow):
+        yield from _toward_default(flow, TaskFlow())
+        if flow.wants is not None:
+            yield from (replace(flow, wants=wants) for wants in _toward_default(flow.wants, TaskOptionsSpec()))
+        if flow.acts is not None:
+            yield from (replace(flow, acts=acts) for acts in _toward_default(flow.acts, HandlerScript()))
+        return
+    yield from flow.parts
+    for n, part in enumerate(flow.parts):
+        if len(flow.parts) > 1:
+            yield type(flow)(parts=(*flow.parts[:n], *flow.parts[n + 1 :]))
+        for simpler in _simpler(part):
+            if simpler is not None:
+                yield type(flow)(parts=_with(flow.parts, n, simpler))
+
+
+def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
+    for n, operation in enumerate(best.operations):
+        for ask in _simpler_params(operation.ask):
+            yield replace(best, operations=_with(best.operations, n, replace(operation, ask=ask)))
+
+
+def _simpler_params(ask: OperationParams | None) -> Iterator[OperationParams | None]:
+    """Nothing said, as usual, one step of a group less."""
+    if ask is None:
+        return
+    yield None
+    yield from _toward_default(ask, type(ask)())
+    if isinstance(ask, GroupParams) and len(ask.steps) > 1:
+        for n in range(len(ask.steps)):
+            yield replace(ask, steps=(*ask.steps[:n], *ask.steps[n + 1 :]))
+
+
+def _default_conditions(best: Scenario) -> Iterator[Scenario]:
+    usual = replace(Conditions(), peers=best.conditions.peers)
+    for conditions in _toward_default(best.conditions, usual):
+        yield replace(best, conditions=conditions)
+
+
+def _toward_default(value: T, usual: T) -> Iterator[T]:
+    """All as usual, then one field after the other: what is as usual need not be written down."""
+    assert isinstance(value, msgspec.Struct)
+    if value == usual:
+        return
+    yield usual
+    for name in value.__struct_fields__:
+        if getattr(value, name) != getattr(usual, name):
+            yield replace(value, **{name: getattr(usual, name)})
+
+
+def _milder_faults(best: Scenario) -> Iterator[Scenario]:
+    for n, fault in enumerate(best.faults):
+        for milder in _milder(fault):
+            if milder.at <= best.seconds:
+                yield replace(best, faults=_with(best.faults, n, milder))
+
+
+def _milder(fault: Fault) -> Iterator[Fault]:
+    """One struck peer less, a rounder moment, a rounder length."""
+    for name in ("on", "to"):
+        peers = getattr(fault, name)
+        if len(peers) > 1:
+            yield from (replace(fault, **{name: (*peers[:n], *peers[n + 1 :])}) for n in range(len(peers)))
+    yield from (replace(fault, at=at) for at in _rounder(fault.at))
+    if fault.for_s is not None:
+        yield from (replace(fault, for_s=for_s) for for_s in _rounder(fault.for_s))
+    if isinstance(fault.amount, float):
+        yield from (replace(fault, amount=amount) for amount in _rounder(fault.amount))
+
+
+def _rounder_operations(best: Scenario) -> Iterator[Scenario]:
+    for n, operation in enumerate(best.operations):
+        for rounder in _rounder(operation.at):
+            if rounder > best.seconds:
+                continue
+            yield replace(best, operations=_with(best.operations, n, replace(operation, at=rounder)))
+
+
+def _rounder(value: float) -> Iterator[float]:
+    for digits in DIGITS:
+        rounded = round(value, digits)
+        if rounded == value:
+            return
+        yield rounded
+
+
+def _rounded(value: float) -> float:
+    return round(value, DIGITS[-1])
+
+
+def _with(items: tuple[T, ...], n: int, item: T) -> tuple[T, ...]:
+    return (*items[:n], item, *items[n + 1 :])

@@ -1,0 +1,114 @@
+"""One party at a barrier, with one door or with two.
+
+Law: each arrival and each departure has a key, and is repeated under it until its round is over.
+"""
+
+from quorate.consensus.protocol.commands import Arrive as ArriveCommand
+from quorate.consensus.protocol.commands import Command, Depart, Refused
+from quorate.consensus.replica.waiters import WaitResult
+from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedArrival
+from quorate.netsim.scenario.operations import BarrierParams
+from quorate.netsim.workload.coordination.long_poll import LongPoll
+from quorate.netsim.workload.coordination.requester import SimRequester, SimResponse
+from quorate.netsim.workload.coordination.session import SimSession
+
+NAMESPACE = "default"
+
+
+class SimBarrierClient:
+    def __init__(self, asking: SimRequester, record: CoordinationRecord, name: str, ask: BarrierParams) -> None:
+        self._requester = asking
+        self._host = asking.host
+        self._record = record
+        self._name = name
+        self._params = ask
+        self._session = SimSession(asking, record, ask.ttl_s, self._stop)
+        self._arrival = ObservedArrival(name, ask.party, 0)
+        self._is_inside = False
+
+    def start(self) -> None:
+        self._session.open(self._next_generation)
+
+    def _next_generation(self) -> None:
+        """The next round."""
+        if self._arrival.nth == self._params.rounds or not self._session.is_valid:
+            self._stop()
+            return
+        self._begin(ObservedArrival(self._name, self._params.party, self._arrival.nth + 1))
+        if self._arrival.nth > 1:
+            return
+        if self._params.dies:
+            self._arrival.is_finished = True
+            self._host.crash()
+        elif self._params.stands_still_s:
+            self._host.freeze(self._params.stands_still_s)
+
+    def _begin(self, arrival: ObservedArrival) -> None:
+        self._arrival = arrival
+        self._record.arrivals.append(arrival)
+        self._send()
+
+    def _send(self) -> None:
+        self._requester.call(
+            f"{'leave' if self._arrival.leaves else 'arrive'} {self._name}", self._command(), self._on_response
+        )
+
+    def _command(self) -> Command:
+        ask, nth, patience_ms = self._params, self._arrival.nth, round(self._params.patience_s * 1000)
+        if self._arrival.leaves:
+            return Depart(NAMESPACE, self._name, ask.party, f"{ask.party} {nth} out", patience_ms)
+        return ArriveCommand(
+            "barrier", NAMESPACE, self._name, ask.party, f"{ask.party} {nth}", self._session.name, ask.parties,
+            patience_ms, ask.on_death, "double" if ask.inside_s else "again",
+        )  # fmt: skip
+
+    def _on_response(self, answer: SimResponse) -> None:
+        if self._arrival.is_finished:
+            return
+        if isinstance(answer.outcome, Refused):
+            self._stop()
+            return
+        number, state, _ = answer.outcome.value
+        self._arrival.generation = int(number)
+        if state != "open":
+            self._on_outcome(state)
+        elif answer.host is None:
+            self._send()
+        else:
+            self._host.log(f"waits as {self._arrival}")
+            LongPoll(self._host, answer.host, int(number), self._on_wakeup, self._send)
+
+    def _on_wakeup(self, turn: WaitResult, _fences: list[int]) -> None:
+        if self._arrival.is_finished:
+            return
+        if turn.kind == "lost":  # its session has ended, and its arrival with it
+            self._stop()
+        else:
+            self._on_outcome(turn.kind)
+
+    def _on_outcome(self, state: str) -> None:
+        arrival = self._arrival
+        arrival.outcome, arrival.is_finished = state, True
+        self._host.log(f"as {arrival} is told: {state.replace('_', ' ')}")
+        if state != "passed":
+            self._stop()
+        elif self._params.inside_s and not arrival.leaves:
+            self._is_inside = True
+            arrival.is_inside = self._assumes_inside
+            self._host.after(self._params.inside_s, self._depart, arrival)
+        else:
+            self._next_generation()
+
+    def _depart(self, entered: ObservedArrival) -> None:
+        """Through the second door, when the others are ready as well."""
+        if self._is_inside:
+            self._is_inside = False
+            self._begin(ObservedArrival(self._name, self._params.party, entered.nth, entered.generation))
+
+    def _assumes_inside(self) -> bool:
+        return self._is_inside and self._session.is_valid and not self._host.is_dead
+
+    def _stop(self) -> None:
+        self._is_inside = False
+        self._arrival.is_finished = True
+        self._session.close(lambda: None)

@@ -1,0 +1,102 @@
+"""Groups as data, made into what a peer is asked: the group and its first tasks.
+
+Law: a description and a key give the same group whoever makes it, but for the ids.
+"""
+
+import hashlib
+from collections.abc import Callable
+
+import msgspec
+
+from quorate.consensus.protocol.commands import AddItems, CancelGroup, CloseGroup, Command, ResumeSaga
+from quorate.netsim.scenario.operations import GroupParams, GroupStepParams
+from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
+from quorate.netsim.world.workers import HANDLER, HandlerBehavior
+from quorate.scheduling.model.group import NewGroup
+from quorate.scheduling.model.options import Compensation
+from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
+from quorate.scheduling.policy import modes
+
+COMPENSATION_RETRIES = 2
+STEP_RETRY = Retry(max=1, schedule=(0.1,))
+_encode = msgspec.json.Encoder().encode
+
+
+def build_group(
+    ask: GroupParams, key: str, new_id: Callable[[], TaskId]
+) -> tuple[NewGroup, list[NewTask], tuple[bytes, ...]]:
+    """The group, its tasks, and the items of its bag."""
+    group = new_id()
+    planned = _plan(ask)
+    ids = [new_id() for _ in planned]
+    tasks = [_task(ask, one, group, ids, n) for n, one in enumerate(planned)]
+    digest = hashlib.blake2b(_encode(ask), digest_size=16).digest()
+    new = NewGroup(
+        group,
+        ask.mode,
+        name=key,
+        key=key,
+        digest=digest,
+        max_parallel=ask.at_once,
+        tolerance_percent=ask.tolerance_percent,
+        open=ask.open,
+    )
+    items = tuple([b"%d" % n for n in range(ask.items)]) if ask.mode == "worker_pool" else ()
+    return new, tasks, items
+
+
+def group_command(group: TaskId, do: str) -> Command:
+    """What is asked of a group that is there."""
+    match do:
+        case "fill_bag":
+            return AddItems(group, (b"1", b"2"))
+        case "close_group":
+            return CloseGroup(group)
+        case "resume_saga" | "resolve_saga":
+            return ResumeSaga(group, do == "resolve_saga")
+        case _:
+            return CancelGroup(group)
+
+
+def _plan(ask: GroupParams) -> list[modes.PlannedTask]:
+    steps = len(ask.steps)
+    match ask.mode:
+        case "parallel":
+            return modes.parallel(steps)
+        case "pipelined":
+            return modes.pipelined(max(1, ask.items), steps, 2)
+        case "map_reduce":
+            return modes.map_reduce(max(1, ask.items), 2 if steps > 1 else 0)
+        case "worker_pool":
+            return modes.worker_pool(steps)
+        case _:
+            return modes.sequential(steps)
+
+
+def _task(ask: GroupParams, planned: modes.PlannedTask, group: TaskId, ids: list[TaskId], place: int) -> NewTask:
+    step = ask.steps[planned.handler_index % len(ask.steps)]
+    follows = tuple([ids[at] for at in planned.follows])
+    needs = tuple([ids[at] for at in planned.needs])
+    return NewTask(
+        ids[place],
+        HANDLER,
+        _encode(HandlerBehavior(step.run_s, step.failures, stages=step.children, worker=ask.mode == "worker_pool")),
+        after=tuple(dict.fromkeys((*needs, *follows))),
+        timeout_ms=TIMEOUT_MS if ask.mode != "worker_pool" else 0,
+        retry=STEP_RETRY if ask.mode == "saga" else RETRY,
+        options=TaskOptions(
+            group=group,
+            stage=planned.stage,
+            ref=planned.ref,
+            after_any=follows,
+            compensate=_compensation(step, ids[place]) if ask.mode == "saga" else None,
+        ),
+    )
+
+
+def _compensation(step: GroupStepParams, task: TaskId) -> Compensation | None:
+    if step.undo_fails < 0:
+        return None
+    return Compensation(
+        HANDLER, _encode(HandlerBehavior(step.run_s, step.undo_fails)), (task,), COMPENSATION_RETRIES, TIMEOUT_MS
+    )

@@ -1,0 +1,270 @@
+"""A disk with a page cache.
+
+Laws:
+- What a killed process had written stays (the page cache belongs to the kernel); of the batch it was executing, a
+  prefix happened.
+- At power loss everything not synced is gone sector by sector: each 512-byte sector of an un-synced write is there or
+  not, in any order; a file whose making was not synced may be gone.
+- A finished batch is durable: the files it touched, not those that an earlier process left un-synced.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.failpoints import Killed
+
+SECTOR = 512
+
+
+class SimFile:
+    """`data`: as the page cache shows it. `unsynced`: writes since the last sync, as (offset, bytes before, length of
+    the file before). `named`: whether its making is durable.
+    """
+
+    def __init__(self, size: int = 0) -> None:
+        self.data = bytearray(size)
+        self.unsynced: list[tuple[int, bytes, int]] = []
+        self.name_synced = False
+
+    def write(self, offset: int, data: bytes) -> None:
+        before = bytes(self.data[offset : offset + len(data)])
+        self.unsynced.append((offset, before, len(self.data)))
+        if len(self.data) < offset:
+            self.data.extend(bytes(offset - len(self.data)))
+        self.data[offset : offset + len(data)] = data
+
+    def lose_power(self, entropy: SeededEntropy, keep: float) -> None:
+        """Undo un-synced sectors; each stays with probability `keep`."""
+        for offset, before, length in reversed(self.unsynced):
+            self._undo(entropy, offset, before, length, keep)
+        self.unsynced.clear()
+
+    def tear(self, entropy: SeededEntropy) -> None:
+        """All un-synced writes arrived, but of the last one only some sectors."""
+        if self.unsynced:
+            self._undo(entropy, *self.unsynced[-1], 0.5)
+        self.unsynced.clear()
+
+    def _undo(self, entropy: SeededEntropy, offset: int, before: bytes, length: int, keep: float) -> None:
+        for start in range(offset - offset % SECTOR, offset + max(len(before), 1), SECTOR):
+            if not entropy.with_probability(keep):
+                lo, hi = max(start, offset), min(start + SECTOR, offset + len(before))
+                self.data[lo:hi] = before[lo - offset : hi - offset]
+        if len(self.data) > length and not entropy.with_probability(keep):
+            del self.data[length:]
+
+
+class SimDiskError(OSError):
+    """What the simulated disk reports as fatal."""
+
+
+class CallLater(Protocol):
+    def __call__(self, delay_s: float, call: Callable[..., None], *args: Any) -> None: ...
+
+
+class SimDisk:
+    """`ports.Disk` of one machine; it outlives the peer's process. `executing` is told of each operation before it
+    happens, and may end the process there.
+    """
+
+    def __init__(self, schedule: CallLater, entropy: SeededEntropy) -> None:
+        self._schedule = schedule
+        self._entropy = entropy
+        self.before_op: Callable[[DiskOp], None] = _ignore_op
+        self.flush_listeners: list[Callable[[Sequence[DiskOp]], None]] = []
+        """Told of each batch the moment it is durable, before the peer is."""
+        self.wipe_listeners: list[Callable[[], None]] = []
+        """Told when an empty disk takes its place."""
+        self.wipes = 0
+        self.files: dict[str, SimFile] = {}
+        self.flush_s = (0.0002, 0.001)
+        self.added_s: list[float] = []
+        """What faults add to every flush."""
+        self.free = 1 << 40
+        self.full = 0
+        """How many faults say that nothing more fits."""
+        self.low_space = 0
+        """How many faults say that space is short, though what is written still fits."""
+        self.fail_next: str | None = None
+        self.corrupted = False
+        self.flushes = 0
+        self._boot_id = 0
+        self._queue: list[tuple[int, Sequence[DiskOp]]] = []
+        self._done: Callable[[int], None] = _ignore_flush
+        self._failed: Callable[[OSError], None] = _ignore_failure
+
+    def attach(self, done: Callable[[int], None], failed: Callable[[OSError], None]) -> None:
+        """A new process opens the folder."""
+        self._boot_id += 1
+        self._queue.clear()
+        self._done, self._failed = done, failed
+
+    # --- ports.Disk
+
+    def names(self) -> list[str]:
+        return sorted(self.files)
+
+    def read(self, name: str) -> bytes:
+        return bytes(self._file(name).data)
+
+    def read_at(self, name: str, offset: int, size: int) -> bytes:
+        return bytes(self._file(name).data[offset : offset + size])
+
+    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
+        self._queue.append((ticket, ops))
+        if len(self._queue) == 1:
+            self._start()
+
+    def free_bytes(self) -> int:
+        return 0 if self.full or self.low_space else self.free
+
+    def apply_offline(self, ops: Sequence[DiskOp]) -> None:
+        """By an operator, while no process has the folder; durable at once."""
+        for op in ops:
+            self._execute(op)
+        self._sync(ops)
+
+    # --- execution
+
+    def _sync(self, ops: Sequence[DiskOp]) -> None:
+        for op in ops:
+            file = self.files.get(op.new if isinstance(op, Rename) else op.name)
+            if file is not None:
+                file.unsynced.clear()
+                file.name_synced = True
+
+    def _start(self) -> None:
+        low, high = self.flush_s
+        takes_s = low + (high - low) * self._entropy.random()
+        if self.added_s:
+            takes_s += sum(self.added_s)
+        self._schedule(takes_s, self._finish, self._boot_id)
+
+    def _finish(self, life: int) -> None:
+        if life != self._boot_id or not self._queue:
+            return
+        ticket, ops = self._queue[0]
+        reason, self.fail_next = self.fail_next, None
+        if reason is None and self.full and any(type(op) is Create for op in ops):
+            reason = "ENOSPC"
+        if reason is not None:
+            self._queue.clear()
+            self._failed(SimDiskError(reason))
+            return
+        for done, op in enumerate(ops):
+            try:
+                self.before_op(op)
+            except Killed:
+                self._queue.clear()
+                self._report_partial_batch(ops[:done])
+                raise
+            self._execute(op)
+        self._sync(ops)
+        self.flushes += 1
+        self._queue.pop(0)
+        for tell in self.flush_listeners:
+            tell(ops)
+        self._done(ticket)
+        if self._queue and life == self._boot_id:
+            self._start()
+
+    def _report_partial_batch(self, done: Sequence[DiskOp]) -> None:
+        """A batch that never finished is durable up to the last sync that left nothing of it in the cache."""
+        cached: set[str] = set()
+        durable = 0
+        for count, op in enumerate(done, 1):
+            if isinstance(op, Write):
+                cached.add(op.name)
+            elif isinstance(op, Sync):
+                cached.discard(op.name)
+                durable = durable if cached else count
+        for tell in self.flush_listeners:
+            tell(done[:durable])
+
+    def _execute(self, op: DiskOp) -> None:
+        if type(op) is Write:  # most are
+            file = self.files.get(op.name)
+            if file is None:
+                file = self.files[op.name] = SimFile()
+            file.write(op.offset, op.data)
+            return
+        match op:
+            case Sync(name):
+                self._file(name).unsynced.clear()
+                self._file(name).name_synced = True
+            case Create(name, size):
+                self.files[name] = SimFile(size)
+            case Rename(old, new):
+                self.files[new] = self.files.pop(old)
+                self.files[new].name_synced = True
+            case Remove(name):
+                self.files.pop(name, None)
+
+    def _file(self, name: str) -> SimFile:
+        if name not in self.files:
+            raise FileNotFoundError(name)
+        return self.files[name]
+
+    # --- faults
+
+    def kill(self) -> None:
+        """The process dies: of the batch in execution, a prefix happened; later batches never did."""
+        self._boot_id += 1
+        if self._queue:
+            _, ops = self._queue[0]
+            done = ops[: self._entropy.below(len(ops) + 1)]
+            for op in done:
+                self._execute(op)
+            self._report_partial_batch(done)
+        self._queue.clear()
+
+    def lose_power(self) -> None:
+        """What was not synced is there or not, sector by sector: mostly there in one loss, hardly in another."""
+        self.kill()
+        keep = self._entropy.random()
+        for name in sorted(self.files):
+            file = self.files[name]
+            if file.name_synced or self._entropy.with_probability(keep):
+                file.lose_power(self._entropy, keep)
+            else:
+                del self.files[name]
+
+    def tear(self) -> None:
+        """Power fails in the middle of the last write."""
+        self.kill()
+        for name in sorted(self.files):
+            self.files[name].tear(self._entropy)
+
+    def flip_bits(self, entropy: SeededEntropy, bits: int) -> bool:
+        """Flip bits in one file, where something is written. False: there is nothing yet."""
+        names = [name for name in sorted(self.files) if any(self.files[name].data)]
+        if not names:
+            return False
+        data = self.files[names[entropy.below(len(names))]].data
+        used = len(data.rstrip(b"\0"))
+        for _ in range(bits):
+            data[entropy.below(used)] ^= 1 << entropy.below(8)
+        self.corrupted = True
+        return True
+
+    def wipe(self) -> None:
+        self.kill()
+        self.files.clear()
+        self.wipes += 1
+        self.corrupted = False
+        for tell in self.wipe_listeners:
+            tell()
+
+
+def _ignore_flush(ticket: int) -> None:
+    """Nobody is attached."""
+
+
+def _ignore_failure(error: OSError) -> None:
+    """Nobody is attached."""
+
+
+def _ignore_op(op: DiskOp) -> None:
+    """Nobody looks."""

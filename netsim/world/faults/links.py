@@ -1,0 +1,151 @@
+"""Faults of links. Amounts are seconds."""
+
+from abc import abstractmethod
+from typing import TYPE_CHECKING
+
+from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo
+
+if TYPE_CHECKING:
+    from quorate.netsim.world.network import SimConnection, SimLink
+    from quorate.netsim.world.world import World
+
+Pairs = list[tuple[PeerId, PeerId]]
+MAX_LINK_DELAY_S = 600.0
+
+
+class _BlockedLinks(FaultKind):
+    has_other_side = True
+
+    @abstractmethod
+    def pairs(self, world: "World") -> Pairs:
+        """The directions that are cut."""
+
+    def inject(self, world: "World") -> EndFault | None:
+        pairs = self.pairs(world)
+        for source, target in pairs:
+            world.network.block(source, target)
+
+        def heal() -> None:
+            for source, target in pairs:
+                world.network.unblock(source, target)
+
+        return heal if pairs else None
+
+
+class Partition(_BlockedLinks):
+    """`on` is cut from `to` (all others, if not named), both ways."""
+
+    def pairs(self, world: "World") -> Pairs:
+        return [pair for a in self.targets(world) for b in self.other_side(world) for pair in ((a, b), (b, a))]
+
+
+class PartialPartition(_BlockedLinks):
+    """Two peers (or sides) do not hear each other, while a third hears both."""
+
+    def pairs(self, world: "World") -> Pairs:
+        a, b = self.targets(world)[:1], self.other_side(world)[:1]
+        return [(x, y) for x, y in ((*a, *b), (*b, *a))] if a and b else []
+
+
+class OneWayPartition(_BlockedLinks):
+    """What `on` sends to `to` does not arrive; what it hears does."""
+
+    def pairs(self, world: "World") -> Pairs:
+        return [(a, b) for a in self.targets(world) for b in self.other_side(world)]
+
+
+class _LinkFault(FaultKind):
+    has_other_side = True
+
+    def links(self, world: "World") -> "list[SimLink]":
+        return [world.network.links[a, b] for a in self.targets(world) for b in self.other_side(world)]
+
+
+class ConnectionReset(_LinkFault):
+    """Connections from `on` to `to` are reset, with what was on its way."""
+
+    has_duration = False
+
+    def inject(self, world: "World") -> EndFault | None:
+        up = [link for link in self.links(world) if link.connection is not None]
+        for link in up:
+            world.network.drop(link.source, link.target)
+        return nothing_to_undo if up else None
+
+
+class HalfOpen(_LinkFault):
+    """`to` has forgotten the connections of `on`, which believes in them until it is told."""
+
+    def inject(self, world: "World") -> EndFault | None:
+        struck: list[tuple[SimLink, SimConnection]] = []
+        for link in self.links(world):
+            if link.connection is not None:
+                link.connection.make_half_open()
+                struck.append((link, link.connection))
+
+        def told() -> None:
+            for link, connection in struck:
+                if link.connection is connection:
+                    world.network.drop(link.source, link.target)
+
+        return told if struck else None
+
+
+class Stall(_LinkFault):
+    """Links hold what is sent and give it out when it is over; no connection drops."""
+
+    def inject(self, world: "World") -> EndFault | None:
+        links = self.links(world)
+        for link in links:
+            world.network.stall(link.source, link.target)
+
+        def go_on() -> None:
+            for link in links:
+                world.network.unstall(link.source, link.target)
+
+        return go_on if links else None
+
+
+class SlowLink(_LinkFault):
+    """`amount` seconds more (0.1) each way between `on` and `to`."""
+
+    bounds = (0.0, MAX_LINK_DELAY_S)
+
+    def inject(self, world: "World") -> EndFault | None:
+        added = self.amount_or(0.1)
+        links = self.links(world)
+        links += [world.network.links[link.target, link.source] for link in links]
+        for link in links:
+            link.added_s.append(added)
+
+        def quick() -> None:
+            for link in links:
+                link.added_s.remove(added)
+
+        return quick if links else None
+
+
+class StaleFrames(_LinkFault):
+    """A connection stalls, is dropped and dialled again, and what the old one held arrives `amount` seconds (0.3) after
+    that, beside the frames of the new one.
+    """
+
+    bounds = (0.0, MAX_LINK_DELAY_S)
+    has_duration = False
+
+    STALL_S = 0.3
+
+    def inject(self, world: "World") -> EndFault | None:
+        links = [link for link in self.links(world) if link.connection is not None]
+        after = self.amount_or(0.3)
+        for link in links:
+            world.network.stall(link.source, link.target)
+            world.after(self.rng.between(0.05, self.STALL_S), self._reconnect, world, link, link.connection, after)
+        return nothing_to_undo if links else None
+
+    @staticmethod
+    def _reconnect(world: "World", link: "SimLink", connection: "SimConnection", after_s: float) -> None:
+        if link.connection is connection:
+            world.network.drop(link.source, link.target, deliver_after_s=after_s)
+        world.network.unstall(link.source, link.target)

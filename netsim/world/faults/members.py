@@ -1,0 +1,28 @@
+"""Somebody changes who belongs to the cluster, while everything else goes wrong."""
+
+from typing import TYPE_CHECKING
+
+from quorate.consensus.protocol.members import ConfChange, Role
+from quorate.netsim.world.faults.base import EndFault, FaultKind, nothing_to_undo
+
+if TYPE_CHECKING:
+    from quorate.netsim.world.world import World
+
+ROLES: dict[str, Role | None] = {"voter": "voter", "nonvoter": "nonvoter", "out": None}
+
+
+class MembershipFault(FaultKind):
+    """Whoever leads is asked to make `on` a member that votes, one that does not, or none, as `amount` says."""
+
+    choices = frozenset(ROLES)
+    needs_amount = True
+    has_duration = False
+
+    def inject(self, world: "World") -> EndFault | None:
+        leader = world.leader()
+        if leader is None:
+            return None
+        role = ROLES[str(self.fault.amount)]
+        taken = [isinstance(leader.raft.change(ConfChange(peer, role)), int) for peer in self.targets(world)]
+        world.wake(leader.id)
+        return nothing_to_undo if any(taken) else None

@@ -1,0 +1,90 @@
+"""The kinds by name, and one rule in force."""
+
+from typing import TYPE_CHECKING
+
+from quorate.netsim.scenario.scenario import Fault
+from quorate.netsim.world.faults import clocks, disks, links, members, processes
+from quorate.netsim.world.faults.base import EndFault, FaultKind
+
+if TYPE_CHECKING:
+    from quorate.netsim.world.world import World
+
+FAULT_KINDS: dict[str, type[FaultKind]] = {
+    "partition": links.Partition,
+    "partial": links.PartialPartition,
+    "one_way": links.OneWayPartition,
+    "drop": links.ConnectionReset,
+    "half_open": links.HalfOpen,
+    "stall": links.Stall,
+    "slow_link": links.SlowLink,
+    "leftovers": links.StaleFrames,
+    "freeze": processes.Freeze,
+    "starve": processes.CpuStarvation,
+    "kill": processes.Kill,
+    "kill_at": processes.KillAt,
+    "power": processes.PowerLoss,
+    "power_at": processes.PowerLossAt,
+    "torn": processes.TornWrite,
+    "everybody_kill": processes.KillAll,
+    "everybody_power": processes.PowerLossAll,
+    "rolling": processes.RollingKill,
+    "twice": processes.KillTwice,
+    "version": processes.VersionChange,
+    "handover": processes.TransferFault,
+    "overload": processes.Overload,
+    "member": members.MembershipFault,
+    "wipe": disks.Wipe,
+    "bit_rot": disks.BitRot,
+    "disk_slow": disks.DiskSlow,
+    "disk_error": disks.DiskError,
+    "disk_full": disks.DiskFull,
+    "clock_jump": clocks.ClockJump,
+    "clock_rate": clocks.ClockRate,
+}
+
+
+class ActiveFault:
+    """A fault that has struck, until it is over."""
+
+    def __init__(self, world: "World", fault: Fault, number: int, end: EndFault) -> None:
+        self._world = world
+        self._fault = fault
+        self._number = number
+        self._end: EndFault | None = end
+
+    @property
+    def is_active(self) -> bool:
+        return self._end is not None
+
+    def end(self) -> None:
+        """Once; after that, nothing."""
+        end, self._end = self._end, None
+        if end is None:
+            return
+        self._world.trace.record(self._world.now, "fault_over", "", **trace_fields(self._fault, self._number))
+        end()
+
+
+def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
+    """What a trace tells of it."""
+    told: dict[str, str | int | float] = {"n": number, "do": fault.do}
+    if fault.on:
+        told["on"] = ", ".join(fault.on)
+    if fault.to:
+        told["to"] = ", ".join(fault.to)
+    if fault.amount is not None:
+        told["amount"] = fault.amount
+    return told
+
+
+def inject_fault(world: "World", fault: Fault, number: int) -> ActiveFault | None:
+    """Now. None: there was nothing to strike. Raises KeyError for a kind that is none."""
+    place = f"fault {fault.at!r} {fault.do} {','.join(fault.on)} {','.join(fault.to)}"
+    kind = FAULT_KINDS[fault.do](fault, world.stream(place))
+    world.trace.record(world.now, "fault", "", **trace_fields(fault, number))
+    end = kind.inject(world)
+    if end is None:
+        return None
+    if not kind.counted_when_triggered:
+        world.injected[fault.do] += 1
+    return ActiveFault(world, fault, number, end)

@@ -1,0 +1,325 @@
+"""A network shaped like TCP.
+
+Laws:
+- Frames of one connection arrive in order, each once; loss happens only as a dropped connection, which loses a
+  suffix of what was on its way.
+- A blocked direction holds frames back until it heals or the connection is dropped by its timeout; a stalled one holds
+  them without a timeout.
+- Every direction draws from a stream of its own: what one link does changes no other. Faults on a link add up.
+"""
+
+from collections.abc import Container, Mapping
+from typing import Any, Protocol
+
+from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
+from quorate.netsim.scenario.trace import Trace
+from quorate.netsim.world.clock import SeededEntropy
+
+QUEUE_BYTES = 64 * 1024 * 1024
+DROP_AFTER_S = 2.0
+"""A connection whose direction is blocked for this long is dropped, as TCP_USER_TIMEOUT does."""
+RECONNECT_S = 0.05
+LOSS_RATE, DUPLICATION_RATE = 0.02, 0.02
+"""Shares of frames, where frames travel as datagrams."""
+
+
+class NetworkEndpoint(Protocol):
+    """A running peer as the network sees it."""
+
+    @property
+    def can_send_hello(self) -> bool: ...
+
+    def hello(self) -> Hello: ...
+
+    def on_hello(self, hello: Hello) -> str | None: ...
+
+    def on_connected(self, peer: PeerId) -> None: ...
+
+    def on_disconnected(self, peer: PeerId) -> None: ...
+
+
+class SimConnection:
+    """One life of a link: `source` dialled, only `source` sends. `forgotten`: its far end knows nothing of it.
+    `delivers`: what is on its way arrives; of one that was dropped, only if it leaves frames behind.
+    """
+
+    __slots__ = ("arrives_at", "delivers", "half_open", "held", "held_bytes")
+
+    def __init__(self) -> None:
+        self.delivers = True
+        self.arrives_at = 0.0
+        self.held: list[bytes] = []
+        self.held_bytes = 0
+        self.half_open = False
+
+    def make_half_open(self) -> None:
+        """By its far end."""
+        self.half_open, self.delivers = True, False
+
+
+class SimLink:
+    """One direction between two peers, and what faults do to it now: how many block or stall it, what they add to
+    its delay.
+    """
+
+    __slots__ = (
+        "added_s",
+        "blocked",
+        "blocked_since",
+        "connection",
+        "dialling",
+        "distance_s",
+        "entropy",
+        "source",
+        "stale_connections",
+        "stalled",
+        "target",
+    )
+
+    def __init__(self, source: PeerId, target: PeerId, entropy: SeededEntropy) -> None:
+        self.source = source
+        self.target = target
+        self.entropy = entropy
+        self.connection: SimConnection | None = None
+        self.dialling = False
+        self.blocked = 0
+        self.stalled = 0
+        self.blocked_since: float | None = None
+        self.added_s: list[float] = []
+        self.distance_s = 0.0
+        self.stale_connections: list[SimConnection] = []
+
+
+class NetworkEnvironment(Protocol):
+    """The world around the links."""
+
+    now: float
+    ids: tuple[PeerId, ...]
+    trace: Trace
+
+    def after(self, delay_s: float, call: Any, *args: Any) -> None: ...
+    def at(self, time: float, call: Any, *args: Any) -> None: ...
+    def stream(self, name: str) -> SeededEntropy: ...
+    def endpoint(self, peer: PeerId) -> NetworkEndpoint | None: ...
+    def is_frozen(self, peer: PeerId) -> bool: ...
+    def wake(self, peer_id: PeerId) -> None: ...
+    def deliver(self, source: PeerId, target: PeerId, frame: bytes) -> bool: ...
+    def trace_message(self, source: PeerId, target: PeerId, frame: bytes) -> None: ...
+
+
+class SimNetwork:
+    """All links of a world."""
+
+    def __init__(self, place: NetworkEnvironment) -> None:
+        self._world = place
+        self.delay_s = (0.0001, 0.001)
+        self.datagrams = False
+        self.links = {
+            (a, b): SimLink(a, b, place.stream(f"link {a} {b}")) for a in place.ids for b in place.ids if a != b
+        }
+        self.dropped_connections = 0
+
+    # --- sending
+
+    def send(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
+        if len(frame) > MAX_FRAME_BYTES:
+            raise ValueError(f"a frame has {len(frame)} bytes, at most {MAX_FRAME_BYTES} are allowed")
+        link = self.links[source, target]
+        connection = link.connection
+        if connection is None:
+            return False
+        if self._world.trace.messages:
+            self._world.trace_message(source, target, frame)
+        if connection.half_open:
+            return True  # swallowed: nobody there resets the connection
+        if link.blocked or link.stalled:
+            if connection.held_bytes > QUEUE_BYTES:
+                return False
+            self._hold(link, connection, frame)
+            return True
+        self._deliver_later(link, connection, frame)
+        return True
+
+    def _hold(self, link: SimLink, connection: SimConnection, frame: bytes) -> None:
+        connection.held.append(frame)
+        connection.held_bytes += len(frame)
+        if link.blocked:
+            self._start_block_timer(link)
+
+    def _deliver_later(self, link: SimLink, connection: SimConnection, frame: bytes) -> None:
+        place = self._world
+        low, high = self.delay_s
+        at = place.now + low + (high - low) * link.entropy.random() + link.distance_s
+        if link.added_s:
+            at += sum(link.added_s)
+        if self.datagrams:
+            self._send_datagram(link, connection, frame, at)
+            return
+        at = connection.arrives_at = max(at, connection.arrives_at)
+        place.at(at, self._deliver, link, connection, frame)
+
+    def _send_datagram(self, link: SimLink, connection: SimConnection, frame: bytes, at: float) -> None:
+        """As a datagram: lost, doubled, overtaken."""
+        if link.entropy.with_probability(LOSS_RATE):
+            return
+        self._world.at(at, self._deliver, link, connection, frame)
+        if link.entropy.with_probability(DUPLICATION_RATE):
+            self._world.at(at + link.entropy.random() * 0.1, self._deliver, link, connection, frame)
+
+    def _deliver(self, link: SimLink, connection: SimConnection, frame: bytes) -> None:
+        if not connection.delivers:
+            return
+        if link.blocked or link.stalled or not self._world.deliver(link.source, link.target, frame):
+            self._hold(link, connection, frame)  # its kernel takes what comes, as long as its buffers last
+
+    # --- what faults do to a link
+
+    def block(self, source: PeerId, target: PeerId) -> None:
+        link = self.links[source, target]
+        link.blocked += 1
+        if link.connection is not None:
+            self._start_block_timer(link)
+
+    def unblock(self, source: PeerId, target: PeerId) -> None:
+        link = self.links[source, target]
+        link.blocked = max(0, link.blocked - 1)
+        if not link.blocked:
+            link.blocked_since = None
+            self.release(link)
+            self.dial_soon(source, target)
+            self.dial_soon(target, source)
+
+    def stall(self, source: PeerId, target: PeerId) -> None:
+        self.links[source, target].stalled += 1
+
+    def unstall(self, source: PeerId, target: PeerId) -> None:
+        link = self.links[source, target]
+        link.stalled = max(0, link.stalled - 1)
+        self.release(link)
+
+    def on_thaw(self, peer: PeerId) -> None:
+        """What its kernel took while it was frozen is read now."""
+        for source in self._world.ids:
+            if source != peer:
+                self.release(self.links[source, peer])
+        self.dial_all(peer)
+
+    def release(self, link: SimLink) -> None:
+        """What was held back goes on, unless something else still holds it."""
+        connection = link.connection
+        if connection is None or link.blocked or link.stalled:
+            return
+        held, connection.held, connection.held_bytes = connection.held, [], 0
+        for frame in held:
+            self._deliver_later(link, connection, frame)
+
+    def _start_block_timer(self, link: SimLink) -> None:
+        if link.blocked_since is None:
+            link.blocked_since = self._world.now
+            self._world.after(DROP_AFTER_S, self._time_out, link, link.connection, link.blocked_since)
+
+    def _time_out(self, link: SimLink, connection: SimConnection | None, since: float) -> None:
+        if link.blocked and link.blocked_since == since:
+            link.blocked_since = None
+            if link.connection is connection:
+                self.drop(link.source, link.target)
+
+    # --- connecting
+
+    def dial_all(self, peer: PeerId) -> None:
+        """`peer` has come up or is to be reached again."""
+        for other in self._world.ids:
+            if other != peer:
+                self.dial_soon(peer, other)
+                self.dial_soon(other, peer)
+
+    def dial_soon(self, source: PeerId, target: PeerId) -> None:
+        link = self.links[source, target]
+        if link.connection is None and not link.dialling:
+            link.dialling = True
+            self._world.after(RECONNECT_S, self._dial_again, link)
+
+    def _dial_again(self, link: SimLink) -> None:
+        link.dialling = False
+        if self._may_dial(link):
+            self.dial(link.source, link.target)
+            self.dial_soon(link.source, link.target)
+
+    def _may_dial(self, link: SimLink) -> bool:
+        """If not, what stands in the way dials again when it goes away."""
+        place, back = self._world, self.links[link.target, link.source]
+        if link.blocked or back.blocked or place.is_frozen(link.source) or place.is_frozen(link.target):
+            return False
+        return place.endpoint(link.source) is not None and place.endpoint(link.target) is not None
+
+    def dial(self, source: PeerId, target: PeerId) -> None:
+        """Try now."""
+        link = self.links[source, target]
+        if link.connection is not None:
+            return
+        dialler, acceptor = self._world.endpoint(source), self._world.endpoint(target)
+        if dialler is None or acceptor is None or not (dialler.can_send_hello and acceptor.can_send_hello):
+            return
+        if acceptor.on_hello(dialler.hello()) is not None or dialler.on_hello(acceptor.hello()) is not None:
+            return
+        link.connection = SimConnection()
+        link.blocked_since = None
+        self._world.wake(source)
+        self._world.wake(target)
+        dialler.on_connected(target)
+
+    def drop(self, source: PeerId, target: PeerId, *, deliver_after_s: float = 0.0) -> None:
+        """`leaving_frames`: so many seconds later what was on its way arrives all the same, as from a socket that the
+        other side still reads while a new connection is up.
+        """
+        link = self.links[source, target]
+        connection, link.connection = link.connection, None
+        if connection is None:
+            return
+        connection.delivers = deliver_after_s > 0.0 and not connection.half_open
+        self.dropped_connections += 1
+        if deliver_after_s:
+            link.stale_connections.append(connection)
+            for frame in connection.held:
+                self._world.after(deliver_after_s, self._deliver, link, connection, frame)
+            connection.held = []
+        self.dial_soon(source, target)
+        dialler = self._world.endpoint(source)
+        if dialler is not None:
+            self._world.wake(source)
+            dialler.on_disconnected(target)
+
+    def disconnect_others(self, me: PeerId, peers: Container[PeerId]) -> None:
+        """`me` hangs up on all others. They dial again, and are told why not."""
+        for other in self._world.ids:
+            if other != me and other not in peers:
+                self.drop(me, other)
+                self.drop(other, me)
+
+    def drop_all(self, peer: PeerId) -> None:
+        """The process of `peer` died: all its connections drop."""
+        for other in self._world.ids:
+            if other != peer:
+                for source, target in ((peer, other), (other, peer)):
+                    self.drop(source, target)
+                    leftovers, self.links[source, target].stale_connections = (
+                        self.links[source, target].stale_connections,
+                        [],
+                    )
+                    for connection in leftovers:
+                        connection.delivers = False
+
+
+class NetworkPort:
+    """`ports.Network` of one peer."""
+
+    def __init__(self, network: SimNetwork, me: PeerId) -> None:
+        self._network = network
+        self._me = me
+
+    def send(self, to: PeerId, frame: bytes) -> bool:
+        return self._network.send(self._me, to, frame)
+
+    def set_peers(self, peers: Mapping[PeerId, str]) -> None:
+        self._network.disconnect_others(self._me, peers)

@@ -1,0 +1,178 @@
+"""Refusals and failures as RFC 9457 problems.
+
+Law: a problem says whose fault it is and whether asking again helps. `outcome: refused`: surely nothing was done.
+`outcome: unknown`: it may
+have been done, and asking again under the same key is safe. There is no third kind.
+"""
+
+from typing import Final
+
+import msgspec
+
+from quorate.consensus.protocol.commands import Refused, Unknown
+
+TYPE_PREFIX: Final = "urn:quorate:problem:"
+
+
+class ProblemInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
+    """The body of a problem (RFC 9457), with what we add to it."""
+
+    kind: str
+    title: str
+    status: int
+    detail: str
+    outcome: str
+    field: str = ""
+    """Where in the request: `tasks[3].args`, a header or query parameter by its name."""
+
+
+class ProblemError(Exception):
+    """Ends a request with this answer. `retry_after_s`: > 0 where the same request may soon succeed."""
+
+    def __init__(
+        self,
+        status: int,
+        kind: str,
+        detail: str,
+        *,
+        field: str = "",
+        retry_after_s: int = 0,
+        headers: dict[str, str] | None = None,
+    ) -> None:
+        super().__init__(detail)
+        self.status = status
+        self.kind = kind
+        self.detail = detail
+        self.field = field
+        self.retry_after_s = retry_after_s
+        self.headers = headers
+
+    def to_info(self) -> ProblemInfo:
+        return ProblemInfo(
+            kind=TYPE_PREFIX + self.kind,
+            title=TITLES.get(self.kind, self.kind.replace("_", " ").capitalize()),
+            status=self.status,
+            detail=self.detail,
+            outcome="unknown" if self.status in (500, 504) else "refused",
+            field=self.field,
+        )
+
+    def with_field_prefix(self, prefix: str) -> "ProblemError":
+        """The same, said of a part of a larger request."""
+        field = f"{prefix}.{self.field}" if self.field and not self.field.startswith("[") else prefix + self.field
+        return ProblemError(self.status, self.kind, self.detail, field=field, retry_after_s=self.retry_after_s)
+
+
+TITLES: Final = {
+    "bad_request": "The request is malformed",
+    "bad_field": "A field is not acceptable",
+    "not_built": "Not built yet",
+    "too_large": "Too large",
+    "too_many": "Too many",
+    "not_found": "Not found",
+    "unknown": "The outcome is unknown",
+    "no_quorum": "No quorum",
+    "internal": "A fault of ours",
+}
+
+
+def invalid_field(field: str, detail: str) -> ProblemError:
+    return ProblemError(400, "bad_field", detail, field=field)
+
+
+def too_large(field: str, detail: str) -> ProblemError:
+    return ProblemError(413, "too_large", detail, field=field)
+
+
+def not_built(what: str, field: str = "") -> ProblemError:
+    """A field of the contract that stands there for later."""
+    return ProblemError(400, "not_built", f"{what} is not built yet; leave it out", field=field)
+
+
+def no_such_task(task: str) -> ProblemError:
+    detail = f"no task {task[:64]!r}: it never existed, or history no longer keeps it; look at the id"
+    return ProblemError(404, "not_found", detail, field="id")
+
+
+def no_quorum() -> ProblemError:
+    detail = (
+        "this peer reached no majority of the cluster within the deadline; ask again, or read with ?consistency=stale"
+    )
+    return ProblemError(503, "no_quorum", detail, retry_after_s=1)
+
+
+# reason of a refusal -> (status, seconds after which asking again may help: 60 where somebody has to make room first;
+# 0: the same request will be refused again)
+_REJECTIONS: Final[dict[str, tuple[int, int]]] = {
+    "malformed": (400, 0),
+    "unknown_handler": (400, 0),
+    "unknown_dependency": (400, 0),
+    "cycle": (400, 0),
+    "unknown_group": (404, 0),
+    "unknown_config": (400, 0),
+    "inactive_config": (400, 0),
+    "stale_config": (503, 1),
+    "too_many_configurations": (429, 60),
+    "not_found": (404, 0),
+    "unknown_peer": (404, 0),
+    "already_ended": (409, 0),
+    "too_large": (413, 0),
+    "key_reused": (422, 0),
+    "group_forgotten": (409, 0),
+    "version_mismatch": (412, 0),
+    "unknown_checkpoint": (404, 0),
+    "value_too_large": (413, 0),
+    "too_many_values": (429, 5),
+    "too_many_members": (413, 0),
+    "too_many_groups": (429, 5),
+    "too_many_schedules": (429, 60),
+    "too_many_throttles": (429, 5),
+    "too_many_namespaces": (429, 60),
+    "too_many_pauses": (429, 60),
+    "too_many_rollouts": (429, 60),
+    "too_many_items": (429, 5),
+    "too_many_tasks": (429, 5),
+    "too_many_bytes": (429, 5),
+    "quota": (429, 5),
+    "quota_rate": (429, 1),
+    "quota_burst": (413, 0),
+    "overloaded": (429, 1),
+    "window": (429, 1),
+    "no_quorum": (503, 1),
+    "quarantined": (503, 5),
+    "stopping": (503, 1),
+    "superseded": (503, 1),
+    "stale_lookup": (503, 1),
+    "history_incomplete": (503, 1),
+    "too_many_clients": (503, 1),
+    "disk_full": (503, 30),
+    "no_session": (404, 0),
+    "ending": (503, 1),
+    "too_much": (400, 0),
+    "too_many_sessions": (429, 5),
+    "too_many_locks": (429, 5),
+    "too_many_limiters": (429, 5),
+    "outbox_full": (429, 5),
+    "too_many_barriers": (429, 5),
+    "too_many_votes": (429, 5),
+    "no_voter": (404, 0),
+    "too_many_arrivals": (429, 5),
+    "too_many_waiting": (429, 5),
+    "no_invitation": (403, 0),
+    "invitation_over": (403, 0),
+    "invitation_used_up": (403, 0),
+    "too_many_invitations": (429, 60),
+}
+_DEFAULT_REJECTION: Final = (409, 0)
+"""A refusal by the state of things that has no status of its own."""
+
+
+def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:
+    if isinstance(outcome, Unknown):
+        detail = outcome.detail or "no answer from the cluster within the deadline"
+        return ProblemError(
+            504, "unknown", f"{detail}; asking again with the same Idempotency-Key is safe", retry_after_s=1
+        )
+    status, retry_after_s = _REJECTIONS.get(outcome.reason, _DEFAULT_REJECTION)
+    detail = outcome.detail or outcome.reason.replace("_", " ")
+    return ProblemError(status, outcome.reason, detail, field=outcome.field, retry_after_s=retry_after_s)

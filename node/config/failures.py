@@ -1,0 +1,92 @@
+"""The section `failing` of the cluster file: what holds where tasks, handlers and namespaces say nothing."""
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
+from quorate.scheduling.model.task import Retry
+from quorate.scheduling.policy.retry import resolve_retry
+
+Failures = Annotated[int, Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1,000,000")]
+Percent = Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")]
+BreakerSeconds = Annotated[float, Meta(ge=0.1, le=86_400, description="seconds, from 0.1 to 86,400")]
+Probes = Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")]
+DelaySeconds = Annotated[float, Meta(ge=0, le=31_622_400, description="seconds, at most 31,622,400")]
+Retries = Annotated[int, Meta(ge=0, le=1_000, description="a whole number from 0 to 1,000")]
+Preset = Annotated[
+    Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`, in place of a schedule")
+]
+ErrorPattern = Annotated[
+    str,
+    Meta(
+        pattern=r"^[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?\Z",
+        description="an error as `Class` or `Class:code`",
+    ),
+]
+RecoveryName = Annotated[
+    str, Meta(pattern=r"^([a-z0-9][a-z0-9._-]{0,62})?\Z", description="the name of a plug-in, or nothing")
+]
+
+
+class RetryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    max: Retries = 0
+    schedule: tuple[DelaySeconds, ...] = ()
+    preset: Preset = ""
+    on: tuple[ErrorPattern, ...] = ()
+
+    @property
+    def rule(self) -> Retry | None:
+        """None: nothing is retried. Raises ValueError naming what contradicts itself."""
+        rule = resolve_retry(Retry(self.max, self.schedule, self.on, self.preset))
+        return rule if rule.max else None
+
+
+class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Of handlers that declare none."""
+
+    enabled: bool = False
+    failures: Failures = 5
+    percent: Percent = 50
+    window_s: BreakerSeconds = 60.0
+    open_s: BreakerSeconds = 30.0
+    probes: Probes = 1
+
+
+class PeerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Of every peer, compared with the others."""
+
+    enabled: bool = True
+    failures: Failures = DEFAULT_PEER_RULE.failures
+    percent: Percent = DEFAULT_PEER_RULE.percent
+    window_s: BreakerSeconds = DEFAULT_PEER_RULE.window_ms / 1000
+    open_s: BreakerSeconds = DEFAULT_PEER_RULE.open_ms / 1000
+    probes: Probes = DEFAULT_PEER_RULE.probes
+
+
+class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Which plug-in plans what follows a failure of that type; "": the built-in rule."""
+
+    handler_error: RecoveryName = ""
+    timeout: RecoveryName = ""
+    resources: RecoveryName = ""
+    peer_lost: RecoveryName = ""
+    dependency: RecoveryName = ""
+    poison: RecoveryName = ""
+    deadline: RecoveryName = ""
+
+
+class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    retry: RetryConfig = RetryConfig()
+    handler_breaker: HandlerBreakerConfig = HandlerBreakerConfig()
+    peer_breaker: PeerBreakerConfig = PeerBreakerConfig()
+    recovery: RecoveryConfig = RecoveryConfig()
+
+
+def breaker_rule(config: HandlerBreakerConfig | PeerBreakerConfig) -> BreakerRule | None:
+    """None: there is no such breaker."""
+    if not config.enabled:
+        return None
+    window_ms, open_ms = round(config.window_s * 1000), round(config.open_s * 1000)
+    return BreakerRule(config.failures, config.percent, window_ms, open_ms, config.probes)

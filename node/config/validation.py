@@ -1,0 +1,263 @@
+"""The rules between the fields of a cluster file.
+
+Law: pure; looks at nothing but the configuration. A problem forbids the start, a warning is logged at every start.
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from quorate.consensus.protocol.commands.sessions import MAX_LABELS
+from quorate.node.config.errors import ConfigProblem
+from quorate.node.config.model import Address, ClusterConfig
+from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue_rule
+from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
+
+MAX_PEERS = 15
+"""Every entry goes to every member: a larger group is slower and hardly safer."""
+
+ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
+
+
+def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
+    """(problems, warnings) of a configuration, from a file or built in code."""
+    problems = [problem for rule in _ERROR_CHECKS for problem in rule(config)]
+    warnings = [warning for rule in _WARNING_CHECKS for warning in rule(config)]
+    return problems, warnings
+
+
+def _check_peer_count(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    if not 1 <= len(config.peers) <= MAX_PEERS:
+        message = f"got {len(config.peers)} peers, expected 1 to {MAX_PEERS}"
+        yield config.source.problem("peers", message, "list three or five")
+
+
+def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    try:
+        _ = config.failing.retry.rule
+    except ValueError as error:
+        field, _, message = str(error).partition(": ")
+        yield config.source.problem(f"failing.retry.{field}", message, "leave one of the two out")
+
+
+def _check_unique_ids(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    seen: dict[str, str] = {}
+    for number, peer in enumerate(config.peers):
+        key = f"peers[{number}].id"
+        yield from _check_duplicate(config, seen, peer.id, key, "id", "give every peer an id of its own")
+
+
+def _check_unique_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    seen: dict[str, str] = {}
+    for key, address in _addresses(config):
+        place = f"{'loopback' if address.is_loopback else address.host.lower()}:{address.port}"
+        yield from _check_duplicate(
+            config, seen, place, key, "address and port", "give every raft and http address a port of its own"
+        )
+
+
+def _check_unique_directories(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    """Only among peers of one machine: elsewhere the same path is another disk."""
+    seen: dict[str, str] = {}
+    for number, peer in enumerate(config.peers):
+        host = "loopback" if peer.raft.is_loopback else peer.raft.host.lower()
+        place = f"{host} {_canonical_path(peer.data)}"
+        key = f"peers[{number}].data"
+        yield from _check_duplicate(config, seen, place, key, "data folder", "give every peer a folder of its own")
+
+
+def _check_duplicate(
+    config: ClusterConfig, seen: dict[str, str], value: str, key: str, what: str, fix: str
+) -> Iterator[ConfigProblem]:
+    first = seen.setdefault(value, key)
+    if first != key:
+        line = config.source.line_of(first)
+        where = f"line {line}" if line else first
+        shown = value.removeprefix("loopback").strip(" :")
+        yield config.source.problem(key, f"got the {what} {shown}, which is already taken in {where}", fix)
+
+
+def _check_routable_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    for key, address in _addresses(config):
+        if address.host in ("0.0.0.0", "::"):
+            message = f"got {address}, expected an address at which the other peers reach this one"
+            yield config.source.problem(key, message, "write the machine's own name or address")
+
+
+def _check_worker_bounds(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    pools = [("workers", config.workers)]
+    pools += [(f"peers[{n}].workers", peer.workers) for n, peer in enumerate(config.peers) if peer.workers is not None]
+    for key, pool in pools:
+        if pool.max is not None and pool.min > pool.max:
+            message = f"got min {pool.min} above max {pool.max}"
+            yield config.source.problem(f"{key}.max", message, f"raise `max` to at least {pool.min} or lower `min`")
+
+
+def _check_resources_and_labels(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    for number, peer in enumerate(config.peers):
+        key = f"peers[{number}].resources"
+        if len(peer.resources) > MAX_RESOURCES - 2:
+            message = f"got {len(peer.resources)} resources, expected at most {MAX_RESOURCES - 2}"
+            yield config.source.problem(key, message, "leave out what no task requires")
+        for name, amount in peer.resources.items():
+            try:
+                parse_amount(name, amount)
+            except InvalidAmountError as wrong:
+                yield config.source.problem(f"{key}.{name}", str(wrong), "write e.g. 4, 1.5, or for memory 16GiB")
+        if len(peer.labels) > MAX_LABELS:
+            message = f"got {len(peer.labels)} labels, expected at most {MAX_LABELS}"
+            yield config.source.problem(f"peers[{number}].labels", message, "leave out what no task asks for")
+
+
+def _check_weights(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    weights = config.placement.weights
+    if not (weights.capability or weights.performance or weights.availability):
+        yield config.source.problem("placement.weights", "got 0 for all, expected one above", "remove the section")
+
+
+def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    limits = config.limits
+    for name in ("args_bytes", "result_bytes"):
+        value = getattr(limits, name)
+        if value > limits.request_bytes:
+            message = f"got {value:,}, expected at most request_bytes ({limits.request_bytes:,})"
+            yield config.source.problem(f"limits.{name}", message, "raise `request_bytes` or lower this")
+    if limits.request_tasks > limits.live_tasks:
+        message = f"got {limits.request_tasks:,}, expected at most live_tasks ({limits.live_tasks:,})"
+        yield config.source.problem("limits.request_tasks", message, "raise `live_tasks` or lower this")
+    if limits.connections_per_address > limits.connections:
+        message = f"got {limits.connections_per_address:,}, expected at most connections ({limits.connections:,})"
+        yield config.source.problem("limits.connections_per_address", message, "raise `connections` or lower this")
+
+
+def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    times = config.timeouts
+    if times.election_min_ms <= 3 * times.heartbeat_ms:
+        message = f"got {times.election_min_ms}, expected more than three heartbeats ({3 * times.heartbeat_ms})"
+        fix = "raise it or lower `heartbeat_ms`; otherwise one late heartbeat starts an election"
+        yield config.source.problem("timeouts.election_min_ms", message, fix)
+    if times.election_max_ms <= times.election_min_ms:
+        message = f"got {times.election_max_ms}, expected more than election_min_ms ({times.election_min_ms})"
+        fix = (
+            f"raise it, best to {2 * times.election_min_ms}; the range is what keeps two peers from campaigning at once"
+        )
+        yield config.source.problem("timeouts.election_max_ms", message, fix)
+    if times.session_ttl_s <= 2 * times.session_renew_s:
+        message = f"got {times.session_ttl_s:g}, expected more than two renewals ({2 * times.session_renew_s:g})"
+        fix = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
+        yield config.source.problem("timeouts.session_ttl_s", message, fix)
+
+
+def _check_tls_required(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    """Beyond loopback nothing listens without TLS; HTTP login then follows from the certificates or tokens."""
+    if config.insecure or config.tls is not None:
+        return
+    binds = [(f"peers[{n}].bind", peer.bind_address(peer.raft)) for n, peer in enumerate(config.peers) if peer.bind]
+    for key, address in (*_addresses(config), *binds):
+        if not address.is_loopback:
+            fix = (
+                "add a `tls` section as in cluster.example.yaml and run `quorate certs create FILE`;"
+                " `insecure: true` is the only way round, for networks where everybody may do everything"
+            )
+            yield config.source.problem(key, f"got {address}, which others can reach, without `tls`", fix)
+
+
+def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    for queue, rule in config.queues.items():
+        try:
+            check_queue_rule(rule)
+        except InvalidIslandRuleError as bad:
+            yield config.source.problem(f"queues.{queue}.{bad.field}", str(bad), "see docs/guide/islands.md")
+
+
+def _warn_even_voters(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    count = len(config.peers)
+    if count and count % 2 == 0:
+        message = f"got {count} peers, an even number: {count} survive no more failures than {count - 1}"
+        yield config.source.problem("peers", message, f"list {count - 1} or {count + 1}")
+
+
+def _warn_single_peer(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    if len(config.peers) == 1:
+        yield config.source.problem("peers", "got one peer: when it is down, so is the cluster", "list three")
+
+
+def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    times = config.timeouts
+    least_s = times.session_renew_s + 2 * times.election_max_ms / 1000
+    if times.session_ttl_s <= least_s:
+        message = f"got {times.session_ttl_s:g}, which an election may outlast (renewal and two elections: {least_s:g})"
+        fix = "raise it above that; otherwise a change of leader can take running tasks from live peers"
+        yield config.source.problem("timeouts.session_ttl_s", message, fix)
+
+
+def _warn_narrow_election_range(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    times = config.timeouts
+    if times.election_min_ms < times.election_max_ms < 1.5 * times.election_min_ms:
+        message = f"got {times.election_max_ms}, close to election_min_ms ({times.election_min_ms})"
+        fix = f"raise it, best to {2 * times.election_min_ms}; peers that campaign at once split the votes"
+        yield config.source.problem("timeouts.election_max_ms", message, fix)
+
+
+def _warn_insecure(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    if config.insecure:
+        message = "got true: whoever reaches an address of a peer may do everything, run code included"
+        yield config.source.problem("insecure", message, "set up `tls` and remove the line")
+
+
+def _warn_shell_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    if config.builtin_shell:
+        message = "got true: whoever may submit a task may run any command as the peer's user"
+        yield config.source.problem("builtin_shell", message, "remove the line unless that is wanted")
+
+
+def _warn_drills_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    if config.drills.allowed:
+        message = "got true: whoever runs `quorate netsim live --cluster` on a peer's machine may freeze that peer"
+        yield config.source.problem("drills.allowed", message, "remove the line when drills are over")
+
+
+def _check_leader_regions(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    known = sorted({peer.region for peer in config.peers if peer.region})
+    for region in config.leader.regions:
+        if region not in known:
+            message = f"got {region!r}, expected some of {', '.join(known) or 'none: no peer names a region'}"
+            yield config.source.problem("leader.regions", message, "write the `region` of a peer")
+
+
+_ERROR_CHECKS: tuple[ConfigCheck, ...] = (
+    _check_retry_policy,
+    _check_queue_policies,
+    _check_peer_count,
+    _check_unique_ids,
+    _check_unique_addresses,
+    _check_unique_directories,
+    _check_routable_addresses,
+    _check_worker_bounds,
+    _check_resources_and_labels,
+    _check_weights,
+    _check_leader_regions,
+    _check_limits,
+    _check_timeouts,
+    _check_tls_required,
+)
+_WARNING_CHECKS: tuple[ConfigCheck, ...] = (
+    _warn_even_voters,
+    _warn_single_peer,
+    _warn_short_session_ttl,
+    _warn_narrow_election_range,
+    _warn_insecure,
+    _warn_shell_enabled,
+    _warn_drills_enabled,
+)
+
+
+def _addresses(config: ClusterConfig) -> Iterator[tuple[str, Address]]:
+    for number, peer in enumerate(config.peers):
+        yield f"peers[{number}].raft", peer.raft
+        yield f"peers[{number}].http", peer.http
+
+
+def _canonical_path(path: Path) -> str:
+    """Without `..` and links, so that two spellings of one folder are seen as one."""
+    return os.path.realpath(path)

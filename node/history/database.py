@@ -1,0 +1,138 @@
+"""The file of ended tasks: its tables, how it is opened, and what is said when it cannot be used.
+
+Law: a missing file is made anew, because that is how a damaged one is mended; one of an earlier format is taken over;
+a damaged, foreign or newer one is refused with its name and the way out, and never replaced. Nothing is written outside
+its folder.
+"""
+
+import sqlite3
+from pathlib import Path
+
+from quorate.node.history.migrating import migrate
+
+FILE_NAME = "history.sqlite"
+FORMAT = 2
+
+_APPLICATION_ID = 0x51554F52  # "QUOR", in the file's header
+_MIN_SQLITE = (3, 35, 0)  # more than one ON CONFLICT clause
+
+_ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
+
+_ROWS_SCHEMA = """
+CREATE TABLE ended (
+    end_seq INTEGER PRIMARY KEY,
+    id TEXT NOT NULL,
+    seq INTEGER NOT NULL,
+    namespace TEXT NOT NULL,
+    queue TEXT NOT NULL,
+    handler TEXT NOT NULL,
+    state TEXT NOT NULL,
+    key TEXT NOT NULL,
+    ended_ms INTEGER NOT NULL,
+    submitted_ms INTEGER NOT NULL,
+    "group" TEXT NOT NULL,
+    schedule TEXT NOT NULL,
+    error TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    labelled INTEGER NOT NULL,
+    crc INTEGER NOT NULL,
+    record BLOB NOT NULL
+);
+CREATE UNIQUE INDEX ended_by_id ON ended (id);
+CREATE INDEX ended_by_key ON ended (namespace, key, seq) WHERE key <> '';
+CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler);
+CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
+CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
+CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
+CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
+CREATE INDEX label_by_seq ON label (seq);
+CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
+"""
+"""Whatever it is changed to has to follow from `record` (`migrating.py`), and is another format."""
+_SCHEMA = f"""{_ROWS_SCHEMA}
+CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
+CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
+"""
+
+
+class HistoryError(Exception):
+    """The history file cannot be used any more; the words name it and say what to do."""
+
+
+def corruption_error(path: Path, finding: object) -> HistoryError:
+    return HistoryError(
+        f"{path} is damaged ({finding}): stop this peer, delete {path.name}, {path.name}-wal and {path.name}-shm, "
+        f"and start it again; it then fetches the history from another peer"
+    )
+
+
+def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
+    """What to say of an error SQLite reported."""
+    if isinstance(error, sqlite3.OperationalError) and "full" in str(error):
+        return HistoryError(f"{path}: {error}; free some space and start the peer again")
+    if isinstance(error, sqlite3.OperationalError) and any(word in str(error) for word in _ENVIRONMENT_ERRORS):
+        return HistoryError(
+            f"{path}: {error}; history cannot go on, see that the disk is sound and start the peer again"
+        )
+    return corruption_error(path, error)
+
+
+def open_for_writing(path: Path) -> sqlite3.Connection:
+    """Made if it is missing, brought to today's format if it has an earlier one. Raises HistoryError."""
+    if sqlite3.sqlite_version_info < _MIN_SQLITE:
+        raise HistoryError(
+            f"SQLite {sqlite3.sqlite_version} is too old, Quorate needs 3.35 or newer: update Python's sqlite3"
+        )
+    connection = _connect(path)
+    try:
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("PRAGMA wal_autocheckpoint = 4000")  # pages: fewer, larger check points
+        if _query_int(connection, "PRAGMA schema_version") == 0:
+            connection.executescript(
+                f"BEGIN; {_SCHEMA} PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT}; COMMIT;"
+            )
+        _check_format(connection, path)
+        migrate(connection, _ROWS_SCHEMA, FORMAT)
+    except sqlite3.Error as error:
+        connection.close()
+        raise translate_error(path, error) from error
+    except HistoryError:
+        connection.close()
+        raise
+    return connection
+
+
+def open_for_reading(path: Path) -> sqlite3.Connection:
+    """A further connection to a file that was opened for writing; used from any thread, one at a time."""
+    connection = _connect(path)
+    connection.execute("PRAGMA query_only = ON")
+    return connection
+
+
+def _connect(path: Path) -> sqlite3.Connection:
+    try:
+        connection = sqlite3.connect(path, timeout=5, isolation_level=None, check_same_thread=False)
+        # Otherwise each large batch spills records into a file in the machine's temporary folder.
+        connection.execute("PRAGMA temp_store = MEMORY")
+        return connection
+    except sqlite3.Error as error:
+        raise HistoryError(f"{path} cannot be opened: {error}; check the folder and its permissions") from error
+
+
+def _check_format(connection: sqlite3.Connection, path: Path) -> None:
+    if _query_int(connection, "PRAGMA application_id") != _APPLICATION_ID:
+        raise HistoryError(
+            f"{path} is an SQLite file of another program: move it away, Quorate keeps its history there"
+        )
+    found = abs(_query_int(connection, "PRAGMA user_version"))
+    if found > FORMAT:
+        raise HistoryError(
+            f"{path} was written by a newer version of Quorate (format {found}, this one knows up to {FORMAT}): start "
+            f"that version again; or delete {path.name}, {path.name}-wal and {path.name}-shm, and this peer fetches "
+            f"the history from another one"
+        )
+
+
+def _query_int(connection: sqlite3.Connection, question: str) -> int:
+    return int(connection.execute(question).fetchone()[0])

@@ -1,0 +1,119 @@
+"""`/ui`: the cluster on one page, as this peer sees it: who leads, who is cut off, what is committed and what runs.
+
+Law: written here, whole, from the same state as every other answer; the page runs no script, fetches nothing and asks
+again every few seconds. Whatever users named is escaped, and arguments and results are not shown.
+"""
+
+from collections.abc import Iterable, Sequence
+from html import escape
+from typing import Final
+
+from aiohttp import web
+
+from quorate.consensus.fsm import LAST_SEQ, TaskFilter
+from quorate.consensus.status import MemberStatus, PeerStatus
+from quorate.node.http.ports import MachineView
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.task_info import format_hlc
+from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.task import State, Task
+
+REFRESH_S: Final = 3
+MAX_LISTED_TASKS: Final = 50
+"""Running tasks, the newest."""
+HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'",
+    "Referrer-Policy": "no-referrer",
+}
+_STYLE: Final = """
+:root { color-scheme: light dark; font: 15px/1.45 system-ui, sans-serif; }
+body { max-width: 72rem; margin: 1.5rem auto; padding: 0 1rem; }
+table { border-collapse: collapse; width: 100%; margin-bottom: 1.5rem; }
+th, td { text-align: left; padding: .25rem .75rem .25rem 0; border-bottom: 1px solid #8884; }
+.bad { color: #d33; font-weight: 600; }
+"""
+
+
+async def get_ui(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    call.query()
+    page = render_page(service.peer.status(), service.peer.machine)
+    return service.responses.build(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
+
+
+def render_page(status: PeerStatus, machine: MachineView) -> str:
+    running = machine.select_newest(TaskFilter(state=State.RUNNING), LAST_SEQ, MAX_LISTED_TASKS).tasks
+    title = escape(f"{status.cluster} as {status.peer} sees it")
+    return "\n".join(
+        (
+            f'<!doctype html><html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="{REFRESH_S}">',
+            f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1>",
+            _render_summary(status, machine),
+            "<h2>Peers</h2>",
+            _render_table(
+                ("peer", "duty", "region", "role", "behind", "running", "version"),
+                [_peer_row(one, status) for one in status.members],
+            ),
+            "<h2>Live tasks</h2>",
+            _render_table(("queue", *_LIVE_STATES), _queue_rows(machine)),
+            f"<h2>In flight, the newest {MAX_LISTED_TASKS}</h2>",
+            _render_table(
+                ("task", "handler", "namespace", "peer", "attempt", "for"),
+                [_task_row(task, machine) for task in running],
+            ),
+            "</html>\n",
+        )
+    )
+
+
+_LIVE_STATES: Final = (State.READY, State.RUNNING, State.SCHEDULED, State.BLOCKED, State.HELD)
+
+
+def _render_summary(status: PeerStatus, machine: MachineView) -> str:
+    cut_off = [member.id for member in status.members if not member.connected]
+    leader = escape(status.leader) if status.leader else _highlight("nobody")
+    reached = _highlight(f"cannot reach {', '.join(cut_off)}") if cut_off else "reaches all peers"
+    failed = [f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok]
+    words = [
+        f"Leader: <b>{leader}</b>, term {status.term}",
+        f"last commit: entry {status.commit_index} ({format_hlc(machine.stamp)})",
+        reached,
+        *map(_highlight, failed),
+    ]
+    return f"<p>{'; '.join(words)}.</p>"
+
+
+def _peer_row(member: MemberStatus, status: PeerStatus) -> Sequence[str]:
+    standing = "leads" if member.id == status.leader else member.duty
+    return (
+        escape(member.id),
+        escape(standing) if member.connected else _highlight("not reached"),
+        escape(member.region),
+        escape(member.role),
+        "" if member.behind is None else str(member.behind),
+        f"{member.running} of {member.slots}",
+        escape(member.version),
+    )
+
+
+def _queue_rows(machine: MachineView) -> Iterable[Sequence[str]]:
+    for queue, counts in machine.counts().items():
+        yield escape(queue), *[str(counts.get(state, 0)) for state in _LIVE_STATES]
+
+
+def _task_row(task: Task, machine: MachineView) -> Sequence[str]:
+    """Every attempt but the first is a replay."""
+    ran_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
+    again = f"{task.attempt} (again)" if task.attempt > 1 else str(task.attempt)
+    return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), again, f"{ran_s:.1f} s"
+
+
+def _render_table(columns: Iterable[str], rows: Iterable[Sequence[str]]) -> str:
+    head = "".join(f"<th>{name}</th>" for name in columns)
+    body = "".join(f"<tr>{''.join(f'<td>{cell}</td>' for cell in row)}</tr>" for row in rows)
+    return f"<table><tr>{head}</tr>{body}</table>"
+
+
+def _highlight(words: str) -> str:
+    return f'<span class="bad">{escape(words)}</span>'

@@ -1,0 +1,277 @@
+"""How events are told on the stream: a name, and a JSON object."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from quorate.consensus.protocol.events import (
+    BarrierEvent,
+    BreakerEvent,
+    ClientSessionEvent,
+    Event,
+    GroupEvent,
+    LockEvent,
+    OccurrenceEvent,
+    PeerFailureEvent,
+    RolloutEvent,
+    SessionEvent,
+    TaskEvent,
+    ValueEvent,
+)
+from quorate.node.http.tasks.task_info import encode, format_hlc, split_custom_event
+from quorate.scheduling.model.hlc import format_rfc3339
+from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
+from quorate.scheduling.model.task import State
+
+
+class TaskEventInfo(msgspec.Struct, omit_defaults=True):
+    """A task came to `state`. `data`: of an `event`, whose name is the `detail`. `meaning`: of the kind, in words."""
+
+    kind: str
+    task: str
+    namespace: str
+    queue: str
+    handler: str
+    state: State
+    at: str
+    attempt: int
+    fence: int
+    peer: str | None
+    detail: str
+    data: msgspec.Raw | None = None
+    meaning: str = ""
+
+
+class PeerSessionEventInfo(msgspec.Struct):
+    """A peer's life sign began, changed or ended."""
+
+    kind: str
+    peer: str
+    incarnation: int
+    at: str
+
+
+class PeerFailureEventInfo(msgspec.Struct):
+    """The failure of a peer was `assessed`; all it was running has `recovered`; it has `returned`. `GET /v1/failures`
+    has the record."""
+
+    kind: str
+    failure: int
+    peer: str
+    incarnation: int
+    at: str
+
+
+class GroupEventInfo(msgspec.Struct):
+    """A group came to `phase`."""
+
+    kind: str
+    group: str
+    namespace: str
+    name: str
+    phase: str
+    outcome: str | None
+    at: str
+
+
+class BreakerEventInfo(msgspec.Struct):
+    """A circuit breaker `opened`, became `half_open`, `closed`, or was `reset`. breaker: `handler` or `peer`."""
+
+    kind: str
+    breaker: str
+    name: str
+    at: str
+
+
+class RolloutEventInfo(msgspec.Struct):
+    """A rollout was `started`, `changed`, `promoted`, `rolled_back` or `deleted`. principal: null if its own rule did
+    it, or nobody had logged in."""
+
+    kind: str
+    rollout: str
+    name: str
+    new: str
+    principal: str | None
+    detail: str
+    at: str
+
+
+class OccurrenceEventInfo(msgspec.Struct):
+    """Occasions of a recurring task that created no task: `skipped` or `missed`, so many. occasion: the first of them;
+    null for one that was triggered."""
+
+    kind: str
+    namespace: str
+    schedule: str
+    occasion: str | None
+    count: int
+    at: str
+
+
+class ClientSessionEventInfo(msgspec.Struct):
+    """The life sign of an outside client `opened`, `closed` or `expired`. label: what it calls itself."""
+
+    kind: str
+    session: str
+    label: str
+    at: str
+
+
+class LockEventInfo(msgspec.Struct):
+    """Somebody was `granted` what it waited for, `proclaimed` something with it, or has it no more: `released`, `lost`
+    (its life sign ended), `given_up` (it waited long enough), `overdue` (it held it for as long as it may), `deadlock`,
+    `broken` (by a person). primitive: `lock`, `semaphore`, `election`, `ring`. fence: 0 if it still waited."""
+
+    kind: str
+    primitive: str
+    namespace: str
+    name: str
+    owner: str
+    session: str
+    fence: int
+    data: msgspec.Raw | None
+    detail: str
+    at: str
+
+
+class BarrierEventInfo(msgspec.Struct):
+    """A round at a barrier or a latch has `passed`, `broken`, `timed_out`, or was `cleared`; a vote was `accepted`,
+    `rejected` or left `undecided`. present: how many of the parties were there, or have voted."""
+
+    kind: str
+    primitive: str
+    namespace: str
+    name: str
+    round: int
+    present: int
+    parties: int
+    detail: str
+    at: str
+
+
+class KeyValueEventInfo(msgspec.Struct):
+    """A kept value was `put`, `deleted`, or has `expired` (in time, or with its session). value: null if it is gone, or
+    over 4 KiB: then read it."""
+
+    kind: str
+    namespace: str
+    name: str
+    version: int
+    value: msgspec.Raw | None
+    at: str
+
+
+def encode_event(event: Event) -> tuple[bytes, bytes]:
+    """(name, JSON)."""
+    name, told = _RENDERERS[type(event)]
+    return name, encode(told(event))
+
+
+def _task_event(event: TaskEvent) -> TaskEventInfo:
+    return TaskEventInfo(
+        event.kind,
+        event.task,
+        event.namespace,
+        event.queue,
+        event.handler,
+        event.state,
+        format_hlc(event.stamp),
+        event.attempt,
+        event.fence,
+        event.peer or None,
+        *split_custom_event(event.kind, event.detail),
+        EVENT_DESCRIPTIONS.get(event.kind, ""),
+    )
+
+
+def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
+    occasion = format_rfc3339(event.occasion_ms) if event.occasion_ms else None
+    return OccurrenceEventInfo(
+        event.kind, event.namespace, event.schedule, occasion, event.count, format_hlc(event.stamp)
+    )
+
+
+def _group_event(event: GroupEvent) -> GroupEventInfo:
+    return GroupEventInfo(
+        event.kind,
+        event.group,
+        event.namespace,
+        event.name,
+        event.phase,
+        event.outcome or None,
+        format_hlc(event.stamp),
+    )
+
+
+def _session_event(event: SessionEvent) -> PeerSessionEventInfo:
+    return PeerSessionEventInfo(event.kind, event.peer, event.incarnation, format_hlc(event.stamp))
+
+
+def _failure_event(event: PeerFailureEvent) -> PeerFailureEventInfo:
+    return PeerFailureEventInfo(event.kind, event.number, event.peer, event.incarnation, format_hlc(event.stamp))
+
+
+def _breaker_event(event: BreakerEvent) -> BreakerEventInfo:
+    return BreakerEventInfo(event.kind, event.breaker, event.name, format_hlc(event.stamp))
+
+
+def _rollout_event(event: RolloutEvent) -> RolloutEventInfo:
+    principal = event.principal or None
+    return RolloutEventInfo(
+        event.kind, event.rollout, event.name, event.new, principal, event.detail, format_hlc(event.stamp)
+    )
+
+
+def _client_session_event(event: ClientSessionEvent) -> ClientSessionEventInfo:
+    return ClientSessionEventInfo(event.kind, event.session, event.label, format_hlc(event.stamp))
+
+
+def _lock_event(event: LockEvent) -> LockEventInfo:
+    return LockEventInfo(
+        event.kind,
+        event.primitive,
+        event.namespace,
+        event.name,
+        event.owner,
+        event.lease,
+        event.fence,
+        msgspec.Raw(event.data) if event.data else None,
+        event.detail,
+        format_hlc(event.stamp),
+    )
+
+
+def _barrier_event(event: BarrierEvent) -> BarrierEventInfo:
+    return BarrierEventInfo(
+        event.kind,
+        event.primitive,
+        event.namespace,
+        event.name,
+        event.number,
+        event.present,
+        event.parties,
+        event.detail,
+        format_hlc(event.stamp),
+    )
+
+
+def _value_event(event: ValueEvent) -> KeyValueEventInfo:
+    value = msgspec.Raw(event.value) if event.value else None
+    return KeyValueEventInfo(event.kind, event.namespace, event.name, event.version, value, format_hlc(event.stamp))
+
+
+_RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
+    TaskEvent: (b"task", _task_event),
+    GroupEvent: (b"group", _group_event),
+    BreakerEvent: (b"breaker", _breaker_event),
+    RolloutEvent: (b"rollout", _rollout_event),
+    OccurrenceEvent: (b"occasion", _occurrence_event),
+    SessionEvent: (b"session", _session_event),
+    PeerFailureEvent: (b"failure", _failure_event),
+    ClientSessionEvent: (b"client_session", _client_session_event),
+    LockEvent: (b"place", _lock_event),
+    BarrierEvent: (b"gathering", _barrier_event),
+    ValueEvent: (b"value", _value_event),
+}
+"""By the kind of event."""

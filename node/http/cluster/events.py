@@ -1,0 +1,239 @@
+"""The two forms of a stream of events: server-sent events, and one JSON document a line for whoever exports them.
+
+Law: the same events with the same ids in both.
+
+`GET /v1/events`: what happens, as server-sent events.
+
+Laws: the id of an event is its address in the log, `index.n`, equal on all peers, so a reader may go on at another
+one. Who asks for more than is kept is told so first, by a `gap` event, and so is, in between, who reads on where a
+snapshot stood for events. A reader that falls behind further than the buffer is dropped; it can resume.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from aiohttp import web
+
+from quorate.consensus.fsm import TaskFilter
+from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
+from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.cluster.event_info import encode_event
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import NDJSON
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.filters import EVENT_FILTERS, parse_filter
+from quorate.node.http.tasks.task_info import encode
+
+RECONNECT_MS: Final = 1_000
+
+
+class StreamFormat(NamedTuple):
+    """`frame(id, name, data)`: an event, `data` a JSON object, the id empty for what was not replicated."""
+
+    content_type: str
+    preamble: bytes
+    keepalive: bytes
+    frame: Callable[[bytes, bytes, bytes], bytes]
+
+
+def _sse_frame(address: bytes, name: bytes, data: bytes) -> bytes:
+    head = b"id: %b\n" % address if address else b""
+    return head + b"event: %b\ndata: %b\n\n" % (name, data)
+
+
+def _ndjson_frame(address: bytes, name: bytes, data: bytes) -> bytes:
+    return b'{"id":"%b","event":"%b",%b\n' % (address, name, data[1:])
+
+
+SSE_FORMAT: Final = StreamFormat("text/event-stream", b"retry: %d\n\n" % RECONNECT_MS, b": still here\n\n", _sse_frame)
+NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
+
+
+def negotiate_format(call: HttpRequest) -> StreamFormat:
+    """As `Accept` asks."""
+    return NDJSON_FORMAT if NDJSON in call.raw.headers.get("Accept", "") else SSE_FORMAT
+
+
+WATCH_PARAMETERS: Final = ("primitive", "name")
+"""A lock or its like, to watch instead of tasks."""
+HEARTBEAT_S: Final = 15.0
+WRITE_BYTES: Final = 256 * 1024
+_EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
+
+
+class WatchTarget(NamedTuple):
+    """What is watched instead of tasks. kind: `lock`, `election`, `value` ...; name: None for all of that kind."""
+
+    kind: str
+    name: str | None
+
+
+class GapInfo(msgspec.Struct):
+    """Events after `after` are missing here. List what matters, then go on."""
+
+    after: str
+    detail: str
+
+
+async def get_events(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    asked = call.query(*EVENT_FILTERS, *WATCH_PARAMETERS, "after")
+    wanted = parse_filter(asked)
+    thing = _parse_target(asked)
+    call.authorize(wanted.namespace)
+    after = _parse_event_id(call.raw.headers.get("Last-Event-ID"), "Last-Event-ID") or _parse_event_id(
+        asked.get("after"), "after"
+    )
+    limit = service.settings.limits.event_streams
+    if service.event_streams >= limit:
+        raise ProblemError(
+            429, "too_many", f"{limit} event streams are open at this peer already; ask another", retry_after_s=5
+        )
+    service.event_streams += 1
+    try:
+        stream = _EventStream(service, call, wanted, thing)
+        if after is not None and await _is_beyond_log(service, call, after):
+            return await stream.run(None, stream.encode_gap(after, "the cluster was restored from before this event"))
+        return await stream.run(after)
+    finally:
+        service.event_streams -= 1
+
+
+async def _is_beyond_log(service: HttpService, call: HttpRequest, after: tuple[int, int]) -> bool:
+    """Whether no log has come so far. Whoever waited for that would wait long, and hear nothing."""
+    machine = service.peer.machine
+    if after[0] <= machine.index:
+        return False
+    try:
+        await service.gateway.read_index(call.timeout_s())
+    except ProblemError:  # this peer may only be behind
+        return False
+    return after[0] > machine.index
+
+
+def _parse_target(asked: Mapping[str, str]) -> WatchTarget | None:
+    """Raises Problem."""
+    kind, name = asked.get("primitive"), asked.get("name")
+    if kind is None and name is None:
+        return None
+    if kind is None:
+        raise invalid_field("primitive", "the name of what? send `primitive` too, e.g. primitive=lock")
+    others = sorted(asked.keys() - {"primitive", "name", "namespace", "after"})
+    if others:
+        raise invalid_field(others[0], "this is asked of tasks; leave it out, or `primitive`")
+    return WatchTarget(kind, name)
+
+
+def _parse_event_id(text: str | None, field: str) -> tuple[int, int] | None:
+    if not text:
+        return None
+    found = _EVENT_ID.fullmatch(text)
+    if found is None:
+        raise invalid_field(field, f"got {text[:40]!r}, expected the id of an event, e.g. 1042.3")
+    return int(found[1]), int(found[2])
+
+
+class _EventStream:
+    def __init__(self, service: HttpService, call: HttpRequest, wanted: TaskFilter, thing: WatchTarget | None) -> None:
+        self._service = service
+        self._request = call
+        self._filter = wanted
+        self._target = thing
+        self._unfiltered = wanted == TaskFilter() and thing is None
+        self._limit = service.settings.limits.event_buffer_bytes
+        self._buffer: list[bytes] = []
+        self._size = 0
+        self._format = negotiate_format(call)
+        self._last_id = (0, 0)
+        """Address of the last event that came by, also of one that was not wanted."""
+        self._wakeup = asyncio.Event()
+        headers = {
+            **service.responses.common_headers,
+            "Content-Type": self._format.content_type,
+            "Cache-Control": "no-store",
+        }
+        self._response = web.StreamResponse(headers=headers)
+
+    async def run(self, after: tuple[int, int] | None, first: bytes = b"") -> web.StreamResponse:
+        self._last_id = after or self._last_id
+        subscription = self._service.peer.subscribe(after, self._on_events)
+        try:
+            await self._response.prepare(self._request.raw)
+            opening = self._format.preamble + first
+            if subscription.gap and after is not None:
+                opening += self.encode_gap(after, "events after this one are no longer kept here; some are missing")
+            await self._response.write(opening)
+            with self._service.shutdown.subscribe(self._wakeup.set):
+                while not self._service.shutdown.is_set:
+                    await self._wait()
+                    await self._flush()
+            await self._response.write_eof()
+            return self._response
+        finally:
+            subscription.close()
+
+    async def _wait(self) -> None:
+        try:
+            async with asyncio.timeout(HEARTBEAT_S):
+                await self._wakeup.wait()
+        except TimeoutError:
+            await self._response.write(self._format.keepalive)
+        self._wakeup.clear()
+
+    async def _flush(self) -> None:
+        while self._buffer:
+            taken: list[bytes] = []
+            size = 0
+            while size < WRITE_BYTES and len(taken) < len(self._buffer):
+                size += len(self._buffer[len(taken)])
+                taken.append(self._buffer[len(taken)])
+            del self._buffer[: len(taken)]
+            await self._response.write(b"".join(taken))
+            self._size -= size
+
+    def _on_events(self, events: Sequence[IndexedEvent]) -> None:
+        """From the peer, in its step: rendered at once, because records change; never waits."""
+        if not events:
+            self._add(self.encode_gap(self._last_id, "a snapshot stood for events after this one; some are missing"))
+        for index, n, event in events:
+            if self._unfiltered or self._matches(event):
+                self._add(self._format.frame(b"%d.%d" % (index, n), *encode_event(event)))
+        if events:
+            self._last_id = events[-1][:2]
+        if self._size > self._limit:
+            self._buffer.clear()
+            transport = self._request.raw.transport
+            if transport is not None:
+                transport.abort()
+            return
+        if self._buffer:
+            self._wakeup.set()
+
+    def encode_gap(self, after: tuple[int, int], detail: str) -> bytes:
+        return self._format.frame(b"", b"gap", encode(GapInfo(f"{after[0]}.{after[1]}", detail)))
+
+    def _add(self, text: bytes) -> None:
+        self._size += len(text)
+        self._buffer.append(text)
+
+    def _matches(self, event: Event) -> bool:
+        wanted = self._filter
+        if self._target is not None:
+            return (
+                isinstance(event, LockEvent | BarrierEvent | ValueEvent)
+                and self._target.kind == event.primitive
+                and self._target.name in (None, event.name)
+                and wanted.namespace in (None, event.namespace)
+            )
+        if not isinstance(event, TaskEvent):
+            return False
+        return (
+            wanted.namespace in (None, event.namespace)
+            and wanted.queue in (None, event.queue)
+            and wanted.state in (None, event.state)
+            and wanted.handler in (None, event.handler)
+            and (wanted.is_simple or msgspec.structs.replace(wanted, state=None).matches(event.record))
+        )

@@ -1,0 +1,216 @@
+"""`/metrics`: what this peer counts, for Prometheus.
+
+Law: a request costs two additions; names, labels and texts are made when somebody scrapes. No ids in labels: a
+series per task would grow without
+end.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import Final
+
+from aiohttp import web
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from quorate.node.http.connection_limits import ConnectionLimiter
+from quorate.node.http.ports import PeerPort
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.scheduling.placement.resources import SCALE
+
+BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+
+
+class RequestMetrics:
+    """Counts per call of the contract: its name, never the path that was asked."""
+
+    def __init__(self) -> None:
+        self.by_status: dict[tuple[str, int], int] = {}
+        self.by_duration: dict[str, list[int]] = {}
+        self.seconds: dict[str, float] = {}
+
+    def observe(self, call: str, status: int, took_s: float) -> None:
+        key = (call, status)
+        self.by_status[key] = self.by_status.get(key, 0) + 1
+        buckets = self.by_duration.get(call)
+        if buckets is None:
+            buckets = self.by_duration[call] = [0] * (len(BUCKETS_S) + 1)
+        buckets[bisect_left(BUCKETS_S, took_s)] += 1
+        self.seconds[call] = self.seconds.get(call, 0.0) + took_s
+
+
+class PeerCollector(Collector):
+    def __init__(self, peer: PeerPort, requests: RequestMetrics, service: HttpService, door: ConnectionLimiter) -> None:
+        self._peer = peer
+        self._requests = requests
+        self._service = service
+        self._limiter = door
+
+    def collect(self) -> Iterator[Metric]:
+        yield from self._http()
+        yield from self._cluster()
+
+    def describe(self) -> list[Metric]:
+        """Nothing is looked up when the collector is registered."""
+        return []
+
+    def _http(self) -> Iterator[Metric]:
+        answered = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["call", "status"])
+        for (call, status), count in self._requests.by_status.items():
+            answered.add_metric([call, str(status)], count)
+        yield answered
+        took = HistogramMetricFamily(
+            "quorate_http_request_seconds", "Time from head to answer, waits included", labels=["call"]
+        )
+        for call, counts in self._requests.by_duration.items():
+            buckets, total = [], 0
+            for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), counts, strict=True):
+                total += count
+                buckets.append((bound, total))
+            took.add_metric([call], buckets, self._requests.seconds[call])
+        yield took
+        door = self._limiter
+        yield GaugeMetricFamily("quorate_http_connections", "Open connections", value=len(door))
+        yield GaugeMetricFamily(
+            "quorate_http_strangers", "Open connections without a complete request", value=door.pending
+        )
+        yield CounterMetricFamily("quorate_http_evicted", "Connections that gave way to newer ones", value=door.evicted)
+        yield CounterMetricFamily(
+            "quorate_http_turned_away", "Connections for which there was no place", value=door.rejected
+        )
+        yield CounterMetricFamily("quorate_http_late", "Connections that missed their deadline", value=door.timed_out)
+        yield GaugeMetricFamily(
+            "quorate_http_waiting", "Ends of tasks awaited by requests", value=self._service.waiters.waiting
+        )
+        yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
+
+    def _cluster(self) -> Iterator[Metric]:
+        status = self._peer.status()
+        info = GaugeMetricFamily(
+            "quorate_peer_info", "1; labels say which peer this is", labels=["cluster", "peer", "role"]
+        )
+        info.add_metric([status.cluster, status.peer, status.role], 1)
+        yield info
+        yield GaugeMetricFamily(
+            "quorate_is_leader", "Whether this peer leads", value=float(status.leader == status.peer)
+        )
+        yield GaugeMetricFamily(
+            "quorate_has_leader", "Whether this peer knows a leader", value=float(status.leader is not None)
+        )
+        yield GaugeMetricFamily("quorate_raft_term", "Current term", value=status.term)
+        yield GaugeMetricFamily(
+            "quorate_raft_commit_index", "Log index known to be committed", value=status.commit_index
+        )
+        yield GaugeMetricFamily("quorate_raft_applied_index", "Log index applied here", value=status.applied_index)
+        yield GaugeMetricFamily(
+            "quorate_stale_seconds", "Age of what this peer knows for current", value=status.stale_s
+        )
+        island = self._peer.island
+        yield GaugeMetricFamily(
+            "quorate_island_peers", "Peers cut off together, this one included; 0 with a majority", len(island.members)
+        )
+        yield GaugeMetricFamily(
+            "quorate_island_untold",
+            "What islands did and the cluster has not heard",
+            value=island.offline_log.pending_upload,
+        )
+        yield GaugeMetricFamily(
+            "quorate_conflicts_open",
+            "Tasks with which an island and the cluster both dealt, and which are not settled",
+            value=self._peer.machine.reconciliation.open_count,
+        )
+        yield GaugeMetricFamily(
+            "quorate_outbox_waiting", "Requests kept here until a majority has them", value=self._peer.outbox.waiting
+        )
+        yield GaugeMetricFamily(
+            "quorate_clock_skew_seconds", "Wall clock minus the voters' median", value=status.skew_ms / 1000
+        )
+        yield GaugeMetricFamily(
+            "quorate_feature_level", "What the log may say: the feature level of the cluster", value=status.level
+        )
+        yield GaugeMetricFamily(
+            "quorate_feature_level_next",
+            "The highest that all voters know; 0 while one is away",
+            value=status.next_level,
+        )
+        yield GaugeMetricFamily("quorate_tasks_live", "Tasks that have not ended", value=status.live_tasks)
+        yield GaugeMetricFamily(
+            "quorate_quarantined",
+            "Whether this peer's state differs from the majority's",
+            value=float(bool(status.quarantined)),
+        )
+        checks = GaugeMetricFamily("quorate_check", "Readiness checks, 1 for ok", labels=["check"])
+        for name, check in status.checks.items():
+            checks.add_metric([name], float(check.ok))
+        yield checks
+        yield self._breakers()
+        yield from self._coordination()
+        running = GaugeMetricFamily("quorate_attempts_running", "Attempts held by each live peer", labels=["peer"])
+        places = GaugeMetricFamily("quorate_attempt_slots", "Attempts each live peer may hold", labels=["peer"])
+        for peer, session in self._peer.machine.sessions.items():
+            running.add_metric([peer], session.running)
+            places.add_metric([peer], session.slots)
+        yield running
+        yield places
+        yield from self._placement()
+        tasks = GaugeMetricFamily("quorate_tasks", "Live tasks by queue and state", labels=["queue", "state"])
+        for queue, states in self._peer.machine.counts().items():
+            for state, count in states.items():
+                tasks.add_metric([queue, state], count)
+        yield tasks
+
+    def _coordination(self) -> Iterator[Metric]:
+        coordination = self._peer.machine.coordination
+        sessions = len(coordination.sessions)
+        yield GaugeMetricFamily("quorate_client_sessions", "Life signs of outside clients", value=sessions)
+        places = GaugeMetricFamily("quorate_places", "At locks, semaphores, elections", labels=["kind", "state"])
+        for (kind, is_held), count in sorted(coordination.ticket_counts.items()):
+            places.add_metric([kind, "held" if is_held else "waiting"], count)
+        yield places
+
+    def _breakers(self) -> Metric:
+        """Only those that are not closed: a series per handler that once failed would grow without end."""
+        shut = GaugeMetricFamily(
+            "quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", labels=["kind", "name"]
+        )
+        for (kind, name), breaker in sorted(self._peer.machine.breakers.items()):
+            if breaker.state != "closed":
+                shut.add_metric([kind, name], 1.0 if breaker.state == "open" else 0.5)
+        return shut
+
+    def _placement(self) -> Iterator[Metric]:
+        machine = self._peer.machine
+        waiting = GaugeMetricFamily(
+            "quorate_waiting_tasks", "Ready tasks by what keeps them from every peer", labels=["reason"]
+        )
+        counts = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
+        for reason in sorted(counts.keys() - {""}):
+            waiting.add_metric([reason], counts[reason])
+        yield waiting
+        has = GaugeMetricFamily("quorate_resource", "What each live peer has", labels=["peer", "resource"])
+        held = GaugeMetricFamily(
+            "quorate_resource_held", "Of it, what running attempts hold", labels=["peer", "resource"]
+        )
+        busy = GaugeMetricFamily("quorate_peer_cpu", "Share of its processors in use", labels=["peer"])
+        rate = GaugeMetricFamily("quorate_peer_attempts_per_minute", "Attempts ended there", labels=["peer"])
+        failed = GaugeMetricFamily("quorate_peer_failed_ratio", "Of these, with a handler's error", labels=["peer"])
+        mean = GaugeMetricFamily("quorate_peer_mean_run_seconds", "How long they ran", labels=["peer"])
+        for peer, session in machine.sessions.items():
+            load, holds = session.load, machine.held_by(peer)
+            for name, amount in session.info.resources.items():
+                has.add_metric([peer, name], amount / SCALE)
+                held.add_metric([peer, name], holds.get(name, 0) / SCALE)
+            busy.add_metric([peer], load.cpu / 1000)
+            rate.add_metric([peer], load.per_minute)
+            failed.add_metric([peer], load.failed / 1000)
+            mean.add_metric([peer], load.mean_ms / 1000)
+        yield from (has, held, busy, rate, failed, mean)
+
+
+async def get_metrics(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    """In the format the scraper prefers."""
+    call.query()
+    encoder, kind = choose_encoder(call.raw.headers.get("Accept", ""))
+    return service.responses.build(encoder(service.registry), kind)

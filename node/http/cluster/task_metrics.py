@@ -1,0 +1,163 @@
+"""What became of the occasions of recurring tasks, for Prometheus.
+
+Law: told by every peer alike, as it follows the log, from its start on: to be read from any one, not summed over peers.
+
+What the attempts of this peer took, for Prometheus.
+
+Laws: an event of another peer costs a comparison, one of our own a few additions. The sum over all peers is that of the
+cluster: each attempt is counted by the peer that ran it. Cardinality is bounded: at most `MOST_SERIES` combinations of
+namespace, queue and handler, and `MOST_ERRORS` types of errors; all further ones are counted as `other`.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
+from quorate.consensus.replica.reactor import IndexedEvent
+
+OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
+
+
+class OccurrenceMetrics(Collector):
+    """`take` is the sink of a subscription to all events."""
+
+    def __init__(self) -> None:
+        self._counts = dict.fromkeys(OUTCOMES, 0)
+
+    def on_events(self, events: Sequence[IndexedEvent]) -> None:
+        for _, _, event in events:
+            if type(event) is TaskEvent:
+                if event.kind == "submitted" and event.record.options is not None and event.record.options.schedule:
+                    self._counts["fired" if event.record.options.occasion_ms else "triggered"] += 1
+            elif type(event) is OccurrenceEvent:
+                self._counts[event.kind] += event.count
+
+    def collect(self) -> Iterator[Metric]:
+        family = CounterMetricFamily(
+            "quorate_occasions", "Occasions of recurring tasks, the same on every peer", labels=["outcome"]
+        )
+        for outcome, count in self._counts.items():
+            family.add_metric([outcome], count)
+        yield family
+
+    def describe(self) -> list[Metric]:
+        """Nothing is looked up when the collector is registered."""
+        return []
+
+
+BUCKETS_S: Final = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
+MAX_SERIES: Final = 200
+MAX_ERROR_TYPES: Final = 50
+OTHER: Final = "other"
+_OTHERS: Final = (OTHER, OTHER, OTHER)
+_LABELS: Final = ("namespace", "queue", "handler")
+
+FAILURE_EVENTS: Final = frozenset({"retrying", "failed", "failing", "parked"})
+"""Moments in which an attempt of ours has failed."""
+ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {"succeeded", "snoozed", "cancelled", "handed_back"}
+"""Moments that end an attempt of ours."""
+
+Series = tuple[str, str, str]
+
+
+class Histogram:
+    __slots__ = ("counts", "seconds")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(BUCKETS_S) + 1)
+        self.seconds = 0.0
+
+    def add(self, seconds: float) -> None:
+        self.counts[bisect_left(BUCKETS_S, seconds)] += 1
+        self.seconds += seconds
+
+    def buckets(self) -> list[tuple[str, float]]:
+        total, told = 0, []
+        for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), self.counts, strict=True):
+            total += count
+            told.append((bound, float(total)))
+        return told
+
+
+class TaskMetrics(Collector):
+    """`take` is the sink of a subscription to all events."""
+
+    def __init__(self, me: str) -> None:
+        self._peer_id = me
+        self._wait_times: dict[Series, Histogram] = {}
+        self._run_times: dict[Series, Histogram] = {}
+        self._failures: dict[str, int] = {}
+        self._retries: dict[Series, int] = {}
+        self._series: dict[Series, Series] = {}
+
+    def on_events(self, events: Sequence[IndexedEvent]) -> None:
+        me = self._peer_id
+        for _, _, event in events:
+            if type(event) is TaskEvent and event.peer == me:
+                self._observe(event)
+
+    def _observe(self, event: TaskEvent) -> None:
+        if event.kind == "running":
+            self._histogram_for(self._wait_times, event).add(
+                max(0, (event.stamp - event.record.ready_stamp) >> 16) / 1000
+            )
+        elif event.kind in ATTEMPT_END_EVENTS and event.record.started_stamp:
+            self._histogram_for(self._run_times, event).add(
+                max(0, (event.stamp - event.record.started_stamp) >> 16) / 1000
+            )
+            if event.kind in FAILURE_EVENTS:
+                self._observe_failure(event)
+
+    def _observe_failure(self, event: TaskEvent) -> None:
+        error = event.record.error
+        kind = error.type if error is not None else OTHER
+        if kind not in self._failures and len(self._failures) >= MAX_ERROR_TYPES:
+            kind = OTHER
+        self._failures[kind] = self._failures.get(kind, 0) + 1
+        if event.kind == "retrying":
+            series = self._series_for(event)
+            self._retries[series] = self._retries.get(series, 0) + 1
+
+    def _histogram_for(self, histograms: dict[Series, Histogram], event: TaskEvent) -> Histogram:
+        series = self._series_for(event)
+        found = histograms.get(series)
+        if found is None:
+            found = histograms[series] = Histogram()
+        return found
+
+    def _series_for(self, event: TaskEvent) -> Series:
+        series = (event.namespace, event.queue, event.handler)
+        known = self._series.get(series)
+        if known is None:
+            if len(self._series) >= MAX_SERIES:
+                return _OTHERS
+            known = self._series[series] = series
+        return known
+
+    def collect(self) -> Iterator[Metric]:
+        for name, words, histograms in (
+            ("quorate_task_wait_seconds", "From ready to running, of attempts of this peer", self._wait_times),
+            ("quorate_task_run_seconds", "From running to their end, of attempts of this peer", self._run_times),
+        ):
+            family = HistogramMetricFamily(name, words, labels=_LABELS)
+            for series, histogram in histograms.items():
+                family.add_metric(series, histogram.buckets(), histogram.seconds)
+            yield family
+        failures = CounterMetricFamily("quorate_task_failures", "Failed attempts of this peer", labels=["type"])
+        for kind, count in self._failures.items():
+            failures.add_metric([kind], count)
+        yield failures
+        retries = CounterMetricFamily(
+            "quorate_task_retries", "Failed attempts of this peer that another one follows", labels=_LABELS
+        )
+        for series, count in self._retries.items():
+            retries.add_metric(series, count)
+        yield retries
+
+    def describe(self) -> list[Metric]:
+        """Nothing is looked up when the collector is registered."""
+        return []

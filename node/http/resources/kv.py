@@ -1,0 +1,250 @@
+"""`/v1/values`: small pieces of state that tasks and programs share.
+
+Laws: the entity tag of a value is its version, which names one content for ever. `If-Match: "7"` changes only what is
+version 7, `If-None-Match: *` only what is not there; anything else in these headers is refused by name.
+"""
+
+import binascii
+import re
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from typing import Annotated, Any, Final
+
+import msgspec
+from aiohttp import web
+
+from quorate.consensus.fsm.records.kv import KvRecord
+from quorate.consensus.protocol.commands import ChangeValue, Done
+from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
+from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, too_large
+from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
+from quorate.node.http.coordination.owners import resolve_session
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.get import prepare_read
+from quorate.node.http.tasks.search import parse_limit
+from quorate.node.http.tasks.task_info import encode, format_hlc
+from quorate.node.wire.names import Identifier
+from quorate.scheduling.model.effects import COUNTER_MAX, PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
+
+DEFAULT_NAMESPACE: Final = "default"
+PUT_PARAMETERS: Final = ("ttl", "session", "older")
+"""How a value is kept: seconds, the session it goes with, so many older contents."""
+MAX_TTL_S: Final = 10 * 365 * 24 * 3600
+_ETAG: Final = re.compile(r'"?([1-9]\d{0,14})"?', re.ASCII)
+_PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
+
+
+class KeyValueInfo(msgspec.Struct):
+    """`task`: the one whose attempt wrote it, null if it was written from outside."""
+
+    namespace: str
+    key: str
+    value: msgspec.Raw
+    version: int
+    at: str
+    task: str | None
+    principal: str
+
+
+class PreviousVersionInfo(msgspec.Struct):
+    """What a value was before; the latest first."""
+
+    value: msgspec.Raw
+    version: int
+    at: str
+
+
+class KeyValueHistoryInfo(KeyValueInfo):
+    older: list[PreviousVersionInfo] = []
+
+
+class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """So much more, or less; what is not there counts as 0."""
+
+    delta: Annotated[int, msgspec.Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)] = 1
+
+
+class CounterInfo(msgspec.Struct):
+    namespace: str
+    key: str
+    value: int
+    version: int
+
+
+class KeyVersionInfo(msgspec.Struct):
+    namespace: str
+    key: str
+    version: int
+
+
+class KeyValueListInfo(msgspec.Struct):
+    """In the order of their keys. `cursor`: ask with it for what comes next; null at the end."""
+
+    values: list[KeyValueInfo]
+    cursor: str | None
+
+
+async def get_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    asked = call.query("namespace", "older", "consistency")
+    namespace, key, with_older = _parse_namespace(call, asked), _parse_key(call), "older" in asked
+    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    found = service.peer.machine.kv.value(namespace, key)
+    if found is None:
+        raise ProblemError(404, "not_found", f"nothing is kept under {key!r} in namespace {namespace!r}", field="key")
+    headers["ETag"] = f'"{found.version}"'
+    told = _render_entry(found)
+    if with_older:
+        older = [
+            PreviousVersionInfo(msgspec.Raw(one.value), one.version, format_hlc(one.stamp)) for one in found.previous
+        ]
+        told = KeyValueHistoryInfo(**msgspec.structs.asdict(told), older=older)
+    return service.responses.json(encode(told), index=index, headers=headers)
+
+
+async def list_values(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    asked = call.query("namespace", "prefix", "limit", "cursor", "consistency")
+    namespace, prefix = _parse_namespace(call, asked), asked.get("prefix", "")
+    if not _PREFIX.fullmatch(prefix):
+        raise invalid_field("prefix", f"got {prefix[:100]!r}, with which no key can begin; a key is {KEY_DESCRIPTION}")
+    limit, after = parse_limit(asked.get("limit")), _decode_cursor(asked.get("cursor"))
+    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
+    page = _render_page(service, found[:limit])
+    cursor = _encode_cursor(found[len(page) - 1].key) if len(found) > len(page) else None
+    return service.responses.json(encode(KeyValueListInfo(page, cursor)), index=index, headers=headers)
+
+
+async def put_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    asked = call.query("namespace", *PUT_PARAMETERS)
+    namespace, key, expect = _parse_namespace(call, asked), _parse_key(call), expected_version(call)
+    ttl_ms = round(parse_seconds(asked.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
+    older = _parse_integer(asked.get("older", "0"), "older", PREVIOUS_VERSIONS_MAX)
+    value = _normalize_value(await call.json_body(), service.peer.machine.limits.value_bytes)
+    session = await resolve_session(service, call, asked["session"]) if "session" in asked else ""
+    change = PutValue(namespace, key, value, expect, ttl_ms, session, older)
+    version = int((await _propose_change(service, call, change))[0])
+    told = encode(KeyVersionInfo(namespace, key, version))
+    return service.responses.json(told, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})
+
+
+async def delete_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    """Whether or not it was there: repeated, it is done again."""
+    namespace, key = _parse_namespace(call, call.query("namespace")), _parse_key(call)
+    await _propose_change(service, call, DeleteValue(namespace, key, expected_version(call)))
+    return service.responses.json(b"", status=204, index=service.peer.machine.index)
+
+
+async def increment(service: HttpService, call: HttpRequest) -> web.StreamResponse:
+    """Under an Idempotency-Key it counts once, however often it is asked."""
+    namespace, key = _parse_namespace(call, call.query("namespace")), _parse_key(call)
+    asked = decode(await call.json_body(), IncrementRequest)
+    version, number = await _propose_change(service, call, IncrementValue(namespace, key, asked.delta))
+    told = encode(CounterInfo(namespace, key, int(number), int(version)))
+    return service.responses.json(told, index=service.peer.machine.index)
+
+
+async def _propose_change(
+    service: HttpService, call: HttpRequest, change: PutValue | DeleteValue | IncrementValue
+) -> list[str]:
+    outcome = await service.gateway.try_propose(
+        make_idempotent(call, ChangeValue(change, call.principal)), call.timeout_s()
+    )
+    if not isinstance(outcome, Done):
+        problem = problem_from_outcome(outcome)
+        if problem.status == 412 and not isinstance(change, IncrementValue):
+            problem.field = "If-None-Match" if change.expect == 0 else "If-Match"
+        raise problem
+    return outcome.value
+
+
+def _parse_integer(text: str, field: str, most: int) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and int(text) <= most):
+        raise invalid_field(field, f"got {text[:20]!r}, expected a whole number from 0 to {most}")
+    return int(text)
+
+
+def _parse_namespace(call: HttpRequest, asked: dict[str, str]) -> str:
+    namespace = asked.get("namespace", DEFAULT_NAMESPACE)
+    try:
+        msgspec.convert(namespace, Identifier)
+    except msgspec.ValidationError:
+        raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
+    call.authorize(namespace)
+    return namespace
+
+
+def _parse_key(call: HttpRequest) -> str:
+    if not KEY_PATTERN.fullmatch(call.path_param):
+        raise invalid_field("key", f"got {call.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
+    return call.path_param
+
+
+def expected_version(call: HttpRequest) -> int | None:
+    """Of `If-Match` and `If-None-Match`: 0 for `not there`, None for whichever. Raises Problem."""
+    headers = call.raw.headers
+    match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
+    if none_match is not None:
+        if none_match.strip() != "*" or match is not None:
+            raise invalid_field("If-None-Match", "expected `*` (only if it is not there), and no If-Match beside it")
+        return 0
+    if match is None:
+        return None
+    tag = _ETAG.fullmatch(match.strip())
+    if tag is None:
+        raise invalid_field("If-Match", f'got {match[:40]!r}, expected one version as its entity tag, e.g. "7"')
+    return int(tag[1])
+
+
+def _normalize_value(body: bytes, limit: int) -> bytes:
+    try:
+        value: Any = msgspec.json.decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProblemError(400, "bad_request", f"the body is not JSON: {error}", field="value") from None
+    check_depth(value, MAX_DEPTH, "value")
+    encoded = encode(value)
+    if len(encoded) > limit:
+        detail = f"got {len(encoded):,} bytes, expected at most {limit:,}; keep a reference to where the data is"
+        raise too_large("value", detail)
+    return encoded
+
+
+def _render_page(service: HttpService, found: list[KvRecord]) -> list[KeyValueInfo]:
+    """As many as a page may hold; at least one if there is any."""
+    page: list[KeyValueInfo] = []
+    size = 0
+    for value in found:
+        size += value.size
+        if page and size > service.settings.limits.page_bytes:
+            break
+        page.append(_render_entry(value))
+    return page
+
+
+def _render_entry(value: KvRecord) -> KeyValueInfo:
+    return KeyValueInfo(
+        value.namespace,
+        value.key,
+        msgspec.Raw(value.value),
+        value.version,
+        format_hlc(value.stamp),
+        value.task or None,
+        value.principal,
+    )
+
+
+def _encode_cursor(key: str) -> str:
+    return urlsafe_b64encode(key.encode()).rstrip(b"=").decode()
+
+
+def _decode_cursor(cursor: str | None) -> str:
+    if cursor is None:
+        return ""
+    try:
+        key = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4)).decode("ascii")
+    except (binascii.Error, ValueError):
+        key = ""
+    if not KEY_PATTERN.fullmatch(key) or _encode_cursor(key) != cursor:
+        raise invalid_field(
+            "cursor", "this is no cursor of a list of values; send back what the last page gave, or leave it out"
+        )
+    return key

@@ -1,0 +1,100 @@
+"""Which tasks a list, a stream or an operation in bulk means, as parameters of a query.
+
+Law: one place says what may be asked and how it must look; a refusal names the parameter.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+
+from quorate.consensus.fsm import TaskFilter
+from quorate.node.admission.errors import invalid_field
+from quorate.node.admission.tasks import to_epoch_ms
+from quorate.node.wire.model import Timestamp
+from quorate.node.wire.names import ErrorName, HandlerName, Identifier, ScheduleName, UlidString
+from quorate.scheduling.model.task import State
+
+EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "group", "schedule")
+"""What an event tells of its task."""
+TASK_FILTERS: Final = (
+    *EVENT_FILTERS,
+    "reason",
+    "error",
+    "submitted_before",
+    "submitted_after",
+    "ended_before",
+    "ended_after",
+)
+MAX_FILTER_LABELS: Final = 16
+_PARAMETER_TYPES: Final[Mapping[str, Any]] = {
+    "namespace": Identifier,
+    "queue": Identifier,
+    "handler": HandlerName,
+    "group": UlidString,
+    "schedule": ScheduleName,
+    "error": ErrorName,
+}
+
+
+def parse_filter(asked: Mapping[str, str]) -> TaskFilter:
+    """Raises Problem naming the query parameter."""
+    for name, kind in _PARAMETER_TYPES.items():
+        if name in asked:
+            _validate_parameter(name, asked[name], kind)
+    return TaskFilter(
+        namespace=asked.get("namespace"),
+        queue=asked.get("queue"),
+        state=parse_state(asked.get("state")),
+        handler=asked.get("handler"),
+        labels=parse_labels(asked.get("label")),
+        group=asked.get("group"),
+        schedule=asked.get("schedule"),
+        reason=asked.get("reason"),
+        error=asked.get("error"),
+        submitted_before_ms=_parse_time("submitted_before", asked),
+        submitted_after_ms=_parse_time("submitted_after", asked),
+        ended_before_ms=_parse_time("ended_before", asked),
+        ended_after_ms=_parse_time("ended_after", asked),
+    )
+
+
+def parse_state(text: str | None) -> State | None:
+    if text is None:
+        return None
+    try:
+        return State(text)
+    except ValueError:
+        raise invalid_field("state", f"got {text[:40]!r}, expected one of {', '.join(State)}") from None
+
+
+def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
+    """`team=red,day=1`: all of them."""
+    if text is None:
+        return ()
+    pairs = [part.partition("=") for part in text.split(",")]
+    if len(pairs) > MAX_FILTER_LABELS or not all(name and sign for name, sign, _ in pairs):
+        raise invalid_field(
+            "label", f"got {text[:100]!r}, expected name=value, or up to {MAX_FILTER_LABELS} of them with commas"
+        )
+    return tuple((name, value) for name, _, value in pairs)
+
+
+def _validate_parameter(name: str, value: str, kind: Any) -> None:
+    try:
+        msgspec.convert(value, kind)
+    except msgspec.ValidationError:
+        expected = kind.__metadata__[0].description
+        raise invalid_field(name, f"got {value[:100]!r}, expected {expected}") from None
+
+
+def _parse_time(name: str, asked: Mapping[str, str]) -> int | None:
+    if name not in asked:
+        return None
+    try:
+        at: datetime = msgspec.convert(asked[name], Timestamp)
+    except msgspec.ValidationError:
+        detail = f"got {asked[name][:40]!r}, expected RFC 3339 with a zone, e.g. 2026-11-20T18:00:00Z"
+        raise invalid_field(name, detail) from None
+    return to_epoch_ms(at, name)

@@ -1,0 +1,252 @@
+"""`POST /v1/tasks` as a stream: one task per line in, one result per line out, in order.
+
+Laws: what has arrived is submitted as one batch while the next arrives; a batch that is refused as a whole is
+submitted line by line, so that
+each line has its own answer. A line may say `after` with a `ref` of an earlier line. Memory is bounded by one batch
+and the answers not yet taken.
+"""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from quorate.consensus.protocol.commands import Done, Outcome, Refused
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
+from quorate.node.admission.tasks import SubmissionContext, admit_task
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.resources.configs import refresh_configs
+from quorate.node.http.response import NDJSON
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.task_info import encode
+from quorate.node.http.tasks.validation import find_invalid_tasks, to_problem
+from quorate.node.wire.model import TaskRequest
+from quorate.scheduling.model.task import NewTask, State, TaskId
+
+BATCH_LINES: Final = 500
+MAX_LINE_BYTES: Final = 1024 * 1024
+MAX_REFS: Final = 100_000
+RESPONSE_BUFFER_BYTES: Final = 16 * 1024 * 1024
+"""Answers kept for a client that sends everything before it reads anything."""
+BATCH_WIDE_REJECTIONS: Final = frozenset(
+    {"no_quorum", "overloaded", "stopping", "quarantined", "disk_full", "history_incomplete"}
+)
+"""Refusals that say nothing about the tasks: each line alone would be refused the same."""
+
+
+class AcceptedLineInfo(msgspec.Struct):
+    """The answer to an accepted line. `replayed`: its key was used before, and this is the task it got then."""
+
+    line: int
+    status: int
+    id: TaskId
+    state: State | None
+    replayed: bool
+
+
+class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
+    """The problem of a line, its members as in RFC 9457."""
+
+    line: int
+    status: int
+    kind: str
+    title: str
+    detail: str
+    outcome: str
+    field: str = ""
+
+
+class _InputLine(msgspec.Struct):
+    number: int
+    body: TaskRequest | None = None
+    task: NewTask | None = None
+    task_id: TaskId | None = None
+    problem: ProblemError | None = None
+
+
+async def post_stream(service: HttpService, call: HttpRequest, by: SubmissionContext) -> web.StreamResponse:
+    if call.preferred_wait_s():
+        raise invalid_field(
+            "Prefer", "a stream of tasks is not waited for; send the ids it answers to POST /v1/tasks/wait"
+        )
+    timeout_s, key = call.timeout_s(), call.idempotency_key()
+    limit = service.settings.limits.ndjson_streams
+    if service.ndjson_streams >= limit:
+        raise ProblemError(
+            429, "too_many", f"{limit} streams of tasks are being read at this peer already", retry_after_s=1
+        )
+    service.ndjson_streams += 1
+    try:
+        await call.send_continue()
+        return await _SubmitStream(service, call, by, key, timeout_s).run()
+    finally:
+        service.ndjson_streams -= 1
+
+
+class _SubmitStream:
+    def __init__(
+        self, service: HttpService, call: HttpRequest, by: SubmissionContext, key: str, timeout_s: float
+    ) -> None:
+        self._service = service
+        self._request = call
+        self._context = by
+        self._key = key
+        self._timeout_s = timeout_s
+        self._refs: dict[str, TaskId] = {}
+        self._response = web.StreamResponse(headers={**service.responses.common_headers, "Content-Type": NDJSON})
+        self._line_number = 0
+        self._index = 0
+
+    async def run(self) -> web.StreamResponse:
+        try:
+            async for texts in self._read_batches():
+                lines = [self._parse(text) for text in texts]
+                await self._refresh_configs(lines)
+                for line in lines:
+                    self._build_task(line)
+                await self._submit(lines)
+                await self._write(b"".join(map(self._encode_result, lines)))
+        except ProblemError as problem:
+            # After the first answer there is no other place to say it: the stream ends with this line.
+            if not self._response.prepared:
+                raise
+            self._response.force_close()
+            await self._write(self._encode_result(_InputLine(self._line_number + 1, problem=problem)))
+        if not self._response.prepared:
+            raise ProblemError(400, "bad_request", "the body is empty; expected one task object per line")
+        await self._response.write_eof()
+        return self._response
+
+    async def _write(self, answer: bytes) -> None:
+        if not self._response.prepared:
+            await self._start()
+        await self._response.write(answer)
+
+    async def _start(self) -> None:
+        """A first line has come: this is a client at work."""
+        self._request.mark_established()
+        if self._index:
+            self._response.headers["Quorate-Index"] = str(self._index)
+        await self._response.prepare(self._request.raw)
+        transport = self._request.raw.transport
+        if transport is not None:
+            transport.set_write_buffer_limits(high=RESPONSE_BUFFER_BYTES)
+
+    # --- lines ------------------------------------------------------------------------------------
+
+    async def _read_batches(self) -> AsyncIterator[list[bytes]]:
+        """Complete lines, as many as have come meanwhile, at most a batch at a time."""
+        rest = b""
+        while chunk := await self._request.next_chunk():
+            *lines, rest = (rest + chunk).split(b"\n")
+            for start in range(0, len(lines), BATCH_LINES):
+                batch = [line for line in lines[start : start + BATCH_LINES] if line.strip()]
+                if batch:
+                    yield batch
+            if len(rest) > MAX_LINE_BYTES:
+                raise too_large("", f"a line is longer than {MAX_LINE_BYTES:,} bytes")
+        if rest.strip():
+            yield [rest]
+
+    def _parse(self, text: bytes) -> _InputLine:
+        self._line_number += 1
+        line = _InputLine(self._line_number)
+        limit = self._service.settings.limits.ndjson_lines
+        if line.number > limit:
+            raise too_large("", f"a stream has at most {limit:,} lines; send the rest in another")
+        try:
+            line.body = decode(text, TaskRequest)
+        except ProblemError as problem:
+            line.problem = problem
+        return line
+
+    async def _refresh_configs(self, lines: Sequence[_InputLine]) -> None:
+        names = [line.body.config for line in lines if line.body is not None]
+        try:
+            await refresh_configs(self._service, names, self._timeout_s)
+        except ProblemError:
+            for line in lines:
+                if line.body is not None and line.body.config is not None:
+                    line.problem = no_quorum()
+
+    def _build_task(self, line: _InputLine) -> None:
+        """The task that it asks for."""
+        if line.body is None or line.problem is not None:
+            return
+        try:
+            key = f"{self._key}/{line.number}" if self._key else ""
+            line.task = admit_task(line.body, key, self._context, self._refs, self._service.peer.new_id)
+            self._register_ref(line.body, line.task.id)
+        except ProblemError as problem:
+            line.task, line.problem = None, problem
+
+    def _register_ref(self, asked: TaskRequest, task: TaskId) -> None:
+        if asked.ref is None:
+            return
+        if asked.ref in self._refs:
+            raise invalid_field("ref", f"the ref {asked.ref!r} was used in an earlier line; give every task its own")
+        if len(self._refs) >= MAX_REFS:
+            raise too_large("ref", f"a stream has at most {MAX_REFS:,} refs; name earlier tasks by their ids")
+        self._refs[asked.ref] = task
+
+    # --- submission -------------------------------------------------------------------------------
+
+    async def _submit(self, lines: Sequence[_InputLine]) -> None:
+        await self._reject_invalid_tasks(lines)
+        open_lines = [line for line in lines if line.task is not None]
+        if not open_lines:
+            return
+        outcome, index = await self._try_submit(open_lines)
+        if isinstance(outcome, Refused) and outcome.reason not in BATCH_WIDE_REJECTIONS and len(open_lines) > 1:
+            for line in open_lines:
+                self._record_outcome([line], *await self._try_submit([line]))
+        else:
+            self._record_outcome(open_lines, outcome, index)
+
+    async def _try_submit(self, lines: Sequence[_InputLine]) -> tuple[Outcome, int]:
+        tasks = [line.task for line in lines if line.task is not None]
+        return await self._service.gateway.try_submit(tasks, self._timeout_s)
+
+    def _record_outcome(self, lines: Sequence[_InputLine], outcome: Outcome, index: int) -> None:
+        self._index = max(self._index, index)
+        if not isinstance(outcome, Done):
+            for line in lines:
+                line.problem = problem_from_outcome(outcome)
+            return
+        for line, stored in zip(lines, outcome.value, strict=True):
+            line.task_id = TaskId(stored)
+            if line.body is not None and line.body.ref is not None:
+                self._refs[line.body.ref] = line.task_id
+
+    async def _reject_invalid_tasks(self, lines: Sequence[_InputLine]) -> None:
+        asked = [line for line in lines if line.task is not None and line.body is not None]
+        if not find_invalid_tasks(self._service, [line.body for line in asked if line.body]):
+            return
+        try:
+            await self._service.gateway.read_index(self._timeout_s)
+        except ProblemError:
+            for line in asked:
+                line.task, line.problem = None, no_quorum()
+            return
+        for unfit in find_invalid_tasks(self._service, [line.body for line in asked if line.body]):
+            asked[unfit.position].task, asked[unfit.position].problem = None, to_problem(unfit)
+
+    def _encode_result(self, line: _InputLine) -> bytes:
+        if line.problem is not None:
+            told = line.problem.to_info()
+            return (
+                encode(
+                    RejectedLineInfo(
+                        line.number, told.status, told.kind, told.title, told.detail, told.outcome, told.field
+                    )
+                )
+                + b"\n"
+            )
+        assert line.task_id is not None
+        found = self._service.peer.find(line.task_id)
+        replayed = line.task is not None and line.task.id != line.task_id
+        return (
+            encode(AcceptedLineInfo(line.number, 201, line.task_id, found.state if found else None, replayed)) + b"\n"
+        )

@@ -1,0 +1,195 @@
+"""What each part of a peer is told of the cluster file.
+
+Law: every field of `limits` and `timeouts` is read here, by name, or goes through the log (`replicated_limits`).
+"""
+
+from collections.abc import Iterable, Mapping
+
+from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
+from quorate.node.admin.join_bundle import JoinBundleIssuer
+from quorate.node.config import ClusterConfig, ConfigError
+from quorate.node.config.model import PrincipalConfig
+from quorate.node.handlers.effects import StagingSettings
+from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.http import HttpLimits, HttpSettings
+from quorate.node.security.authorization import PERMISSIONS, Permissions
+from quorate.node.system.host import HostResources
+from quorate.node.system.version import VERSION
+from quorate.node.transport import TransportSettings
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amount
+from quorate.scheduling.placement.score import Weights
+from quorate.scheduling.placement.strategies import PlacementPolicy, Strategy
+from quorate.scheduling.policy.priority import PriorityPolicy
+from quorate.scheduling.policy.recovery import FAILURE_TYPES, RecoveryStrategy
+
+
+def peer_settings(
+    config: ClusterConfig,
+    peer_id: str,
+    placing: PlacementPolicy,
+    policy: PriorityPolicy | None,
+    policies: Mapping[str, PriorityPolicy],
+    recoveries: Mapping[str, RecoveryStrategy],
+) -> PeerSettings:
+    """`policy`: that of the file; `policies`: all that are installed."""
+    peer, timeouts = config.peer(peer_id), config.timeouts
+    return PeerSettings(
+        me=peer_id,
+        voters=tuple(p.id for p in config.peers),
+        address=str(config.peer(peer_id).raft),
+        cluster=config.cluster,
+        http=f"{config.http_scheme}://{peer.http}",
+        region=peer.region,
+        capabilities=peer.capabilities,
+        version=VERSION,
+        auto_raise_level=config.feature_level == "automatic",
+        heartbeat_s=timeouts.heartbeat_ms / 1000,
+        election_min_s=timeouts.election_min_ms / 1000,
+        election_max_s=timeouts.election_max_ms / 1000,
+        session_ttl_s=timeouts.session_ttl_s,
+        session_renew_s=timeouts.session_renew_s,
+        clock_rate_bound=timeouts.clock_rate_percent / 100,
+        max_skew_ms=int(timeouts.max_skew_s * 1000),
+        leadership=LeadershipSettings(
+            regions=config.leader.regions,
+            slow_flush_ms=config.leader.slow_disk_ms,
+            loop_lag_ms=config.leader.late_loop_ms,
+            min_tenure_s=config.leader.rest_s,
+        ),
+        replace_voter_after_s=config.voters.replace_after_s,
+        limits=config.replicated_limits,
+        placement=placing,
+        policy=policy,
+        policies=policies,
+        recoveries=recoveries,
+        free_space_floor_bytes=config.limits.free_disk_bytes,
+    )
+
+
+def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoveryStrategy]) -> dict[str, RecoveryStrategy]:
+    """By failure type, those that the file names. Raises ConfigError for one that is not installed."""
+    chosen: dict[str, RecoveryStrategy] = {}
+    for failure in FAILURE_TYPES:
+        name = getattr(config.failing.recovery, failure)
+        if name and name not in installed:
+            message = (
+                f"got {name!r}, expected one of {', '.join(installed) or 'none: no recovery plug-in is installed'}"
+            )
+            fix = "leave it out for the built-in rule, or install the package whose plug-in it is"
+            raise ConfigError([config.source.problem(f"failing.recovery.{failure}", message, fix)])
+        if name:
+            chosen[failure] = installed[name]
+    return chosen
+
+
+def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy]) -> PriorityPolicy | None:
+    """The one that the file names. Raises ConfigError if it is not installed."""
+    if config.policy is None:
+        return None
+    found = installed.get(config.policy)
+    if found is not None:
+        return found
+    message = f"got {config.policy!r}, expected one of {', '.join(installed) or 'none: no policy is installed'}"
+    fix = "leave it out for the built-in order, or install the package whose plug-in it is (docs/guide/plugins.md)"
+    raise ConfigError([config.source.problem("policy", message, fix)])
+
+
+def resolve_placement(config: ClusterConfig, own: Mapping[str, Strategy]) -> PlacementPolicy:
+    """`own`: strategies from plug-ins. Raises ConfigError for a strategy that this peer does not have."""
+    asked, weights = config.placement.strategy, config.placement.weights
+    made = PlacementPolicy(asked, Weights(weights.capability, weights.performance, weights.availability), dict(own))
+    if made.has_strategy(asked):
+        return made
+    message = f"got {asked!r}, expected one of {', '.join(made.names)}"
+    fix = "name one of these, or install the package whose plug-in it is (docs/guide/plugins.md)"
+    raise ConfigError([config.source.problem("placement.strategy", message, fix)])
+
+
+def session_info(
+    config: ClusterConfig,
+    peer_id: str,
+    machine: HostResources,
+    registry: HandlerRegistry,
+    slots: int,
+    strategies: Iterable[str],
+) -> PeerDescriptor:
+    """What the peer says of itself. Of `cpu` and `memory` it has the machine's unless the file says otherwise."""
+    peer = config.peer(peer_id)
+    resources = {CPU: int(machine.cpus * SCALE), MEMORY: machine.memory_bytes * SCALE}
+    resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
+    return PeerDescriptor(
+        http=f"{config.http_scheme}://{peer.http}",
+        slots=slots,
+        handlers=registry.names(),
+        region=peer.region,
+        capabilities=peer.capabilities,
+        version=VERSION,
+        declared=registry.declarations(),
+        resources=resources,
+        labels=peer.labels,
+        cost=round(peer.cost * SCALE),
+        strategies=tuple(sorted(strategies)),
+        versions=registry.versions(),
+    )
+
+
+def http_settings(
+    config: ClusterConfig, peer: PeerSettings, tokens: Mapping[str, str], handlers: Iterable[Declaration]
+) -> HttpSettings:
+    limits = config.limits
+    return HttpSettings(
+        region=peer.region,
+        placement=peer.placement,
+        request_timeout_s=config.timeouts.request_s,
+        attempt_timeout_s=config.timeouts.attempt_s,
+        retry=config.failing.retry.rule,
+        queues=config.queues,
+        handlers={declared.name: declared for declared in handlers},
+        host_names=frozenset(peer.http.host.lower() for peer in config.peers),
+        requires_auth=config.http_requires_auth,
+        tokens=tokens,
+        principals=principal_permissions(config),
+        join_issuer=JoinBundleIssuer(config, peer.me),
+        limits=HttpLimits(
+            args_bytes=limits.args_bytes,
+            request_bytes=limits.request_bytes,
+            request_tasks=limits.request_tasks,
+            connections=limits.connections,
+            pending_per_address=limits.connections_per_address,
+            pre_auth_s=limits.pre_auth_s,
+            header_bytes=limits.header_bytes,
+        ),
+    )
+
+
+def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings:
+    peer = config.peer(peer_id)
+    raft = peer.bind_address(peer.raft)
+    return TransportSettings(me=peer_id, listen=(raft.host, raft.port), handshake_timeout_s=config.limits.pre_auth_s)
+
+
+def staging_settings(config: ClusterConfig) -> StagingSettings:
+    """A task that a handler asks for is held to what holds for a request over HTTP."""
+    return StagingSettings(
+        args_max_bytes=config.limits.args_bytes,
+        attempt_timeout_ms=round(config.timeouts.attempt_s * 1000),
+        value_max_bytes=config.limits.value_bytes,
+        checkpoint_max_bytes=config.limits.checkpoint_bytes,
+        principals=principal_permissions(config),
+        retry=config.failing.retry.rule,
+        queues=config.queues,
+    )
+
+
+def principal_permissions(config: ClusterConfig) -> dict[str, Permissions]:
+    """Of those that are named."""
+    return {name: _to_permissions(named) for name, named in config.principals.items()}
+
+
+def _to_permissions(named: PrincipalConfig) -> Permissions:
+    return Permissions(
+        None if named.namespaces is None else frozenset(named.namespaces),
+        PERMISSIONS if named.may is None else frozenset(verb for verb in PERMISSIONS if verb in named.may),
+    )

@@ -1,0 +1,101 @@
+"""One accepted connection: a stranger until its hello is accepted, then the frames of one peer.
+
+Law: nothing is delivered after `close()`, whatever the socket still holds.
+"""
+
+import asyncio
+from typing import Protocol, cast
+
+from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.ports import PeerId
+from quorate.node.transport.frames import FrameReader, WireError
+from quorate.node.transport.handshake import HandshakeReader
+
+
+class ConnectionOwner(Protocol):
+    """What an accepted connection needs of the listener."""
+
+    def admit(self, connection: "InboundConnection", hello: Hello, certificate: PeerId | None) -> bytes:
+        """Our hello for the answer. Raises WireError."""
+
+    def certificate_of(self, transport: asyncio.BaseTransport) -> PeerId | None:
+        """Raises WireError if TLS is configured and the certificate is not a peer's."""
+
+    def deliver(self, peer: PeerId, frames: list[bytes], size_bytes: int) -> None: ...
+
+    def reject(self, connection: "InboundConnection", code: str, words: str) -> None: ...
+
+    def on_closed(self, connection: "InboundConnection") -> None: ...
+
+
+class InboundConnection(asyncio.Protocol):
+    def __init__(self, door: ConnectionOwner, address: str) -> None:
+        self._listener = door
+        self._transport: asyncio.Transport | None = None
+        self._handshake = HandshakeReader()
+        self._frames = FrameReader()
+        self._closed = False
+        self._certificate: PeerId | None = None
+        self.address = address
+        self.hello: Hello | None = None
+        """Once accepted."""
+        self.setup_task: asyncio.Task[None] | None = None
+        """The task that brings the connection up."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's are not its subclasses
+        if self._closed:
+            self._transport.abort()
+            return
+        try:
+            self._certificate = self._listener.certificate_of(transport)
+        except WireError as error:
+            self._listener.reject(self, error.code, str(error))
+
+    def data_received(self, data: bytes) -> None:
+        if self._closed:
+            return
+        try:
+            if self.hello is None:
+                self._read_handshake(data)
+            else:
+                self._deliver(self.hello.peer, data)
+        except WireError as error:
+            self._listener.reject(self, error.code, str(error))
+
+    def connection_lost(self, _exc: Exception | None) -> None:
+        self._closed = True
+        self._listener.on_closed(self)
+
+    def send_and_close(self, last_words: bytes) -> None:
+        """And close once they have left."""
+        self._closed = True
+        if self._transport is not None:
+            self._transport.write(last_words)
+            self._transport.close()
+            self._transport = None
+
+    def close(self) -> None:
+        """At once, without a word."""
+        self._closed = True
+        if self._transport is not None:
+            self._transport.abort()
+        elif self.setup_task is not None:
+            self.setup_task.cancel()
+
+    def _read_handshake(self, data: bytes) -> None:
+        read = self._handshake.feed(data)
+        if read is None:
+            return
+        hello, rest = read
+        answer = self._listener.admit(self, hello, self._certificate)
+        self.hello = hello
+        assert self._transport is not None
+        self._transport.write(answer)
+        if rest:
+            self._deliver(hello.peer, rest)
+
+    def _deliver(self, peer: PeerId, data: bytes) -> None:
+        frames = self._frames.feed(data)
+        if frames:
+            self._listener.deliver(peer, frames, len(data))

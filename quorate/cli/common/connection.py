@@ -1,0 +1,143 @@
+"""What every command that asks a cluster has in common: where, as whom, for how long, and how it is told.
+
+Law: what is said behind the command wins over what is said before it, that over the environment. A cluster file counts
+as much as the place where it is named, and there it is the last.
+"""
+
+from __future__ import annotations  # `Client` is imported when a command connects, so that `--help` costs nothing
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+from click.core import ParameterSource
+
+from quorate.cli.common.output import JSON, TABLE, Output
+
+if TYPE_CHECKING:
+    from quorate.client.sync import Client
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TIMEOUT_S = 10.0
+CONNECT_TIMEOUT_S = 2.0
+
+_OPTIONS = (
+    click.option(
+        "--endpoints", envvar="QUORATE_ENDPOINTS", metavar="HOST:PORT,...", help="Peers to ask, in this order."
+    ),
+    click.option(
+        "--cluster",
+        envvar="QUORATE_CLUSTER",
+        metavar="FILE",
+        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        help="Cluster file to take peers and certificates from.",
+    ),
+    click.option(
+        "--token", envvar="QUORATE_TOKEN", help="Bearer token (better in QUORATE_TOKEN than on a command line)."
+    ),
+    click.option("--ca", envvar="QUORATE_CA", metavar="PEM", help="Certificate authority of the cluster."),
+    click.option("--cert", envvar="QUORATE_CERT", metavar="PEM", help="Client certificate."),
+    click.option("--tls-key", envvar="QUORATE_KEY", metavar="PEM", help="Key of the client certificate."),
+    click.option(
+        "--timeout",
+        envvar="QUORATE_TIMEOUT",
+        type=click.FloatRange(min=0.1),
+        metavar="S",
+        help=f"Seconds for each request, over all peers it is tried on (default {TIMEOUT_S:g}).",
+    ),
+    click.option(
+        "-o",
+        "--output",
+        envvar="QUORATE_OUTPUT",
+        type=click.Choice([TABLE, JSON]),
+        help="How to print (default table).",
+    ),
+    click.option("--debug", is_flag=True, default=None, help="Show where an error comes from."),
+)
+
+_NAMES = ("endpoints", "cluster", "token", "ca", "cert", "tls_key", "timeout", "output", "debug")
+
+
+def common_options(command: F) -> F:
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
+    """The common options, and the connection they make as the first argument."""
+
+    def wrapped(*args: Any, **kwargs: Any) -> Any:
+        for name in _NAMES:
+            del kwargs[name]
+        return command(CliConnection(click.get_current_context()), *args, **kwargs)
+
+    wrapped.__name__ = command.__name__
+    wrapped.__doc__ = command.__doc__
+    wrapped.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]  # as click keeps them
+    return common_options(wrapped)
+
+
+class CliConnection:
+    def __init__(self, context: click.Context) -> None:
+        self._from_command_line = _command_line_options(context.find_root()) | _command_line_options(context)
+        self._from_environment = {name: value for name in _NAMES if (value := context.params[name]) is not None}
+        self._options = self._from_environment | self._from_command_line
+        self.output = Output(self._options.get("output", TABLE))
+
+    def client(self, only: str = "") -> Client:
+        """`only`: the address of a peer that alone is asked. Raises ValueError for options that cannot be used,
+        ConfigError for a cluster file that cannot.
+        """
+        from quorate.client.sync import Client
+
+        access = self._resolve_arguments()
+        if only:
+            access["endpoints"] = only
+        timeout_s = self._options.get("timeout", TIMEOUT_S)
+        client = Client(**access, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
+        if not only:
+            click.get_current_context().call_on_close(lambda: _warn_if_partitioned(client))
+        return client
+
+    def _resolve_arguments(self) -> dict[str, Any]:
+        """Raises ConfigError."""
+        file = self._options.get("cluster")
+        found = {} if file is None else client_arguments_from_file(file)
+        if "cluster" in self._from_command_line:
+            return _client_arguments(self._from_environment) | found | _client_arguments(self._from_command_line)
+        return found | _client_arguments(self._options)
+
+
+def _command_line_options(context: click.Context) -> dict[str, Any]:
+    """What stands on the command line, not in the environment."""
+    params = context.params
+    return {name: params[name] for name in _NAMES if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+
+
+def _client_arguments(given: dict[str, Any]) -> dict[str, Any]:
+    """By the names that `Client` has for them."""
+    names = {"endpoints": "endpoints", "token": "token", "ca": "ca", "cert": "cert", "tls_key": "key"}
+    return {names[name]: value for name, value in given.items() if name in names}
+
+
+def _warn_if_partitioned(client: Client) -> None:
+    if client.island:
+        click.echo(f"Cut off from the majority: {', '.join(client.island)}. What is told here may be old.", err=True)
+
+
+def client_arguments_from_file(file: Path) -> dict[str, Any]:
+    """The peers of a cluster file, and the client certificate beside theirs, if it is there."""
+    from quorate.node.config import load
+    from quorate.node.security import certs
+
+    config = load(file)
+    access: dict[str, Any] = {"endpoints": [f"{config.http_scheme}://{peer.http}" for peer in config.peers]}
+    if config.tls is not None:
+        access["ca"] = str(config.tls.ca)
+        client = config.tls.for_peer(certs.ADMIN)
+        if client.cert.is_file() and client.key.is_file():
+            access |= {"cert": str(client.cert), "key": str(client.key)}
+    return access

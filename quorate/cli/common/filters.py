@@ -1,0 +1,81 @@
+"""Options that say which tasks are meant.
+
+Law: every command that means many tasks has the same options. A time is RFC 3339, or an age: `36h` is so long ago.
+"""
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import click
+
+from quorate.scheduling.model.task import State
+
+STATES = click.Choice([str(state) for state in State])
+_AGE = re.compile(r"(\d{1,9})([smhd])")
+_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
+
+
+class TimeOrAge(click.ParamType[str]):
+    name = "time"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        age = _AGE.fullmatch(value)
+        if age is not None:
+            return (datetime.now(UTC) - timedelta(**{_UNITS[age[2]]: int(age[1])})).isoformat()
+        if not _is_timestamp(value):
+            self.fail(f"got {value!r}, expected RFC 3339 with a zone, or an age such as 90s, 15m, 36h, 7d", param, ctx)
+        return str(value)
+
+
+def _is_timestamp(text: str) -> bool:
+    try:
+        return datetime.fromisoformat(text).tzinfo is not None
+    except ValueError:
+        return False
+
+
+def parse_labels(_context: click.Context, _option: click.Parameter, said: tuple[str, ...]) -> dict[str, str]:
+    """Each `name=value`."""
+    pairs = [word.partition("=") for word in said]
+    for name, sign, value in pairs:
+        if not name or not sign:
+            raise click.BadParameter(f"got {name + sign + value!r}, expected name=value")
+    return {name: value for name, _, value in pairs}
+
+
+STREAM_FILTERS = (
+    click.option("--namespace"),
+    click.option("--queue"),
+    click.option("--state", type=STATES),
+    click.option("--handler"),
+    click.option(
+        "--label",
+        "labels",
+        multiple=True,
+        metavar="NAME=VALUE",
+        callback=parse_labels,
+        help="Has this label; repeatable.",
+    ),
+    click.option("--group", metavar="ID", help="Belongs to this group."),
+    click.option("--schedule", metavar="NAMESPACE/NAME", help="Is an occasion of this recurring task."),
+)
+FILTERS = (
+    *STREAM_FILTERS,
+    click.option("--reason", help="Stays where it is for this reason, e.g. quota."),
+    click.option("--error", metavar="TYPE", help="Its last error is of this type."),
+    click.option("--submitted-before", type=TimeOrAge(), metavar="TIME", help="RFC 3339, or an age such as 36h."),
+    click.option("--submitted-after", type=TimeOrAge(), metavar="TIME"),
+    click.option("--ended-before", type=TimeOrAge(), metavar="TIME"),
+    click.option("--ended-after", type=TimeOrAge(), metavar="TIME"),
+)
+
+
+def with_options(options: tuple[Callable[[Any], Any], ...]) -> Callable[[Any], Any]:
+    def decorated(command: Any) -> Any:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorated

@@ -1,0 +1,157 @@
+"""`quorate standby GROUP TASK -- COMMAND`: of all candidates one runs the command, the others take over by themselves.
+
+Law: what is to be run stands behind `--`, and nothing before it is ever taken for a part of it.
+"""
+
+from __future__ import annotations  # the client is imported when a command connects, so that `--help` costs nothing
+
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.coordination.lock import SupervisedGrant, grace_option, namespace_option, report_exit, warn
+from quorate.supervise import Interrupted, StandbySettings, StandbySettingsError, read_settings, run_standby
+from quorate.supervise.settings import parse_settings
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from quorate.client.coordination.holders import PrimitiveInfo
+
+COMMAND = "quorate.command"
+COLUMNS = ("candidate", "state", "fence", "since")
+
+
+class TrailingCommand(click.Command):
+    """Click would forget where `--` was."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        at = args.index("--") if "--" in args else len(args)
+        ctx.meta[COMMAND] = tuple(args[at + 1 :])
+        return super().parse_args(ctx, args[:at])
+
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        return [*super().collect_usage_pieces(ctx), "-- COMMAND"]
+
+
+@click.command(cls=TrailingCommand)
+@click.argument("group", required=False)
+@click.argument("task", required=False)
+@click.option(
+    "--settings",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="TOML or YAML with group_id, task_id, heartbeat_frequency, liveness_check_interval; what is said here wins.",
+)
+@click.option("--heartbeat-frequency", type=float, metavar="S", help="From one life sign to the next (default 1).")
+@click.option(
+    "--liveness-check-interval",
+    type=float,
+    metavar="S",
+    help="Of whom nothing is heard for so long is replaced (default 30, at least 2).",
+)
+@grace_option
+@namespace_option
+@click.option("--status", is_flag=True, help="Run nothing; show who bears the token and who waits.")
+@with_connection
+def standby(
+    connection: CliConnection,
+    *,
+    group: str | None,
+    task: str | None,
+    settings: Path | None,
+    heartbeat_frequency: float | None,
+    liveness_check_interval: float | None,
+    grace: float | None,
+    namespace: str,
+    status: bool,
+) -> int:
+    """Run a command on one of many machines: quorate standby GROUP TASK -- COMMAND.
+
+    Start it on as many as you like. One runs the command; when it ends or dies, or is not heard of for too long,
+    another goes on. Who loses the token stops the command and waits for it again. Ends when the command ends by
+    itself, with its exit code; 126 or 127 if it could not be started. The fence is in QUORATE_FENCE.
+    """
+    said = {
+        "group_id": group,
+        "task_id": task,
+        "heartbeat_frequency": heartbeat_frequency,
+        "liveness_check_interval": liveness_check_interval,
+    }
+    known = _load_settings(settings, {name: value for name, value in said.items() if value is not None})
+    command = click.get_current_context().meta[COMMAND]
+    if status:
+        return _show_status(connection, known, namespace)
+    if not command:
+        raise click.UsageError("What is to be run? Say it behind `--`: quorate standby GROUP TASK -- COMMAND")
+    return _stand_by(connection, known, command, grace, namespace)
+
+
+def _load_settings(file: Path | None, said: dict[str, Any]) -> StandbySettings:
+    try:
+        return parse_settings(said) if file is None else read_settings(file, said)
+    except StandbySettingsError as error:
+        raise click.UsageError(str(error)) from error
+
+
+def _stand_by(
+    connection: CliConnection,
+    settings: StandbySettings,
+    command: tuple[str, ...],
+    grace_s: float | None,
+    namespace: str,
+) -> int:
+    from quorate.client.coordination.session import process_label
+    from quorate.client.standby import retry_during_outage
+
+    try:
+        stopping = settings.stop_policy(grace_s)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--grace") from error
+    names = {"QUORATE_GROUP": settings.group_id, "QUORATE_TASK": settings.task_id}
+    try:
+        with connection.client() as client:
+            election = client.election(
+                settings.election,
+                process_label(Path(command[0]).name),
+                ttl=settings.ttl_s,
+                heartbeat=settings.heartbeat_frequency,
+                namespace=namespace,
+            )
+            # A wrong address is told at once; an outage later on is what a candidate is there to outlast.
+            election.info()
+            campaign = partial(retry_during_outage, election.campaign, warn)
+            return report_exit(run_standby(lambda: SupervisedGrant(campaign()), command, stopping, names, warn))
+    except Interrupted as interrupted:
+        return interrupted.exit_code
+
+
+def _show_status(connection: CliConnection, settings: StandbySettings, namespace: str) -> int:
+    with connection.client() as client:
+        info = client.election(settings.election, namespace=namespace).info()
+    if not info.holders and not info.waiting:
+        raise CommandError(
+            f"Nobody stands by for {settings.election}.",
+            "Names are as the candidates have them, `--namespace` too.",
+            ExitCode.NOT_FOUND,
+        )
+    connection.output.rows(COLUMNS, _candidates(info))
+    if len(info.line) < info.waiting:
+        warn(f"{info.waiting - len(info.line)} more wait")
+    return ExitCode.SUCCESS
+
+
+def _candidates(info: PrimitiveInfo) -> Iterator[dict[str, Any]]:
+    """In the order in which they are to bear the token."""
+    for state, parties in (("active", info.holders), ("waiting", info.line)):
+        for party in parties:
+            since = msgspec.to_builtins(party.since)
+            yield {"candidate": party.value, "state": state, "fence": party.fence, "since": since}
+
+
+COMMANDS = {"standby": standby}

@@ -1,0 +1,117 @@
+"""`quorate votes`: put something to the vote, cast, hear the result."""
+
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from quorate.cli.common.arguments import parse_value as value_of
+from quorate.cli.common.connection import CliConnection, with_connection
+
+if TYPE_CHECKING:
+    from quorate.client.coordination.ballots import VoteInfo
+
+COLUMNS = ("name", "state", "detail", "value", "ends_in")
+NAMESPACE = click.option("--namespace", default="default", show_default=True)
+
+
+@click.group()
+def votes() -> None:
+    """Votes: propose, cast, wait for the result, list, show, close."""
+
+
+@votes.command()
+@click.argument("name")
+@click.argument("value")
+@click.option("--voter", "voters", multiple=True, required=True, metavar="NAME[=WEIGHT]", help="Each of them.")
+@click.option("--rule", type=click.Choice(["majority", "weighted", "unanimous"]), default="majority", show_default=True)
+@click.option("--quorum", type=click.IntRange(1), metavar="N", help="So many have to vote, or so much weight.")
+@click.option("--veto", multiple=True, metavar="NAME", help="A voter whose no is enough.")
+@click.option("--within", type=click.FloatRange(0.001), default=60.0, show_default=True, metavar="S")
+@NAMESPACE
+@with_connection
+def propose(
+    connection: CliConnection,
+    name: str,
+    value: str,
+    voters: tuple[str, ...],
+    within: float,
+    namespace: str,
+    **how: Any,
+) -> None:
+    """Put VALUE to the vote. A value that is JSON is that JSON, anything else is a text."""
+    weighed = {voter.partition("=")[0]: _weight(voter) for voter in voters}
+    with connection.client() as client:
+        vote = client.vote(name, namespace=namespace)
+        told = vote.propose(value_of(value), weighed, timeout=within, **how)
+    _show(connection, told)
+
+
+def _weight(voter: str) -> int:
+    name, _, weight = voter.partition("=")
+    if not weight:
+        return 1
+    if not weight.isdecimal():
+        raise click.BadParameter(
+            f"got {weight!r} as the weight of {name!r}, expected a whole number", param_hint="--voter"
+        )
+    return int(weight)
+
+
+@votes.command()
+@click.argument("name")
+@click.argument("voter")
+@click.argument("choice", type=click.Choice(["yes", "no", "abstain"]))
+@NAMESPACE
+@with_connection
+def cast(connection: CliConnection, name: str, voter: str, choice: Any, namespace: str) -> None:
+    """Vote, as VOTER, for or against it."""
+    with connection.client() as client:
+        _show(connection, client.vote(name, namespace=namespace).cast(voter, choice))
+
+
+@votes.command()
+@click.argument("name")
+@NAMESPACE
+@with_connection
+def wait(connection: CliConnection, name: str, namespace: str) -> None:
+    """Show the result as soon as there is one."""
+    with connection.client() as client:
+        _show(connection, client.vote(name, namespace=namespace).result())
+
+
+@votes.command()
+@click.argument("name")
+@NAMESPACE
+@with_connection
+def show(connection: CliConnection, name: str, namespace: str) -> None:
+    """Show who has voted how, and the result."""
+    with connection.client() as client:
+        _show(connection, client.vote(name, namespace=namespace).info())
+
+
+@votes.command()
+@click.argument("name")
+@NAMESPACE
+@with_connection
+def close(connection: CliConnection, name: str, namespace: str) -> None:
+    """Decide now by what was cast."""
+    with connection.client() as client:
+        _show(connection, client.vote(name, namespace=namespace).close())
+
+
+@votes.command("list")
+@click.argument("prefix", default="")
+@NAMESPACE
+@with_connection
+def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
+    """List those that are open, or remembered."""
+    with connection.client() as client:
+        connection.output.rows(COLUMNS, [msgspec.to_builtins(one) for one in client.votes(prefix, namespace=namespace)])
+
+
+def _show(connection: CliConnection, vote: "VoteInfo") -> None:
+    connection.output.record(msgspec.to_builtins(vote))
+
+
+COMMANDS = {"votes": votes}

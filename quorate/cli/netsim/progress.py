@@ -1,0 +1,60 @@
+"""How a campaign is getting on: a bar on a terminal, elsewhere a line now and then.
+
+Law: it is told on stderr, so that the tables can be kept; a broken promise is told as soon as it is known.
+"""
+
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+if TYPE_CHECKING:
+    from quorate.netsim.runner.campaign import JobResult
+
+LINE_INTERVAL_S = 10.0
+NO_VIOLATIONS = "no promise broken"
+
+
+def with_progress(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
+    """The same verdicts, of `total` runs."""
+    return (_with_bar if sys.stderr.isatty() else _with_lines)(verdicts, total)
+
+
+def _with_lines(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
+    began = told_at = time.monotonic()
+    bad = 0
+    for number, verdict in enumerate(verdicts, 1):
+        if verdict.failed:
+            bad += 1
+            click.echo(_describe_violation(verdict), err=True)
+        now = time.monotonic()
+        if now - told_at >= LINE_INTERVAL_S:
+            told_at = now
+            so_far = f"{bad} bad" if bad else NO_VIOLATIONS
+            click.echo(f"{number:,} of {total:,} runs in {now - began:.0f} s, {so_far}", err=True)
+        yield verdict
+
+
+def _with_bar(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    bad = 0
+    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+        task = bar.add_task(NO_VIOLATIONS, total=total)
+        for verdict in verdicts:
+            if verdict.failed:
+                bad += 1
+                bar.console.print(_describe_violation(verdict), markup=False, highlight=False)
+            so_far = f"[red]{bad} bad[/red]" if bad else NO_VIOLATIONS
+            bar.update(task, advance=1, description=f"{so_far}, {verdict.profile}")
+            yield verdict
+
+
+def _describe_violation(verdict: "JobResult") -> str:
+    from quorate.netsim.runner.campaign import last_line
+
+    return f"{verdict.profile}-{verdict.seed} broke {verdict.check}: {last_line(verdict.text)}"

@@ -1,0 +1,239 @@
+"""`quorate netsim run`: many seeds, on several processes.
+
+Law: a bad run is made smaller, told in words and kept as a file that repeats it.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.output import TABLE, Output
+from quorate.cli.netsim.options import FILE, JOBS, OUT, OUTPUT, PROFILE, resolve_output, validate_profiles
+from quorate.cli.netsim.progress import with_progress
+
+if TYPE_CHECKING:
+    from quorate.netsim.runner.campaign import CampaignJob, CampaignStats, JobResult
+    from quorate.netsim.runner.failures import MinimizedFailure
+    from quorate.netsim.scenario.scenario import Scenario
+
+SEEDS = 20
+MAX_SHRUNK_RUNS = 3
+"""Of many bad runs, so many are made smaller; the others are named."""
+
+
+@click.command()
+@click.option(
+    "--seeds",
+    type=click.IntRange(1, 10_000_000),
+    help=f"How many runs of each profile (default {SEEDS}), or of each scenario (default 1).",
+)
+@click.option("--from", "first", type=click.IntRange(0), help="The first seed (default 0, or that of the scenario).")
+@PROFILE
+@click.option("--scenario", "scenarios", type=FILE, multiple=True, help="Play this file instead of profiles.")
+@JOBS
+@click.option("--seconds", type=click.FloatRange(0.1), help="Stop beginning runs after so many real seconds.")
+@click.option("--all", "everything", is_flag=True, help="List also the faults and fault points that were not met.")
+@click.option("--html", type=OUT, help="Draw the first bad run, or the first of all, as a page.")
+@OUTPUT
+def run(  # noqa: PLR0917 - click passes each option by its name
+    seeds: int | None,
+    first: int | None,
+    profiles: tuple[str, ...],
+    scenarios: tuple[Path, ...],
+    jobs: int,
+    seconds: float | None,
+    everything: bool,
+    html: Path | None,
+    output: str | None,
+) -> None:
+    """Play many seeds; exit code 7 if a promise was broken.
+
+    A run is half a minute in the life of a cluster, played in about a second; its profile says what kind of faults
+    are likely. A bad run is made smaller, told in words and written as a scenario file that repeats it.
+
+    Four tables tell what was played, which faults struck, which fault points (places in the code where dying has
+    consequences) were reached, and how often each check looked. What was not met is counted in a line, and listed with
+    --all.
+
+    \b
+    quorate netsim run --profile power --seeds 5
+    quorate netsim run --scenario mine.yaml --seeds 50
+    """
+    from quorate.netsim.runner import campaign
+
+    asked = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
+    if not asked:
+        raise CommandError("There is nothing to play.", "Name a profile or a scenario.", ExitCode.REJECTED)
+    tally, bad = campaign.empty_stats(), []
+    deadline = None if seconds is None else time.monotonic() + seconds
+    try:
+        for verdict in with_progress(campaign.run(_until_deadline(asked, deadline), jobs), len(asked)):
+            tally.add(verdict)
+            if verdict.failed:
+                bad.append(verdict)
+    except KeyboardInterrupt:
+        click.echo(f"\n{_partial_summary(tally, bad, len(asked))}", err=True)
+        raise
+    findings = shrink_failures(asked, bad)
+    if html is not None:
+        _write_html(html, findings[0].run.scenario if findings else asked[0].build_scenario())
+    told = resolve_output(output)
+    if told.is_json:
+        told.document(_as_document(tally, bad, findings))
+    else:
+        (print_tally if everything else print_covered)(tally)
+        for finding in findings:
+            print_finding(finding)
+        if not bad:
+            click.echo(f"\n{_summary(tally)}")
+    if bad:
+        raise violation_error(tally, bad, findings)
+
+
+def _build_jobs(
+    profiles: tuple[str, ...], scenarios: tuple[Path, ...], seeds: int | None, first: int | None
+) -> "list[CampaignJob]":
+    import msgspec
+
+    from quorate.netsim.runner import loader
+    from quorate.netsim.runner.campaign import CampaignJob, interleave_jobs, profile_names
+
+    jobs: list[CampaignJob] = []
+    for file in scenarios:
+        scenario = loader.load_scenario(file)
+        start = scenario.seed if first is None else first
+        jobs += (
+            CampaignJob(file.stem, seed, msgspec.structs.replace(scenario, seed=seed))
+            for seed in range(start, start + (seeds or 1))
+        )
+    names = profiles or (() if scenarios else tuple(profile_names()))
+    start = first or 0
+    jobs += interleave_jobs(names, range(start, start + (seeds or SEEDS)))
+    return jobs
+
+
+def _until_deadline(jobs: "list[CampaignJob]", deadline: float | None) -> "Iterator[CampaignJob]":
+    for job in jobs:
+        if deadline is not None and time.monotonic() >= deadline:
+            return
+        yield job
+
+
+def shrink_failures(jobs: "list[CampaignJob]", bad: "list[JobResult]") -> "list[MinimizedFailure]":
+    from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
+
+    scenarios = {(job.profile, job.seed): job for job in jobs}
+    findings = []
+    for verdict in bad[:MAX_SHRUNK_RUNS]:
+        name = f"{verdict.profile}-{verdict.seed}"
+        click.echo(f"Making {name} smaller, which broke {verdict.check} ...", err=True)
+        scenario = scenarios[verdict.profile, verdict.seed].build_scenario()
+        finding = minimize_failure(scenario, name, Path(FAILURES_DIR))
+        if finding is not None:
+            findings.append(finding)
+    return findings
+
+
+def _write_html(path: Path, scenario: "Scenario") -> None:
+    from quorate.cli.netsim.replay import write_html
+    from quorate.netsim.runner.failures import record_run
+
+    write_html(path, record_run(scenario, messages=True))
+
+
+# --- what is printed --------------------------------------------------------------------------------------------------
+
+
+def print_covered(tally: "CampaignStats") -> None:
+    """Tables by profile, fault, point and check, for people, of what has happened."""
+    never = len(tally.coverage_gaps())
+    _print_tables(tally, lambda counts: {name: count for name, count in counts.items() if count})
+    if never:
+        click.echo(f"\nNot met in these runs: {never} faults and fault points (--all lists them).")
+
+
+def print_tally(tally: "CampaignStats") -> None:
+    """The same, with a row for what has not happened."""
+    _print_tables(tally, dict)
+
+
+def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
+    table = Output(TABLE)
+    table.rows(("profile", "seeds", "bad", "first_bad", "virtual_s", "speed"), _profile_rows(tally))
+    for title, counts, words in (
+        ("fault", chosen(tally.faults), ("struck", "times")),
+        ("point", chosen(tally.points), ("fault point", "reached")),
+    ):
+        click.echo()
+        told = [{words[0]: name, words[1]: count or "never"} for name, count in sorted(counts.items())]
+        table.rows(words, told or [{words[0]: f"no {title}", words[1]: ""}])
+    click.echo()
+    names = sorted({*tally.checks, *tally.violations})
+    checks = [
+        {"check": name, "made": tally.checks.get(name, 0), "violations": tally.violations.get(name, 0)}
+        for name in names
+    ]
+    table.rows(("check", "made", "violations"), checks)
+
+
+def _summary(tally: "CampaignStats") -> str:
+    """That all went well; what went wrong is told as the error."""
+    runs = sum(row.seeds for row in tally.profiles.values())
+    virtual_s = sum(row.virtual_s for row in tally.profiles.values())
+    return f"No promise was broken: {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
+
+
+def _partial_summary(tally: "CampaignStats", bad: "list[JobResult]", asked: int) -> str:
+    runs = sum(row.seeds for row in tally.profiles.values())
+    names = ", ".join(f"{verdict.profile}-{verdict.seed} ({verdict.check})" for verdict in bad)
+    return f"After {runs:,} of {asked:,} runs: " + (f"broken in {names}." if bad else "no promise was broken.")
+
+
+def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
+    return [
+        {
+            "profile": name,
+            "seeds": row.seeds,
+            "bad": row.bad,
+            "first_bad": row.first_bad,
+            "virtual_s": round(row.virtual_s),
+            "speed": f"{row.virtual_s / row.real_s:.0f} x" if row.real_s else "",
+        }
+        for name, row in tally.profiles.items()
+    ]
+
+
+def print_finding(finding: "MinimizedFailure") -> None:
+    size = f"{len(finding.run.scenario.faults)} faults, {len(finding.run.scenario.operations)} operations"
+    tried = f"{finding.shrunk.runs} smaller ones tried" + ("" if finding.shrunk.finished else ", more were possible")
+    click.echo(f"\n{finding.run.scenario.name}: {size} ({tried})\n\n{finding.run.transcript}")
+    click.echo(f"Written to {finding.file}; to see it again: quorate netsim replay {finding.file}")
+
+
+def _as_document(tally: "CampaignStats", bad: "list[JobResult]", findings: "list[MinimizedFailure]") -> dict[str, Any]:
+    return {
+        "bad": [
+            {name: getattr(verdict, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
+            for verdict in bad
+        ],
+        "files": [str(finding.file) for finding in findings],
+        "tally": tally,
+    }
+
+
+def violation_error(tally: "CampaignStats", bad: "list[JobResult]", findings: "list[MinimizedFailure]") -> CommandError:
+    from quorate.netsim.runner.campaign import last_line
+
+    runs = sum(row.seeds for row in tally.profiles.values())
+    first = bad[0]
+    which = f"the first, {first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
+    again = findings[0].file if findings else f"{first.seed} --profile {first.profile}"
+    return CommandError(
+        f"{len(bad)} of {runs} runs broke a promise; {which}",
+        f"To see it again: quorate netsim replay {again}",
+        ExitCode.FAILED,
+    )

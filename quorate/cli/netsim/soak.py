@@ -1,0 +1,171 @@
+"""`quorate netsim soak`: every scenario file and new seeds of every profile, for a while.
+
+Law: it goes on where the last soak stopped, and what never happened in all seeds of a commit is told as a failure.
+"""
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.netsim.options import JOBS, OUTPUT, PROFILE, resolve_output, validate_profiles
+from quorate.cli.netsim.run import print_finding, print_tally, shrink_failures
+
+if TYPE_CHECKING:
+    from quorate.netsim.runner.campaign import CampaignStats, JobResult
+    from quorate.netsim.runner.soak import SoakTable
+
+SECONDS = 600.0
+SEEDS = 10_000
+CRASH_STATES = 10_000
+PROGRESS_INTERVAL = 100
+COLUMNS = ("commit", "profile", "seeds", "bad", "first_bad", "virtual_s")
+
+
+@click.command()
+@click.option("--seconds", type=click.FloatRange(0.0), default=SECONDS, show_default=True, help="Real seconds, or inf.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(1),
+    default=SEEDS,
+    show_default=True,
+    help="The goal: so many of each profile on this commit, those of earlier soaks counted in.",
+)
+@click.option("--table", type=click.Path(dir_okay=False, path_type=Path), help="Where it adds up (.soak/table.json).")
+@click.option(
+    "--commit", help="What the seeds count for (default: the last commit to what is simulated, or the version)."
+)
+@click.option(
+    "--crash-states",
+    type=click.IntRange(0),
+    default=CRASH_STATES,
+    show_default=True,
+    help="Folders rebuilt as a crash leaves them, after the seeds (and as many damaged ones).",
+)
+@PROFILE
+@JOBS
+@OUTPUT
+def soak(
+    *,
+    seconds: float,
+    seeds: int,
+    table: Path | None,
+    commit: str | None,
+    crash_states: int,
+    profiles: tuple[str, ...],
+    jobs: int,
+    output: str | None,
+) -> None:
+    """Play new seeds for a while, from where the last soak stopped; exit code 7 at the first broken promise.
+
+    Without --profile each scenario file is played first, under a new seed.
+
+    Exit code 7 also if an earlier soak of this commit broke one, or if some kind of fault or some fault point was met
+    in no seed of it: a simulator that never does what it says it does proves nothing.
+    """
+    from quorate.netsim.runner import soak as runner_soak
+    from quorate.netsim.runner.revision import code_revision
+
+    names = validate_profiles(profiles)
+    place = table or runner_soak.TABLE
+    of = commit or code_revision()
+    until = time.monotonic() + seconds
+    bad = None
+    verdicts = runner_soak.soak(place, of, jobs, lambda: time.monotonic() < until, names, goal=seeds)
+    for number, (verdict, tally) in enumerate(verdicts, 1):
+        bad = verdict if verdict.failed else None
+        if number % PROGRESS_INTERVAL == 0:
+            click.echo(f"{number:,} seeds played. {_describe_remaining(tally, names, seeds, jobs)}", err=True)
+    if bad is None:
+        _check_crash_states(place, of, crash_states)
+    soaked = runner_soak.load(place)
+    told = resolve_output(output)
+    if told.is_json:
+        told.document(soaked)
+    else:
+        print_tally(soaked.commits[of])
+        click.echo()
+        told.rows(COLUMNS, _rows(soaked))
+        click.echo()
+        counts = soaked.crashes.get(of, {})
+        told.rows(("crash states", "number"), ({"crash states": n, "number": c} for n, c in counts.items()))
+        click.echo(f"\n{_describe_remaining(soaked.commits[of], names, seeds, jobs)}")
+    if bad is not None:
+        raise _violation_error(bad)
+    _require_no_violations(soaked.commits[of], of)
+    _require_full_coverage(soaked.commits[of], of)
+
+
+def _describe_remaining(tally: "CampaignStats", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
+    from quorate.netsim.runner.soak import remaining_seeds
+
+    left = sum(remaining_seeds(tally, profiles, goal).values())
+    if not left:
+        return f"Each profile has its {goal:,} seeds."
+    rows = tally.profiles.values()
+    each_s = sum(row.real_s for row in rows) / sum(row.seeds for row in rows)
+    return f"{left:,} more make {goal:,} of each profile: about {left * each_s / jobs / 3600:,.1f} hours at this pace."
+
+
+def _check_crash_states(place: Path, commit: str, states: int) -> None:
+    from quorate.netsim.runner.soak import soak_crash_states
+    from quorate.netsim.scenario.violation import Violation
+
+    try:
+        for done in soak_crash_states(place, commit, states):
+            click.echo(f"{done} of {states} crash states", err=True)
+    except Violation as broken:
+        happened = f"A folder as a crash or damage left it broke a promise: {broken}"
+        raise CommandError(happened, "The text names what repeats it.", ExitCode.FAILED) from broken
+
+
+def _rows(soaked: "SoakTable") -> Iterator[dict[str, object]]:
+    for commit, tally in soaked.commits.items():
+        for profile, row in tally.profiles.items():
+            yield {
+                "commit": commit,
+                "profile": profile,
+                "seeds": row.seeds,
+                "bad": row.bad,
+                "first_bad": row.first_bad,
+                "virtual_s": round(row.virtual_s),
+            }
+
+
+def _violation_error(verdict: "JobResult") -> CommandError:
+    from quorate.netsim.runner.campaign import last_line
+    from quorate.netsim.runner.soak import job_of
+
+    findings = shrink_failures([job_of(verdict.profile, verdict.seed)], [verdict])
+    for finding in findings:
+        print_finding(finding)
+    file = findings[0].file if findings else f"{verdict.seed} --profile {verdict.profile}"
+    happened = f"{verdict.profile}-{verdict.seed} broke a promise: {verdict.check}: {last_line(verdict.text)}"
+    return CommandError(happened, f"To see it again: quorate netsim replay {file}", ExitCode.FAILED)
+
+
+def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
+    """A soak goes on behind a bad seed, which makes the commit no better."""
+    from quorate.netsim.runner.failures import FAILURES_DIR
+
+    bad = [f"{profile}-{row.first_bad}" for profile, row in tally.profiles.items() if row.bad]
+    if bad:
+        raise CommandError(
+            f"In an earlier soak of {commit} a promise was broken: {', '.join(bad)}.",
+            f"It left what repeats that in {FAILURES_DIR}/. The commit that mends it begins a new count.",
+            ExitCode.FAILED,
+        )
+
+
+def _require_full_coverage(tally: "CampaignStats", commit: str) -> None:
+    never = tally.coverage_gaps()
+    if never:
+        seeds = sum(row.seeds for row in tally.profiles.values())
+        raise CommandError(
+            f"In {seeds} seeds of {commit} these were never met: {', '.join(never)}.",
+            "Soak longer; what stays unmet needs a profile or a scenario that meets it.",
+            ExitCode.FAILED,
+        )

@@ -1,0 +1,36 @@
+"""`quorate breakers`: which handlers and peers are kept from failing further."""
+
+import click
+import msgspec
+
+from quorate.cli.common.connection import CliConnection, with_connection
+
+COLUMNS = ("kind", "name", "state", "since", "failed", "succeeded", "probes", "half_open_in")
+
+
+@click.group()
+def breakers() -> None:
+    """Circuit breakers: list them, close one."""
+
+
+@breakers.command("list")
+@with_connection
+def list_breakers(connection: CliConnection) -> None:
+    """List the breakers with a failure in their window, and those that are not closed."""
+    with connection.client() as client:
+        found = [msgspec.to_builtins(breaker) for breaker in client.breakers()]
+    connection.output.rows(COLUMNS, found)
+
+
+@breakers.command()
+@click.argument("kind", type=click.Choice(["handler", "peer"]))
+@click.argument("name")
+@with_connection
+def reset(connection: CliConnection, kind: str, name: str) -> None:
+    """Close the breaker of a handler or a peer now, with a clean slate."""
+    with connection.client() as client:
+        client.reset_breaker(kind, name)
+    connection.output.record({"kind": kind, "name": name, "state": "closed"})
+
+
+COMMANDS = {"breakers": breakers}

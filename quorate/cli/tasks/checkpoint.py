@@ -1,0 +1,40 @@
+"""`quorate checkpoints` and `quorate restore`: how far a task has come, and where it goes on."""
+
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from quorate.cli.common.connection import CliConnection, with_connection
+
+if TYPE_CHECKING:
+    from quorate.client.resources.kv import CheckpointInfo
+
+COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "chosen")
+
+
+@click.command()
+@click.argument("task", metavar="ID")
+@with_connection
+def checkpoints(connection: CliConnection, task: str) -> None:
+    """List what the task ID has saved of its progress, newest first."""
+    with connection.client() as client:
+        _print(connection, client.checkpoints(task))
+
+
+@click.command()
+@click.argument("task", metavar="ID")
+@click.argument("checkpoint", type=click.IntRange(1), metavar="N")
+@with_connection
+def restore(connection: CliConnection, task: str, checkpoint: int) -> None:
+    """Let the next attempt of the task ID begin from checkpoint N (a failed task: then `quorate retry ID`)."""
+    with connection.client() as client:
+        _print(connection, client.restore(task, checkpoint))
+
+
+def _print(connection: CliConnection, told: "list[CheckpointInfo]") -> None:
+    rows: list[dict[str, Any]] = msgspec.to_builtins(told)
+    connection.output.rows(COLUMNS, rows)
+
+
+COMMANDS = {"checkpoints": checkpoints, "restore": restore}

@@ -1,0 +1,73 @@
+"""`quorate events`: the timeline of a task, and the stream of all that happens."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.filters import STREAM_FILTERS, with_options
+from quorate.cli.common.output import format_value
+from quorate.scheduling.model.task import TERMINAL_STATES
+
+if TYPE_CHECKING:
+    from quorate.client.sync import Client
+
+MAX_EVENT_NUMBER = 999_999_999
+"""Behind every event of a log entry."""
+
+
+@click.command()
+@click.argument("task", metavar="[ID]", required=False)
+@click.option(
+    "-f", "--follow", is_flag=True, help="Go on as things happen: for a task until it has ended, else for ever."
+)
+@click.option("--after", default="", metavar="INDEX.N", help="Go on behind this event of the stream.")
+@with_options(STREAM_FILTERS)
+@with_connection
+def events(connection: CliConnection, task: str | None, follow: bool, after: str, **filters: Any) -> None:
+    """The timeline of the task ID, or with -f alone the stream of all that happens."""
+    if task is None and not follow:
+        raise click.UsageError("Name a task for its timeline, or say -f to follow everything.")
+    if task is not None and (after or any(filters.values())):
+        raise click.UsageError("--after and filters are for the stream of all events, not for one task.")
+    with connection.client() as client:
+        if task is None:
+            for event in client.events(after, **filters):
+                _print(connection, {"id": event.id, "event": event.kind, **event.data})
+        else:
+            for moment in _task_events(client, task, follow=follow):
+                _print(connection, moment)
+
+
+def _task_events(client: "Client", task: str, *, follow: bool) -> Iterator[dict[str, Any]]:
+    index = client.cluster()["commit_index"] if follow else 0
+    seen = set()
+    for moment in client.timeline(task):
+        seen.add((moment["kind"], moment["at"], moment.get("attempt")))
+        yield moment
+    if not follow or client.task(task).has_ended:
+        return
+    # From before the timeline was read: what it showed already is left out.
+    for event in client.events(f"{index}.{MAX_EVENT_NUMBER}"):
+        data = event.data
+        if data.get("task") == task and (data["kind"], data["at"], data.get("attempt")) not in seen:
+            yield {name: data.get(name) for name in ("kind", "at", "attempt", "peer", "detail")}
+            if data["state"] in TERMINAL_STATES:
+                return
+
+
+def _print(connection: CliConnection, event: dict[str, Any]) -> None:
+    if connection.output.is_json:
+        connection.output.line(event)
+        return
+    first = (event.get("at"), event.get("kind") or event.get("event"))
+    rest = (
+        f"{name}={format_value(value)}"
+        for name, value in event.items()
+        if name not in ("at", "kind") and format_value(value)
+    )
+    click.echo("  ".join([f"{format_value(first[0]):<24}", f"{format_value(first[1]):<12}", *rest]).rstrip())
+
+
+COMMANDS = {"events": events}

@@ -1,0 +1,114 @@
+"""Waiting for the ends of many tasks at once.
+
+Law: one request awaits thousands. Whatever is awaited in the same turn of the loop shares a stream; beyond
+`MAX_STREAMS` of them the smallest is merged into the next, as long as both fit into one request. A peer that dies while
+we wait costs a repeated request and nothing else.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Protocol
+
+from quorate.client.protocol.responses import TaskInfo
+from quorate.client.transport.http import HttpTransport
+from quorate.errors import ConnectError, QuorateError
+
+MAX_STREAMS = 8
+MAX_IDS = 10_000
+"""Of one request, as for everything a peer takes at once."""
+NO_PROGRESS_PAUSE_S = 0.1
+
+WaitOutcome = TaskInfo | QuorateError
+
+
+class CompletionListener(Protocol):
+    """Called once, in the event loop: with the ended task, or with why its end cannot be learned.
+
+    Quick, and raises nothing.
+    """
+
+    @property
+    def is_active(self) -> bool:
+        """False: it need not be called any more."""
+        ...
+
+    def __call__(self, ended: WaitOutcome) -> None: ...
+
+
+class TaskWaiter:
+    """Used from one event loop."""
+
+    def __init__(self, calls: HttpTransport) -> None:
+        self._transport = calls
+        self._listeners: dict[str, list[CompletionListener]] = {}
+        self._pending: list[str] = []
+        self._streams: dict[asyncio.Task[None], dict[str, None]] = {}
+        self._flush_scheduled = False
+
+    def watch(self, task: str, listener: CompletionListener) -> None:
+        listeners = self._listeners.setdefault(task, [])
+        listeners.append(listener)
+        if len(listeners) > 1:
+            return
+        self._pending.append(task)
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            asyncio.get_running_loop().call_soon(self._flush)
+
+    async def close(self) -> None:
+        streams = list(self._streams)
+        for stream in streams:
+            stream.cancel()
+        await asyncio.gather(*streams, return_exceptions=True)
+        self._fail(list(self._listeners), ConnectError("the client was closed while this task was awaited"))
+
+    def _flush(self) -> None:
+        self._flush_scheduled = False
+        ids, self._pending = dict.fromkeys(self._pending), []
+        for begun in range(0, len(ids), MAX_IDS):
+            self._open_stream(dict.fromkeys(list(ids)[begun : begun + MAX_IDS]))
+
+    def _open_stream(self, ids: dict[str, None]) -> None:
+        if len(self._streams) >= MAX_STREAMS:
+            smallest = min(self._streams, key=lambda stream: len(self._streams[stream]))
+            if len(self._streams[smallest]) + len(ids) <= MAX_IDS:
+                ids = self._streams.pop(smallest) | ids
+                smallest.cancel()
+        stream = asyncio.get_running_loop().create_task(self._run(ids))
+        self._streams[stream] = ids
+        stream.add_done_callback(lambda done: self._streams.pop(done, None))
+
+    async def _run(self, ids: dict[str, None]) -> None:
+        def ended(task: str, end: WaitOutcome) -> None:
+            ids.pop(task, None)
+            self._notify(task, end)
+
+        while True:
+            self._drop_inactive(ids)
+            if not ids:
+                return
+            before = len(ids)
+            try:
+                await self._transport.wait(ids, ended)
+            except QuorateError as error:
+                self._fail(ids, error)
+                return
+            if len(ids) == before:
+                await asyncio.sleep(NO_PROGRESS_PAUSE_S)
+
+    def _drop_inactive(self, ids: dict[str, None]) -> None:
+        for task in list(ids):
+            listeners = [listener for listener in self._listeners.get(task, ()) if listener.is_active]
+            if listeners:
+                self._listeners[task] = listeners
+            else:
+                self._listeners.pop(task, None)
+                del ids[task]
+
+    def _fail(self, ids: Iterable[str], error: QuorateError) -> None:
+        for task in list(ids):
+            self._notify(task, error)
+
+    def _notify(self, task: str, ended: WaitOutcome) -> None:
+        for listener in self._listeners.pop(task, ()):
+            listener(ended)

@@ -1,0 +1,128 @@
+"""What a peer says of a handler it serves, so that every other peer can judge a task that names it.
+
+Law: plain bounded data, the same for everybody who reads it; a signature that does not fit into the bounds is left out,
+and then nothing is refused for it. A peer that runs an attempt looks at the function itself again.
+"""
+
+import inspect
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any
+
+import msgspec
+
+from quorate.scheduling.model.breaker import BreakerRule
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
+from quorate.scheduling.model.task import Retry
+from quorate.scheduling.model.types import Ms, Priority
+
+PARAMETERS_MAX = 64
+NAME_MAX = 128
+
+ParameterName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
+ParameterNames = Annotated[tuple[ParameterName, ...], msgspec.Meta(max_length=PARAMETERS_MAX)]
+
+
+class Signature(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The parameters of a handler."""
+
+    positional: ParameterNames = ()
+    """Those that a position fills, in order."""
+    named: ParameterNames = ()
+    """Those that a keyword fills."""
+    required: ParameterNames = ()
+    """Those without a default."""
+    var_positional: bool = False
+    """`*args`"""
+    var_keyword: bool = False
+    """`**kwargs`"""
+
+
+class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """A handler, as its author declared it. None: left open."""
+
+    name: Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
+    signature: Signature | None = None
+    retry: Retry | None = None
+    timeout_ms: Ms | None = None
+    queue: Annotated[str, msgspec.Meta(max_length=NAME_MAX)] | None = None
+    priority: Priority | None = None
+    isolation: Annotated[str, msgspec.Meta(max_length=16)] = "thread"
+    breaker: BreakerRule | None = None
+    idempotent: bool = False
+    islands: IslandRule = EMPTY_ISLAND_RULE
+
+
+def declare(handler: Handler) -> Declaration:
+    """What is told of `handler`."""
+    timeout_s = handler.timeout_s
+    return Declaration(
+        name=handler.name,
+        signature=_convert_signature(handler.signature),
+        retry=handler.retry,
+        timeout_ms=None if timeout_s is None else round(timeout_s * 1000),
+        queue=handler.queue,
+        priority=handler.priority,
+        isolation=handler.isolation,
+        breaker=handler.breaker,
+        idempotent=handler.idempotent,
+        islands=handler.islands,
+    )
+
+
+def _convert_signature(signature: inspect.Signature) -> Signature | None:
+    parameters = list(signature.parameters.values())
+    if len(parameters) > PARAMETERS_MAX or any(len(parameter.name) > NAME_MAX for parameter in parameters):
+        return None
+    by_position = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    by_name = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+    several = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+    return Signature(
+        positional=tuple(one.name for one in parameters if one.kind in by_position),
+        named=tuple(one.name for one in parameters if one.kind in by_name),
+        required=tuple(
+            one.name for one in parameters if one.default is inspect.Parameter.empty and one.kind not in several
+        ),
+        var_positional=any(one.kind is inspect.Parameter.VAR_POSITIONAL for one in parameters),
+        var_keyword=any(one.kind is inspect.Parameter.VAR_KEYWORD for one in parameters),
+    )
+
+
+class ArgumentMismatch(msgspec.Struct, frozen=True):
+    """`argument`: the parameter's name, or "" for positions."""
+
+    argument: str
+    problem: str
+
+
+def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any]) -> ArgumentMismatch | None:
+    """What is wrong with `args` for that signature; None: they fit."""
+    if isinstance(args, Mapping):
+        return _find_keyword_mismatch(signature, args)
+    given = len(args)
+    if given > len(signature.positional) and not signature.var_positional:
+        return ArgumentMismatch("", f"got {given} positions, expected at most {len(signature.positional)}")
+    filled = signature.positional[:given]
+    missing = [name for name in signature.required if name not in filled]
+    return ArgumentMismatch(missing[0], _describe_missing(signature, missing)) if missing else None
+
+
+def _find_keyword_mismatch(signature: Signature, args: Mapping[str, Any]) -> ArgumentMismatch | None:
+    missing = [name for name in signature.required if name not in args or name not in signature.named]
+    if missing:
+        return ArgumentMismatch(missing[0], _describe_missing(signature, missing))
+    unknown = [name for name in args if name not in signature.named]
+    if unknown and not signature.var_keyword:
+        return ArgumentMismatch(unknown[0], f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}")
+    return None
+
+
+def _describe_missing(signature: Signature, missing: list[str]) -> str:
+    return f"missing {', '.join(map(repr, missing[:8]))}; expected {_describe_parameters(signature)}"
+
+
+def _describe_parameters(signature: Signature) -> str:
+    names = dict.fromkeys((*signature.positional, *signature.named))
+    told = [name if name in signature.required else f"{name} (may be left out)" for name in names]
+    more = ["any further name"] if signature.var_keyword else []
+    return ", ".join(told[:16] + more) or "no arguments"

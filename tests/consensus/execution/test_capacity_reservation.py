@@ -1,0 +1,144 @@
+"""A task that needs nearly all of a peer is not passed over for ever by small ones that fit into every gap."""
+
+from random import Random
+
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.fsm.queries.reservations import MAX_STARVED_CLASSES, STARVATION_MS
+from quorate.consensus.protocol.commands import Claim, Finish, OpenSession, PeerDescriptor, SetResult
+from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.scheduling.model.task import NewTask, TaskId
+from tests.consensus.execution.support import make_planner
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
+
+PATIENCE_MS = 50
+STEP_MS = 100
+LONGEST_STEPS = 30
+CPU = 4_000
+BIG = 1
+
+
+def big(number: int = BIG, cpu: int = CPU, **more: object) -> NewTask:
+    return new(number, terms=TaskOptions(requires={"cpu": cpu}, **more))  # type: ignore[arg-type]  # fields of `Terms`
+
+
+class Cluster:
+    """Planners over one log. Every attempt runs for as many steps as it is said to."""
+
+    def __init__(self, *peers: str, cpu: int = CPU) -> None:
+        self.log = LogHarness()
+        self.planners = {peer: make_planner(peer, PATIENCE_MS / 1_000) for peer in peers}
+        self.ends: dict[TaskId, int] = {}
+        self.now = 0
+        for peer in peers:
+            info = PeerDescriptor("", 10, ("h",), resources={"cpu": cpu})
+            self.log.done(OpenSession(peer, 1, TTL_MS * 1_000, info), peer)
+
+    def step(self, chance: Random) -> list[TaskId]:
+        """What ends now ends, every peer claims what it would, time passes. The tasks that were granted."""
+        log, granted = self.log, []
+        for ended in [one for one, at in self.ends.items() if at <= self.now]:
+            del self.ends[ended]
+            log.done(Finish(ended, log.machine.tasks[ended].fence, (SetResult(b"1"),)))
+        for peer, planner in self.planners.items():
+            free = 10 - len(log.machine.running_on(peer))
+            for task in planner.choose(log.machine, (), free, log.elapsed / 1_000):
+                planner.on_claim_sent(task.id)
+                (fence,) = log.done(Claim(peer, 1, ((task.id, task.attempt),)), peer)
+                planner.on_claim_resolved(task.id)
+                if fence:
+                    granted.append(task.id)
+                    self.ends[task.id] = self.now + chance.randint(1, LONGEST_STEPS)
+        self.now += 1
+        log.wait(STEP_MS)
+        return granted
+
+
+@settings(max_examples=20, deadline=None, phases=(Phase.explicit, Phase.generate))
+@given(seed=st.integers(0, 1 << 32), peers=st.integers(1, 3))
+def test_once_it_has_waited_its_time_it_runs_when_what_runs_on_one_peer_has_ended(seed: int, peers: int) -> None:
+    chance = Random(seed)
+    cluster = Cluster(*"abc"[:peers])
+    last = 1
+    began: int | None = None
+    cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in range(2, 14)])
+    last = 13
+    cluster.step(chance)
+    cluster.log.submit(big())
+    bound = STARVATION_MS // STEP_MS + LONGEST_STEPS + 5
+    for step in range(bound):
+        more = range(last + 1, last + 1 + max(0, 20 - cluster.log.machine.ready_count))
+        last += len(more)
+        if more:
+            cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in more])
+        if id_of(BIG) in cluster.step(chance):
+            began = step
+            break
+    assert began is not None, f"after {bound * STEP_MS / 1_000} s it is still passed over"
+
+
+def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
+    """One small task runs on each peer, and the large one has been passed over for its time."""
+    cluster = Cluster(*peers)
+    for number, peer in enumerate(peers, 100):
+        where = (Constraint("peer", "=", (peer,)),)
+        cluster.log.submit(new(number, terms=TaskOptions(requires={"cpu": 1_000}, where=where)))
+        cluster.log.claim(number, peer)
+    cluster.log.submit(big(**more))
+    cluster.log.wait(STARVATION_MS)
+    return cluster
+
+
+def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
+    """Submits them, and says which of them are chosen by anybody within a second."""
+    log = cluster.log
+    log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 500}), **more) for n in numbers])
+    chosen = set()
+    for peer in cluster.planners:
+        planner = make_planner(peer, 0.0)
+        chosen |= {task.id for task in planner.choose(log.machine, (), 10, 0.0)}
+    return sorted(chosen)
+
+
+def test_until_its_time_has_passed_and_if_it_runs_elsewhere_nobody_keeps_anything_for_it() -> None:
+    cluster = Cluster("a")
+    cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
+    cluster.log.claim(100)
+    cluster.log.submit(big())
+    cluster.log.wait(STARVATION_MS - 1_000)
+    assert submit_small(cluster, 2) == [id_of(2)]
+    cluster.log.wait(2_000)
+    assert submit_small(cluster, 3) == []
+    info = PeerDescriptor("", 10, ("h",), resources={"cpu": CPU})
+    cluster.log.done(OpenSession("b", 1, TTL_MS, info), "b")
+    assert submit_small(cluster, 4) == [id_of(2), id_of(3), id_of(4)], "b has room for it, so a keeps nothing"
+
+
+def test_one_peer_keeps_room_the_others_go_on_and_all_agree_which() -> None:
+    cluster = cluster_with_starved_task("a", "b", "c")
+    keeper = cluster.log.machine.reserving_peer(cluster.log.task(BIG))
+    submit_small(cluster, *range(2, 14))
+    for peer in "abc":
+        chosen = make_planner(peer, 0.0).choose(cluster.log.machine, (), 10, 0.0)
+        assert bool(chosen) is (peer != keeper)
+
+
+def test_what_stands_before_it_or_requires_nothing_that_it_lacks_goes_on() -> None:
+    cluster = cluster_with_starved_task("a")
+    assert submit_small(cluster, 2, priority=5) == [id_of(2)]
+    cluster.log.submit(new(3))
+    assert [task.id for task in make_planner("a", 0.0).choose(cluster.log.machine, (), 10, 0.0)] == [
+        id_of(2),
+        id_of(3),
+    ]
+
+
+def test_many_large_tasks_of_many_sizes_hide_nothing_that_requires_nothing() -> None:
+    cluster = Cluster("a")
+    cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
+    cluster.log.claim(100)
+    cluster.log.submit(*[big(number, CPU - number) for number in range(1, 5 * MAX_STARVED_CLASSES)])
+    cluster.log.wait(STARVATION_MS)
+    cluster.log.submit(new(200))
+    assert [task.id for task in make_planner("a", 0.0).choose(cluster.log.machine, (), 1, 0.0)] == [id_of(200)]

@@ -1,0 +1,94 @@
+"""Locks beside a naive model: lists, gone through from the beginning each time."""
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.protocol.commands import CloseClientSession, Done, Refused
+from tests.consensus.fsm.coordination.helpers import acquire_command, begin, held, release, waiting
+from tests.consensus.fsm.harness import LogHarness, check_invariants
+
+SESSIONS, NAMES = "abcd", "xyz"
+
+
+class Model:
+    def __init__(self) -> None:
+        self.held: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
+        """(session, whether it only reads)."""
+        self.waiters: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
+
+    def take(self, session: str, name: str, reads: bool) -> str:
+        """What is said of it; "": nothing."""
+        for holder, holder_reads in self.held[name]:
+            if holder == session:
+                return "cannot_upgrade" if holder_reads and not reads else ""
+        if any(waiter == session for waiter, _ in self.waiters[name]):
+            return "already_asked"
+        if not self._is_free(name, reads) and self._leads_to(session, name, []):
+            return "deadlock"
+        self.waiters[name].append((session, reads))
+        self._grant()
+        return ""
+
+    def drop(self, session: str, name: str) -> None:
+        self.held[name] = [one for one in self.held[name] if one[0] != session]
+        self._grant()
+
+    def end(self, session: str) -> None:
+        for name in NAMES:
+            self.held[name] = [one for one in self.held[name] if one[0] != session]
+            self.waiters[name] = [one for one in self.waiters[name] if one[0] != session]
+        self._grant()
+
+    def _is_free(self, name: str, reads: bool) -> bool:
+        return not self.waiters[name] and (
+            not self.held[name] or (reads and all(other for _, other in self.held[name]))
+        )
+
+    def _leads_to(self, session: str, name: str, seen: list[str]) -> bool:
+        """Whether somebody who holds `name` waits, however indirectly, for `session`."""
+        holders = [holder for holder, _ in self.held[name]]
+        further = [other for other in NAMES if any(waiter in holders for waiter, _ in self.waiters[other])]
+        return session in holders or any(
+            self._leads_to(session, other, [*seen, name]) for other in further if other not in seen
+        )
+
+    def _grant(self) -> None:
+        for name in NAMES:
+            while self.waiters[name]:
+                session, reads = self.waiters[name][0]
+                if self.held[name] and not (reads and all(other for _, other in self.held[name])):
+                    break
+                self.held[name].append((session, reads))
+                del self.waiters[name][0]
+
+
+sessions, names = st.sampled_from(SESSIONS), st.sampled_from(NAMES)
+steps = st.one_of(
+    st.tuples(st.just("take"), sessions, names, st.booleans()),
+    st.tuples(st.just("take"), sessions, names, st.booleans()),
+    st.tuples(st.just("drop"), sessions, names, st.just(False)),
+    st.tuples(st.just("end"), sessions, names, st.just(False)),
+)
+
+
+@settings(max_examples=150)
+@given(st.lists(steps, max_size=40))
+def test_locks_do_what_lists_do(story: list[tuple[str, str, str, bool]]) -> None:
+    log, model = LogHarness(), Model()
+    begin(log, *SESSIONS)
+    for number, (what, session, name, reads) in enumerate(story):
+        if what == "take":
+            outcome = log.do(acquire_command(session, name, key=str(number), share=int(reads)))
+            said = outcome.reason if isinstance(outcome, Refused) else ""
+            assert said == model.take(session, name, reads)
+        elif what == "end":
+            assert isinstance(log.do(CloseClientSession(session)), Done)
+            begin(log, session)
+            model.end(session)
+        elif session in held(log, name):
+            release(log, session, name)
+            model.drop(session, name)
+        for each in NAMES:
+            assert sorted(held(log, each)) == sorted(holder for holder, _ in model.held[each])
+            assert waiting(log, each) == [waiter for waiter, _ in model.waiters[each]]
+    check_invariants(log.machine)

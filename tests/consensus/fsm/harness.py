@@ -1,0 +1,246 @@
+"""A log with one machine at its end, for tests: commands in, outcomes out, and what must hold after every entry."""
+
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+
+from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
+from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.store.tables import AnyTable, Tables
+from quorate.consensus.protocol.commands import (
+    Applied,
+    Cancel,
+    Claim,
+    Command,
+    Done,
+    Finish,
+    LogEntry,
+    Op,
+    OpenSession,
+    PeerDescriptor,
+    Refused,
+    SetError,
+    SetResult,
+    Submit,
+)
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.consensus.protocol.levels import NEWEST, canonical
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import NewTask, Task, TaskError, TaskId
+
+encode = msgspec.msgpack.encode
+
+START_MS = 1_700_000_000_000
+TTL_MS = 5_000
+
+
+def id_of(number: int) -> TaskId:
+    """A task id for a small number."""
+    return ulid.make(START_MS, number)
+
+
+def new(number: int, **more: Any) -> NewTask:
+    """A plain submission: `new(3, after=(1, 2))`."""
+    after = tuple(id_of(one) for one in more.pop("after", ()))
+    return NewTask(id_of(number), more.pop("handler", "h"), more.pop("args", b"{}"), after=after, **more)
+
+
+class LogHarness:
+    """Every `apply` is one entry, a millisecond after the last. `level`: of the cluster; by default all peers have this
+    version of Quorate, and know it."""
+
+    def __init__(self, level: int = NEWEST) -> None:
+        self.machine = StateMachine()
+        self.machine._store.counters.touch("")
+        self.machine._store.now.level = level
+        self.elapsed = 0
+        self.wall_ms = START_MS
+        self.entries: list[bytes] = []
+        self.changes: list[ApplyResult] = []
+        self.numbers: dict[tuple[str, int], int] = {}
+
+    def op(self, command: Command, peer: str = "client", incarnation: int = 1) -> msgspec.Raw:
+        """Encoded, under the client's next number; every earlier one counts as answered."""
+        number = self.numbers[peer, incarnation] = self.numbers.get((peer, incarnation), 0) + 1
+        return msgspec.Raw(encode(Op(peer, incarnation, number, number, encode(command))))
+
+    def entry(self, ops: list[msgspec.Raw], fresh: bool = False) -> ApplyResult:
+        self.elapsed += 1
+        self.wall_ms += 1
+        return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, fresh, ops)))
+
+    def raw(self, entry: bytes) -> ApplyResult:
+        self.entries.append(entry)
+        change = self.machine.apply(len(self.entries), 1, entry)
+        self.changes.append(change)
+        return change
+
+    def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
+        """One command in an entry of its own."""
+        change = self.entry([self.op(command, peer, incarnation)])
+        return change.results[0][3]
+
+    def done(self, command: Command, peer: str = "client", incarnation: int = 1) -> list[str]:
+        """The value of a command that must be done."""
+        outcome = self.do(command, peer, incarnation)
+        assert isinstance(outcome, Done), outcome
+        return outcome.value
+
+    def rejected(self, command: Command, reason: str, field: str = "") -> Refused:
+        """A command that must be refused, and so change nothing."""
+        before = content(self.machine)
+        outcome = self.do(command)
+        assert isinstance(outcome, Refused), outcome
+        assert (outcome.reason, outcome.field) == (reason, field), outcome
+        assert content(self.machine) == before
+        assert not self.changes[-1].events
+        return outcome
+
+    def wait(self, ms: int) -> ApplyResult:
+        """Time passes, on both clocks; then an empty entry."""
+        self.elapsed += ms
+        self.wall_ms += ms
+        return self.entry([])
+
+    # --- the usual commands ---------------------------------------------------------------------------------------
+    def open(self, peer: str = "a", incarnation: int = 1, slots: int = 10) -> None:
+        info = PeerDescriptor("", slots, ("h",))
+        self.done(OpenSession(peer, incarnation, TTL_MS, info), peer, incarnation)
+
+    def submit(self, *tasks: NewTask) -> list[str]:
+        return self.done(Submit(tasks, self.machine.index))
+
+    def task(self, number: int) -> Task:
+        return self.machine.tasks[id_of(number)]
+
+    def claim(self, number: int, peer: str = "a", incarnation: int = 1) -> int:
+        """The fence of a granted attempt."""
+        wanted = ((id_of(number), self.task(number).attempt),)
+        (fence,) = self.done(Claim(peer, incarnation, wanted), peer, incarnation)
+        assert fence, f"task {number} was not granted: {self.task(number)}"
+        return int(fence)
+
+    def succeed(self, number: int, result: bytes = b"1") -> None:
+        self.done(Finish(id_of(number), self.task(number).fence, (SetResult(result),)))
+
+    def fail(self, number: int, retry_ms: int | None = None) -> None:
+        ending = SetError(TaskError("Broken", "it broke"), retry_ms)
+        self.done(Finish(id_of(number), self.task(number).fence, (ending,)))
+
+    def run(self, number: int) -> None:
+        """Claim and succeed."""
+        self.claim(number)
+        self.succeed(number)
+
+    def cancel(self, number: int) -> None:
+        self.done(Cancel(id_of(number), "enough"))
+
+    def state(self, number: int) -> str:
+        task = self.machine.tasks.get(id_of(number))
+        return str(task.state if task is not None else self.machine.tombstones[id_of(number)].state)
+
+    def tasks_of(self, kind: str) -> list[TaskId]:
+        """Of the last entry's events of that kind."""
+        return [event.task for event in self.changes[-1].events if isinstance(event, TaskEvent) and event.kind == kind]
+
+    def kinds(self) -> list[str]:
+        """Of the last entry's events."""
+        return [event.kind for event in self.changes[-1].events]
+
+
+def content(machine: StateMachine) -> Any:
+    """The state without what every entry moves on: index, times, and what clients were told."""
+    tables = dict(msgspec.msgpack.decode(machine.dump()))
+    counters = tables.pop("counters")[0][4:]
+    return counters, {name: rows for name, rows in tables.items() if name not in ("clients", "told")}
+
+
+def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:
+    """Through a snapshot."""
+    restore = SnapshotRestore()
+    walk = machine.begin_snapshot()
+    while (chunk := walk.chunk(limit_bytes)) is not None:
+        restore.feed(chunk)
+    return restore.finish()
+
+
+def queued_tombstones(machine: StateMachine, line: str) -> list[TaskId]:
+    """Stubs that still stand in a line: not those that live again, nor those past their time that something keeps."""
+    now = machine.elapsed if line == "tombstone_expiry" else 0
+    places = [(machine.tombstones.get(place[-2]), place[-1]) for place in getattr(machine._store, line)]
+    return [stub.id for stub, end_seq in places if stub and stub.end_seq == end_seq and stub.until_elapsed > now]
+
+
+def dump_lock_index(machine: StateMachine) -> Any:
+    """Who stands where, and what is due."""
+    lines = machine._store.lock_index
+    return {
+        name: dict(value) if isinstance(value, dict) else list(value)
+        for name, value in vars(lines).items()
+        if name != "queues"
+    } | {address: (line.held, line.taken, list(line.waiting or ())) for address, line in lines.queues.items()}
+
+
+def dump_index(index: object) -> dict[str, Any]:
+    """What is derived, for comparing."""
+    return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in vars(index).items()}
+
+
+def dump_expiry_queues(machine: StateMachine) -> Any:
+    """What is remembered by a key, and rate limiters."""
+    return list(machine._store.idempotency_expiry), list(machine._store.limiter_expiry)
+
+
+def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
+    """What the law of `tables.py` says, reckoned anew."""
+    return int.from_bytes(blake2b(canonical(record), digest_size=16, person=table.name.encode()).digest(), "big")
+
+
+def hash_of_all(tables: Tables) -> bytes:
+    total = sum([hash_of(table, record) for table in tables.all() for record in table.records.values()])
+    return (total % (1 << 128)).to_bytes(16, "big")
+
+
+def check_invariants(machine: StateMachine) -> None:
+    """What must hold after every entry: stored hash, derived tables, sums."""
+    store = machine._store
+    assert machine.state_hash == hash_of_all(store), "a record changed without touch"
+    rebuilt = copy_of(machine)
+    assert rebuilt.dump() == machine.dump()
+    again = rebuilt._store
+    assert again.by_seq.keys() == store.by_seq.keys()
+    for lines in ("due", "releasable"):
+        assert list(getattr(again.schedule_index, lines)) == list(getattr(store.schedule_index, lines)), lines
+    assert again.schedule_index.live == store.schedule_index.live
+    for derived in ("keys", "dependants", "counts", "namespace_counts", "live_bytes"):
+        assert getattr(again, derived) == getattr(store, derived), derived
+    mine, theirs = dump_index(store.value_index), dump_index(again.value_index)
+    for values in ("size", "by_lease", "expiring", "orphans"):
+        assert theirs[values] == mine[values], values
+    assert again.checkpoint_index.size == store.checkpoint_index.size
+    assert list(again.checkpoint_index.ended) == list(store.checkpoint_index.ended)
+    assert list(again.breaker_index.timers) == list(store.breaker_index.timers)
+    assert again.breaker_index.tripped == store.breaker_index.tripped
+    assert dump_expiry_queues(rebuilt) == dump_expiry_queues(machine)
+    assert dump_lock_index(rebuilt) == dump_lock_index(machine)
+    assert dump_index(again.barrier_index) == dump_index(store.barrier_index)
+    assert dump_index(again.vote_index) == dump_index(store.vote_index)
+    assert dump_index(again.conflict_index) == dump_index(store.conflict_index)
+    assert again.recovering == store.recovering
+    for line in ("tombstone_expiry", "notify_queue"):
+        assert queued_tombstones(rebuilt, line) == queued_tombstones(machine, line), line
+    assert {peer: set(held) for peer, held in again.running.items()} == {
+        peer: set(held) for peer, held in store.running.items()
+    }
+    for timers in ("attempts", "retries", "starts", "deadlines", "totals"):
+        assert list(getattr(again.timers, timers)) == list(getattr(store.timers, timers)), timers
+    first = machine._housekeeper._earliest_due(machine._housekeeper._tracked)
+    assert first is None or store.timers.quiet_until <= first, "due, and not looked for"
+    handlers = sorted({task.current_handler for task in machine.tasks.values()})
+    heads = [one.ready_head(handlers, 1 << 20) for one in (machine, rebuilt)]
+    assert [task.id for task in heads[0]] == [task.id for task in heads[1]]
+    assert len(heads[0]) == machine.ready_count
+    assert again.throttle_index.dump() == store.throttle_index.dump()
+    for session in machine.sessions.values():
+        assert session.running == len(machine.running_on(session.peer)) <= 999

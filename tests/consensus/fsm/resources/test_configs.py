@@ -1,0 +1,67 @@
+"""Named configurations in the state: a change holds for whatever is submitted after it."""
+
+import msgspec
+
+from quorate.consensus.protocol.commands import DeleteConfig, PutConfig, Submit, SubmitGroup
+from quorate.scheduling.model.configs import CONFIGS_MAX, TaskConfig
+from quorate.scheduling.model.group import NewGroup
+from quorate.scheduling.model.task import NewTask, TaskOptions
+from tests.consensus.fsm.harness import LogHarness, check_invariants, new
+from tests.consensus.fsm.tasks.group_helpers import gid, member
+
+
+def named(number: int, reference: str) -> NewTask:
+    return msgspec.structs.replace(new(number), options=TaskOptions(config=reference))
+
+
+def put(log: LogHarness, name: str, **says: object) -> int:
+    (version,) = log.done(PutConfig(name, TaskConfig(**says)))  # type: ignore[arg-type]  # fields by name
+    return int(version)
+
+
+def test_what_was_made_with_an_older_version_is_refused() -> None:
+    log = LogHarness()
+    first = put(log, "c", retries=1)
+    log.submit(named(1, f"c@{first}"))
+    second = put(log, "c", retries=2)
+    assert second > first
+    log.rejected(Submit((named(2, f"c@{first}"),)), "stale_config", "config")
+    log.submit(named(2, f"c@{second}"))
+    check_invariants(log.machine)
+
+
+def test_the_same_again_is_the_same_version() -> None:
+    log = LogHarness()
+    assert put(log, "c", retries=1) == put(log, "c", retries=1)
+
+
+def test_a_deleted_name_that_is_used_again_goes_on_rising() -> None:
+    log = LogHarness()
+    first = put(log, "c")
+    log.done(DeleteConfig("c"))
+    log.rejected(DeleteConfig("c"), "not_found")
+    log.rejected(Submit((named(1, f"c@{first}"),)), "unknown_config", "config")
+    assert put(log, "c") > first
+
+
+def test_an_inactive_configuration_is_refused_for_tasks_and_groups() -> None:
+    log = LogHarness()
+    version = put(log, "c", active=False)
+    log.rejected(Submit((named(1, f"c@{version}"),)), "inactive_config", "config")
+    group = NewGroup(gid(), "parallel", config=f"c@{version}")
+    log.rejected(SubmitGroup(group, (member(1),)), "inactive_config", "config")
+
+
+def test_a_change_that_expects_another_version_is_refused() -> None:
+    log = LogHarness()
+    version = put(log, "c")
+    log.rejected(PutConfig("c", TaskConfig(retries=1), expect=0), "version_mismatch", "expect")
+    log.done(PutConfig("c", TaskConfig(retries=1), expect=version))
+
+
+def test_there_are_only_so_many() -> None:
+    log = LogHarness()
+    for n in range(CONFIGS_MAX):
+        put(log, f"c{n}")
+    log.rejected(PutConfig("one.more", TaskConfig()), "too_many_configurations", "name")
+    log.rejected(PutConfig("", TaskConfig()), "malformed", "name")

@@ -1,0 +1,229 @@
+"""Kept values beside a naive model: a dictionary, and a version that only rises."""
+
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.protocol.commands import (
+    ChangeValue,
+    CloseClientSession,
+    Done,
+    Finish,
+    Limits,
+    OpenClientSession,
+    SetLimits,
+    SetResult,
+)
+from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
+from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, new
+
+LIMITS = Limits(value_bytes=8, value_keys=3, values_bytes=40)
+
+Change = PutValue | DeleteValue
+
+
+class Model:
+    """As simple as can be: copies everything, counts everything anew."""
+
+    def __init__(self) -> None:
+        self.values: dict[tuple[str, str], tuple[bytes, int]] = {}
+        self.version = 0
+
+    def change(self, wanted: list[Change]) -> bool:
+        """Whether all were made; if not, none was."""
+        before, version = dict(self.values), self.version
+        for one in wanted:
+            key = one.namespace, one.key
+            if one.expect is not None and one.expect != before.get(key, (b"", 0))[1]:
+                break
+            if isinstance(one, DeleteValue):
+                self.values.pop(key, None)
+                continue
+            if len(one.value) > LIMITS.value_bytes:
+                break
+            self.version += 1
+            self.values[key] = one.value, self.version
+        else:
+            if self._fits(before):
+                return True
+        self.values, self.version = before, version
+        return False
+
+    def _fits(self, before: dict[tuple[str, str], tuple[bytes, int]]) -> bool:
+        """What is not more than before is never too much."""
+        for namespace in {namespace for namespace, _ in self.values}:
+            count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
+            if count > max(LIMITS.value_keys, old):
+                return False
+        return self._size(self.values) <= max(LIMITS.values_bytes, self._size(before))
+
+    @staticmethod
+    def _size(values: dict[tuple[str, str], tuple[bytes, int]]) -> int:
+        return sum(len(key) + len(value) + 1 for (_, key), (value, _) in values.items())
+
+
+names = st.sampled_from(["default", "shop"])
+keys = st.sampled_from(["a", "aa", "ab", "b", "c"])
+expects = st.one_of(st.none(), st.integers(0, 6))
+puts = st.builds(PutValue, names, keys, st.integers(0, 10**9).map(lambda n: b"%d" % n), expects)
+deletes = st.builds(DeleteValue, names, keys, expects)
+changes = st.lists(st.one_of(puts, puts, deletes), min_size=1, max_size=4)
+
+
+def stored(log: LogHarness) -> dict[tuple[str, str], tuple[bytes, int]]:
+    records = [value for name in ("default", "shop") for value in log.machine.kv.values(name, "", "", 100)]
+    return {(value.namespace, value.key): (value.value, value.version) for value in records}
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.lists(changes, max_size=12))
+def test_values_are_a_dictionary_whose_every_change_has_a_new_version(rounds: list[list[Change]]) -> None:
+    log, model = LogHarness(), Model()
+    log.done(SetLimits(LIMITS))
+    log.open()
+    for number, wanted in enumerate(rounds, start=1):
+        if len(wanted) == 1:
+            made = isinstance(log.do(ChangeValue(wanted[0], "ann")), Done)
+        else:
+            log.submit(new(number))
+            made = log.done(Finish(id_of(number), log.claim(number), (*wanted, SetResult(b"1")))) == []
+        assert made == model.change(wanted), wanted
+        assert stored(log) == model.values
+    assert log.machine.kv.value_count == len(model.values)
+    assert log.machine.kv.value_bytes == Model._size(model.values)
+    check_invariants(log.machine)
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.sets(st.text("ab.", min_size=1, max_size=3)), st.text("ab.", max_size=2), st.text("ab.", max_size=2))
+def test_a_list_is_the_sorted_keys_with_the_prefix_behind_the_cursor(found: set[str], prefix: str, after: str) -> None:
+    log = LogHarness()
+    for key in found:
+        log.done(ChangeValue(PutValue("default", key, b"1")))
+    told = [value.key for value in log.machine.kv.values("default", prefix, after, 2)]
+    assert told == sorted(key for key in found if key.startswith(prefix) and key > after)[:2]
+
+
+def test_a_version_names_one_content_for_ever_deleted_and_written_again_included() -> None:
+    log = LogHarness()
+    (first,) = log.done(ChangeValue(PutValue("default", "k", b"1")))
+    log.done(ChangeValue(DeleteValue("default", "k")))
+    (second,) = log.done(ChangeValue(PutValue("default", "k", b"1", 0)))
+    assert int(second) > int(first)
+    log.rejected(ChangeValue(PutValue("default", "k", b"2", int(first))), "version_mismatch", "expect")
+
+
+def test_a_value_says_who_wrote_it() -> None:
+    log = LogHarness()
+    log.done(ChangeValue(PutValue("default", "outside", b"1"), "ann"))
+    log.open()
+    log.submit(new(1, principal="bob"))
+    log.done(Finish(id_of(1), log.claim(1), (PutValue("default", "inside", b"2"), SetResult(b"1"))))
+    told = {value.key: (value.task, value.principal) for value in log.machine.kv.values("default", "", "", 9)}
+    assert told == {"outside": ("", "ann"), "inside": (id_of(1), "bob")}
+
+
+def test_values_survive_snapshots_with_their_order_and_sums() -> None:
+    log = LogHarness()
+    for key in "cab":
+        log.done(ChangeValue(PutValue("default", key, b'"x"')))
+    copy = copy_of(log.machine)
+    assert content(copy) == content(log.machine)
+    assert [value.key for value in copy.kv.values("default", "", "", 9)] == ["a", "b", "c"]
+
+
+def test_who_is_over_a_lowered_limit_may_still_delete_and_shrink() -> None:
+    log = LogHarness()
+    for key in "abc":
+        log.done(ChangeValue(PutValue("default", key, b'"12345"')))
+    log.done(SetLimits(Limits(value_keys=1, values_bytes=10)))
+    log.rejected(ChangeValue(PutValue("default", "d", b"1")), "too_many_values", "key")
+    log.done(ChangeValue(PutValue("default", "a", b"1")))
+    log.done(ChangeValue(DeleteValue("default", "b")))
+
+
+def test_a_limit_is_told_with_what_is_there_and_what_may_be() -> None:
+    log = LogHarness()
+    log.done(SetLimits(LIMITS))
+    refused: Any = log.rejected(ChangeValue(PutValue("default", "k", b'"123456789"')), "value_too_large", "value")
+    assert "11 bytes, at most 8" in refused.detail
+
+
+@pytest.fixture
+def log() -> LogHarness:
+    return LogHarness()
+
+
+def test_a_counter_counts_whoever_counts(log: LogHarness) -> None:
+    add = IncrementValue("default", "visits", 3)
+    assert log.done(ChangeValue(add)) == ["1", "3"]
+    assert log.done(ChangeValue(IncrementValue("default", "visits", -5))) == ["2", "-2"]
+    log.done(ChangeValue(PutValue("default", "visits", b'"many"')))
+    log.rejected(ChangeValue(add), "not_a_number", "key")
+    log.done(ChangeValue(PutValue("default", "visits", b"%d" % COUNTER_MAX)))
+    log.rejected(ChangeValue(add), "out_of_range", "delta")
+
+
+def test_a_value_goes_when_its_time_is_over_unless_it_was_put_again(log: LogHarness) -> None:
+    log.done(ChangeValue(PutValue("default", "k", b"1", ttl_ms=1_000)))
+    log.wait(900)
+    log.done(ChangeValue(PutValue("default", "k", b"2", ttl_ms=1_000)))
+    log.wait(900)
+    check_invariants(log.machine)
+    assert stored(log)["default", "k"][0] == b"2"
+    log.wait(100)
+    assert log.kinds() == ["expired"]
+    assert not stored(log)
+
+
+def test_a_value_goes_with_its_session_and_the_session_with_its_last_value(log: LogHarness) -> None:
+    log.rejected(ChangeValue(PutValue("default", "k", b"1", session="a")), "no_session", "session")
+    log.done(OpenClientSession("a", 5_000))
+    for key in ("k", "l"):
+        log.done(ChangeValue(PutValue("default", key, b"1", session="a")))
+    log.done(ChangeValue(PutValue("default", "l", b"2")))  # nobody's now
+    check_invariants(log.machine)
+    log.wait(5_000)
+    assert list(stored(log)) == [("default", "l")]
+    assert not log.machine.coordination.sessions
+    check_invariants(log.machine)
+
+
+def test_what_is_counted_up_after_its_session_has_ended_goes_all_the_same(log: LogHarness) -> None:
+    log.done(OpenClientSession("s", 1_000))
+    log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
+    log.entry([log.op(CloseClientSession("s")), log.op(ChangeValue(IncrementValue("default", "n", 1)))])
+    assert log.machine.kv.value("default", "n") is None
+    assert not log.machine.coordination.sessions
+    check_invariants(log.machine)
+
+
+def test_a_session_on_which_only_a_value_hangs_is_not_idle(log: LogHarness) -> None:
+    log.done(OpenClientSession("s", 1_000))
+    log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
+    log.done(CloseClientSession("s", only_idle=True))
+    assert log.machine.kv.value("default", "n") is not None
+
+
+def test_a_value_goes_with_its_attempt(log: LogHarness) -> None:
+    """Also while nothing else hangs on any life."""
+    log.open()
+    log.submit(new(1))
+    fence = log.claim(1)
+    log.done(ChangeValue(PutValue("default", "n", b"1", session=f"{id_of(1)}.{fence}")))
+    log.succeed(1)
+    assert log.machine.kv.value("default", "n") is None
+    check_invariants(log.machine)
+
+
+def test_as_many_older_contents_are_kept_as_were_asked_for(log: LogHarness) -> None:
+    for number in range(5):
+        log.done(ChangeValue(PutValue("default", "k", b"%d" % number, keep_versions=3)))
+    record = log.machine.kv.value("default", "k")
+    assert record is not None
+    assert [(one.version, one.value) for one in record.previous] == [(4, b"3"), (3, b"2"), (2, b"1")]
+    check_invariants(log.machine)
+    log.done(ChangeValue(PutValue("default", "k", b"9")))
+    assert log.machine.kv.value_bytes == len("k") + 2

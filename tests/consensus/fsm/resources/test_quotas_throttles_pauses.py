@@ -1,0 +1,348 @@
+"""Quotas, throttles and pauses under random traffic: never exceeded, never in the way without need."""
+
+from collections import Counter
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import settings as of_hypothesis
+from hypothesis import strategies as st
+
+from quorate.consensus.fsm.store import throttles
+from quorate.consensus.protocol.commands import (
+    Claim,
+    Done,
+    OpenSession,
+    Pause,
+    PeerDescriptor,
+    Refused,
+    RenewSession,
+    Resume,
+    SetNamespace,
+    Submit,
+)
+from quorate.scheduling.model.options import TaskOptions, Throttle
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+
+THROTTLES = (
+    None,
+    Throttle("k", running=1),
+    Throttle("k", running=3),
+    Throttle("r", starts=2, per_ms=50),
+    Throttle("r", starts=5, per_ms=50),
+    Throttle("r", starts=1, per_ms=50),
+    Throttle("both", running=2, starts=3, per_ms=200),
+)
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.just("submit"), st.integers(0, len(THROTTLES) - 1), st.integers(-2, 2)),
+        st.tuples(st.just("submit"), st.integers(0, len(THROTTLES) - 1), st.integers(-2, 2)),
+        st.tuples(st.just("claim"), st.integers(1, 4)),
+        st.tuples(st.just("end"), st.integers(0, 5)),
+        st.tuples(st.just("back"), st.integers(0, 5)),
+        st.tuples(st.just("cancel"), st.integers(0, 20)),
+        st.tuples(st.just("wait"), st.sampled_from((1, 20, 35, 60, 300))),
+        st.tuples(st.just("restore")),
+    ),
+    max_size=60,
+)
+
+
+def opened() -> LogHarness:
+    log = LogHarness()
+    log.done(OpenSession("a", 1, 1 << 40, PeerDescriptor("", 999, ("h",))), "a")
+    return log
+
+
+class NaiveThrottles:
+    """All starts and all that runs, looked at from end to end."""
+
+    def __init__(self) -> None:
+        self.limits: dict[str, Throttle] = {}
+        self.starts: list[tuple[str, int]] = []
+
+    def may_start(self, key: str, running: int, elapsed: int) -> bool:
+        limits = self.limits[key]
+        recent = [at for name, at in self.starts if name == key and at + limits.per_ms > elapsed]
+        return (not limits.running or running < limits.running) and (not limits.starts or len(recent) < limits.starts)
+
+
+@of_hypothesis(deadline=None, max_examples=300)
+@given(STEPS)
+def test_a_throttle_is_never_exceeded_and_lets_in_whoever_there_is_room_for(steps: list[Any]) -> None:
+    """Beside a model that remembers every start. Who is refused is refused because the model says so."""
+    log, naive = opened(), NaiveThrottles()
+    number = 0
+    keys: dict[int, str] = {}
+    for step in steps:
+        running = sorted(int(task.seq) for task in log.machine.running_on("a"))
+        if step[0] == "submit":
+            number += 1
+            throttle = THROTTLES[step[1]]
+            log.submit(new(number, priority=step[2], terms=TaskOptions(throttle=throttle) if throttle else None))
+            if throttle is not None:
+                keys[number] = throttle.key
+                naive.limits[throttle.key] = throttle
+        elif step[0] == "claim":
+            claim(log, naive, keys, step[1])
+        elif step[0] in ("end", "back") and running:
+            chosen = running[step[1] % len(running)]
+            if step[0] == "end":
+                log.succeed(chosen)
+            else:
+                log.fail(chosen)
+        elif step[0] == "cancel" and id_of(step[1]) in log.machine.tasks:
+            log.cancel(step[1])
+        elif step[0] == "wait":
+            log.wait(step[1])
+        elif step[0] == "restore":
+            log.machine = copy_of(log.machine)
+    check_invariants(log.machine)
+
+
+def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: int) -> None:
+    """Every ready task is asked for, one by one, in the order of the machine's head; then all that it did not show."""
+    shown = [task.seq for task in log.machine.ready_for(log.machine.sessions["a"], limit)]
+    hidden = [task.seq for task in log.machine.tasks.values() if task.state == "ready" and task.seq not in shown]
+    for seq in [*shown, *hidden]:
+        task = log.task(seq)
+        key = keys.get(seq)
+        counts = Counter(keys.get(one.seq) for one in log.machine.running_on("a"))
+        (fence,) = log.done(Claim("a", 1, ((task.id, task.attempt),)), "a")
+        if fence and key is not None:
+            assert naive.may_start(key, counts[key], log.elapsed), "more than the throttle allows"
+            naive.starts.append((key, log.elapsed))
+        elif not fence:
+            assert key is not None
+            held_up = not naive.may_start(key, counts[key], log.elapsed)
+            assert held_up or others_go_first(log, keys, seq), "there was room"
+            assert log.machine.blocking_reason(log.task(seq)) == "throttled"
+
+
+def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
+    """Another ready task of the same key stands inside, before it: the room there is, is that one's."""
+    store = log.machine._store
+    return any(
+        task.state == "ready" and keys.get(task.seq) == keys[seq] and not store.throttle_index.is_waiting(task)
+        for task in log.machine.tasks.values()
+    )
+
+
+def test_a_throttled_task_is_let_in_by_a_timer_without_anybody_looking() -> None:
+    log = opened()
+    terms = TaskOptions(throttle=Throttle("k", starts=1, per_ms=1_000))
+    log.submit(new(1, terms=terms), new(2, terms=terms))
+    log.run(1)
+    assert log.machine.blocking_reason(log.task(2)) == "throttled"
+    by_elapsed, _ = log.machine.next_due()
+    assert by_elapsed is not None
+    assert not log.machine.due(log.elapsed + 990, log.wall_ms)
+    log.wait(1_000)
+    assert log.machine.blocking_reason(log.task(2)) == ""
+    log.run(2)
+    log.wait(2_000)
+    assert not log.machine._store.throttles.records, "a throttle that nobody names is forgotten"
+    check_invariants(log.machine)
+
+
+def test_no_span_of_time_has_more_starts_than_the_throttle_says() -> None:
+    """Two starts in 50 ms: one at 0, one at 35, and the next one not before 50."""
+    log = opened()
+    terms = TaskOptions(throttle=Throttle("k", starts=2, per_ms=50))
+    log.submit(*[new(number, terms=terms) for number in (1, 2, 3)])
+    log.claim(1)
+    began = log.elapsed
+    log.wait(33)
+    log.claim(2)
+    assert log.elapsed - began == 35
+    log.wait(12)
+    assert log.machine.blocking_reason(log.task(3)) == "throttled"
+    log.wait(began + 49 - log.elapsed)
+    log.claim(3)
+
+
+def test_throttles_have_a_limit_and_beyond_it_a_submission_is_refused_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A start may count for days after its task has ended: the throttle stays so long, and such are counted too."""
+    monkeypatch.setattr(throttles, "THROTTLES_MAX", 3)
+    log = opened()
+    week_ms = 7 * 24 * 3600 * 1000
+    for n in range(2):
+        log.submit(new(n, terms=TaskOptions(throttle=Throttle(f"k{n}", starts=1, per_ms=week_ms))))
+        log.claim(n)
+        log.succeed(n)
+    two_more = tuple(new(n, terms=TaskOptions(throttle=Throttle(f"k{n}", running=1))) for n in (2, 3))
+    log.rejected(Submit(two_more), "too_many_throttles", "throttle")
+    assert log.machine.tasks == {}
+    log.submit(two_more[0], new(4, terms=TaskOptions(throttle=Throttle("k1", running=1))))
+
+
+def test_limits_that_change_to_and_fro_let_in_no_more_than_the_highest() -> None:
+    """Two programs disagree about a throttle, 10 and 1 starts a second: what started under 10 still counts when 1 has
+    come and gone."""
+    log = opened()
+    number, starts, began = 0, 0, log.elapsed
+    for _ in range(6):
+        for limit in (10, 1):
+            terms = TaskOptions(throttle=Throttle("k", starts=limit, per_ms=1_000))
+            log.submit(*[new(number + nth, terms=terms) for nth in range(1, 12)])
+            number += 11
+            for task in log.machine.ready_for(log.machine.sessions["a"], 20):
+                starts += bool(log.done(Claim("a", 1, ((task.id, 0),)), "a")[0])
+    assert starts == 10
+    log.submit(new(999, terms=TaskOptions(throttle=Throttle("k", starts=10, per_ms=1_000))))
+    log.wait(began + 1_000 + 200 - log.elapsed)
+    assert len(log.machine.ready_for(log.machine.sessions["a"], 20)) == 10
+    log.machine = copy_of(log.machine)
+    check_invariants(log.machine)
+
+
+# --- quotas
+
+QUOTA_STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.just("submit"), st.integers(1, 4)),
+        st.tuples(st.just("submit"), st.integers(1, 4)),
+        st.tuples(st.just("claim"), st.integers(1, 9)),
+        st.tuples(st.just("end"), st.integers(0, 5)),
+        st.tuples(st.just("wait"), st.sampled_from((1, 100, 400, 2_000))),
+        st.tuples(st.just("set"), st.integers(0, 5), st.integers(0, 3), st.integers(0, 3), st.integers(0, 6)),
+        st.tuples(st.just("restore")),
+    ),
+    max_size=50,
+)
+
+
+@of_hypothesis(deadline=None)
+@given(QUOTA_STEPS)
+def test_quotas_are_never_exceeded_and_refuse_nothing_else(steps: list[Any]) -> None:
+    log = opened()
+    live_quota = running_quota = rate = burst = 0
+    tokens, filled = 0.0, 0
+    number = 0
+    for step in steps:
+        mine = [task for task in log.machine.tasks.values() if task.namespace == "t"]
+        running = [task for task in mine if task.state == "running"]
+        if step[0] == "submit":
+            tasks = [new(number + 1 + nth, namespace="t") for nth in range(step[1])]
+            number += len(tasks)
+            outcome = log.do(Submit(tuple(tasks)))
+            if rate:
+                tokens, filled = min(burst, tokens + (log.elapsed - filled) * rate / 1_000), log.elapsed
+            over_live = bool(live_quota) and len(mine) + len(tasks) > live_quota
+            never = bool(live_quota) and len(tasks) > live_quota
+            over_burst = bool(rate) and len(tasks) > burst
+            over_rate = bool(rate) and tokens + 1e-9 < len(tasks)
+            expected = (
+                "quota_burst"
+                if never
+                else "quota"
+                if over_live
+                else "quota_burst"
+                if over_burst
+                else "quota_rate"
+                if over_rate
+                else ""
+            )
+            assert (outcome.reason if isinstance(outcome, Refused) else "") == expected
+            tokens -= 0 if expected or not rate else len(tasks)
+        elif step[0] == "claim":
+            shown = log.machine.ready_for(log.machine.sessions["a"], step[1])
+            asked = log.done(Claim("a", 1, tuple((task.id, 0) for task in shown)), "a")
+            granted = len([fence for fence in asked if fence])
+            room = max(0, running_quota - len(running)) if running_quota else 1 << 30
+            ready = len(mine) - len(running)
+            assert granted == min(room, ready, step[1])
+        elif step[0] == "end" and running:
+            log.succeed(running[step[1] % len(running)].seq)
+        elif step[0] == "wait":
+            log.wait(step[1])
+            log.done(RenewSession("a", 1, 999), "a")
+        elif step[0] == "set":
+            had_rate = rate
+            if rate:
+                tokens = min(burst, tokens + (log.elapsed + 1 - filled) * rate / 1_000)
+            live_quota, running_quota, rate, burst = step[1:]
+            burst = burst or rate
+            log.done(SetNamespace("t", 1, *step[1:]))
+            tokens, filled = (min(burst, tokens) if had_rate else burst), log.elapsed
+        elif step[0] == "restore":
+            log.machine = copy_of(log.machine)
+    check_invariants(log.machine)
+
+
+def test_a_namespace_given_nothing_of_its_own_leaves_no_record() -> None:
+    """So those that were set once and are needed no more do not add up to the limit of namespaces."""
+    log = opened()
+    for settings in ({"weight": 2}, {"closed": True}, {"queues": {"q": 3}}, {"rate": 1}):
+        log.done(SetNamespace("t", **settings))
+        assert list(log.machine.namespaces) == ["t"]
+        log.done(SetNamespace("t"))
+        assert not log.machine.namespaces
+    log.done(SetNamespace("t"))
+    log.submit(new(1, namespace="t"), new(2, namespace="t"))
+    check_invariants(log.machine)
+
+
+def test_a_closed_namespace_takes_nothing_and_goes_on_with_what_it_has() -> None:
+    log = opened()
+    log.submit(new(1, namespace="t"))
+    log.done(SetNamespace("t", closed=True))
+    log.rejected(Submit((new(2, namespace="t"), new(3))), "namespace_closed", "namespace")
+    log.run(1)
+
+
+# --- pauses
+
+
+def test_what_is_paused_is_granted_nothing_and_what_runs_goes_on() -> None:
+    for kind, name in (("cluster", ""), ("namespace", "t"), ("queue", "t/q"), ("handler", "h"), ("peer", "a")):
+        log = opened()
+        log.submit(new(1, namespace="t", queue="q"), new(2, namespace="t", queue="q"), new(3, handler="g"))
+        log.claim(1)
+        log.done(Pause(kind, name, "a look"))  # type: ignore[arg-type]  # the kinds above
+        assert log.done(Claim("a", 1, ((id_of(2), 0),)), "a") == [""]
+        assert id_of(2) not in [task.id for task in log.machine.ready_for(log.machine.sessions["a"], 9)]
+        assert log.machine.blocking_reason(log.task(2)) == "paused"
+        assert isinstance(log.do(RenewSession("a", 1, 9), "a"), Done)
+        log.succeed(1)
+        log.done(Resume(kind, name))  # type: ignore[arg-type]
+        log.claim(2)
+        log.rejected(Resume(kind, name), "not_paused", "name")  # type: ignore[arg-type]
+        check_invariants(log.machine)
+
+
+def test_only_a_peer_is_drained_and_pausing_it_again_does_not_end_that() -> None:
+    log = opened()
+    log.rejected(Pause("queue", "t/q", drain_ms=5), "malformed", "kind")
+    assert not log.machine.pauses
+    log.done(Pause("peer", "a", "disk", drain_ms=5))
+
+    def empty_by() -> int | None:
+        return log.machine.pauses["peer", "a"].drain_deadline
+
+    before = empty_by()
+    assert before is not None
+    log.done(Pause("peer", "a", "a new one"))
+    assert log.machine.pauses["peer", "a"].reason == "a new one"
+    assert empty_by() == before
+    log.done(Resume("peer", "a"))
+    log.done(Pause("peer", "a"))
+    assert empty_by() is None
+    check_invariants(log.machine)
+
+
+def test_what_every_peer_that_could_take_it_is_paused_for_is_paused() -> None:
+    """Peers are paused one by one: the last one that has the handler makes the difference, and its return."""
+    log = opened()
+    log.done(OpenSession("b", 1, 1 << 40, PeerDescriptor("", 9, ("h",))), "b")
+    log.done(OpenSession("c", 1, 1 << 40, PeerDescriptor("", 9, ("g",))), "c")
+    log.submit(new(1), new(2, handler="nobody.has"))
+    log.done(Pause("peer", "a", "disk"))
+    assert (log.machine.blocking_reason(log.task(1)), log.machine.explain(log.task(1)).pauses) == ("", ())
+    log.done(Pause("peer", "b"))
+    assert log.machine.blocking_reason(log.task(1)) == "paused"
+    assert [one.name for one in log.machine.explain(log.task(1)).pauses] == ["a", "b"]
+    assert log.machine.blocking_reason(log.task(2)) == "no_suitable_peer", "no pause is at fault"
+    assert log.machine.count_by_blocking_reason() == {"no_suitable_peer": 1, "paused": 1}
+    log.done(Resume("peer", "a"))
+    assert log.machine.blocking_reason(log.task(1)) == ""

@@ -1,0 +1,356 @@
+"""The ready order beside dumb models of it: a list sorted each time, and turns counted one by one."""
+
+from collections import Counter, defaultdict
+from time import process_time
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import settings as of_hypothesis
+from hypothesis import strategies as st
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
+from quorate.consensus.fsm.resources.priority import MAX_RUN_MS
+from quorate.consensus.protocol.commands import Claim, OpenSession, PeerDescriptor, SetNamespace, SetPriority
+from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.task import Retry, Task, TaskId
+from quorate.scheduling.policy.priority import MAX_OVERTAKE_MS
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+
+SPACES = "abc"
+QUEUES = "pq"
+
+
+def paths(space: str, queue: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    return (space,), (space, queue)
+
+
+class FairShareModel:
+    """A brute-force fair scheduler: whoever has had least, for its weight, since it became active."""
+
+    def __init__(self, weights: dict[str, int]) -> None:
+        self.weights = weights
+        self.ready: dict[str, dict[str, list[tuple[int, int]]]] = {name: {q: [] for q in QUEUES} for name in SPACES}
+        self.passed: defaultdict[tuple[str, ...], int] = defaultdict(int)
+        self.clock: defaultdict[tuple[str, ...], int] = defaultdict(int)
+
+    def active(self, level: tuple[str, ...]) -> list[tuple[str, ...]]:
+        if not level:
+            return [(name,) for name in SPACES if any(self.ready[name].values())]
+        return [(*level, queue) for queue in QUEUES if self.ready[level[0]][queue]]
+
+    def add(self, space: str, queue: str, key: tuple[int, int]) -> None:
+        for path in paths(space, queue):
+            if path not in self.active(path[:-1]):
+                self.passed[path] = max(self.passed[path], self.clock[path[:-1]])
+        self.ready[space][queue].append(key)
+
+    def first(self) -> tuple[str, str, tuple[int, int]] | None:
+        level: tuple[str, ...] = ()
+        for _ in range(2):
+            active = self.active(level)
+            if not active:
+                return None
+            level = min(active, key=lambda path: (self.passed[path], path))
+        return level[0], level[1], min(self.ready[level[0]][level[1]])
+
+    def take(self, space: str, queue: str, key: tuple[int, int]) -> None:
+        for path in paths(space, queue):
+            if len(self.active(path[:-1])) > 1:
+                self.clock[path[:-1]] = max(self.clock[path[:-1]], self.passed[path])
+                self.passed[path] += 1_000_000 // self.weights.get("/".join(path), 1)
+        self.ready[space][queue].remove(key)
+        for level in ((space,), ()):
+            if not self.active(level):
+                for path in [*self.passed]:
+                    if path[:-1] == level:
+                        del self.passed[path]
+                self.clock[level] = 0
+
+
+def open_peer(log: LogHarness, peer: str = "a", handlers: tuple[str, ...] = ("h",), slots: int = 999) -> None:
+    log.done(OpenSession(peer, 1, 1 << 40, PeerDescriptor("", slots, handlers)), peer)
+
+
+def head(machine: StateMachine, limit: int = 1 << 20, peer: str = "a") -> list[TaskId]:
+    return [task.id for task in machine.ready_for(machine.sessions[peer], limit)]
+
+
+ADD = st.tuples(st.just("add"), st.sampled_from(SPACES), st.sampled_from(QUEUES), st.integers(-3, 3))
+TAKE = st.tuples(st.just("take"), st.integers(1, 4))
+RESTORE = st.tuples(st.just("restore"))
+STEPS = st.lists(st.one_of(ADD, ADD, ADD, TAKE, TAKE, RESTORE), min_size=10, max_size=60)
+
+
+@of_hypothesis(deadline=None, max_examples=300)
+@given(STEPS, st.dictionaries(st.sampled_from(["a", "b", "a/p", "c/q"]), st.integers(1, 5)))
+def test_turns_are_those_of_a_brute_force_fair_scheduler(steps: list[Any], weights: dict[str, int]) -> None:
+    """Whatever comes and goes, and across restores from snapshots: the same heads, drawn one by one or all at once."""
+    log = LogHarness()
+    open_peer(log)
+    for space in SPACES:
+        queues = {queue: weights[f"{space}/{queue}"] for queue in QUEUES if f"{space}/{queue}" in weights}
+        log.done(SetNamespace(space, weights.get(space, 1), queues=queues))
+    model = FairShareModel(weights)
+    number = 0
+    for step in steps:
+        if step[0] == "add":
+            number += 1
+            _, space, queue, priority = step
+            log.submit(new(number, namespace=space, queue=queue, priority=priority))
+            model.add(space, queue, (log.wall_ms - priority * 10_000, number))
+        elif step[0] == "restore":
+            log.machine = copy_of(log.machine)
+        else:
+            drawn = head(log.machine, step[1])
+            for nth in range(step[1]):
+                first = model.first()
+                if first is None:
+                    assert len(drawn) == nth
+                    break
+                assert drawn[nth] == id_of(first[2][1])
+                log.claim(first[2][1])
+                model.take(*first)
+    check_invariants(log.machine)
+
+
+@given(st.lists(st.tuples(st.integers(-100, 100), st.integers(0, 400_000)), max_size=30), st.data())
+def test_within_a_queue_the_order_is_that_of_a_list_sorted_each_time(
+    asked: list[tuple[int, int]], data: st.DataObject
+) -> None:
+    log = LogHarness()
+    open_peer(log)
+    rows = {}
+    for number, (priority, gap_ms) in enumerate(asked, start=1):
+        log.wall_ms += gap_ms
+        log.submit(new(number, priority=priority))
+        rows[number] = [log.wall_ms, priority]
+    for _ in range(data.draw(st.integers(0, 4)) if rows else 0):
+        number = data.draw(st.sampled_from(sorted(rows)))
+        rows[number][1] = data.draw(st.integers(-100, 100))
+        log.done(SetPriority(id_of(number), rows[number][1]))
+    expected = sorted(rows, key=lambda number: (rows[number][0] - rows[number][1] * 10_000, number))
+    assert head(log.machine) == [id_of(number) for number in expected]
+
+
+def test_with_one_namespace_and_one_queue_no_virtual_time_is_kept() -> None:
+    log = LogHarness()
+    open_peer(log)
+    for number in range(1, 40):
+        log.submit(new(number))
+        if number % 3 == 0:
+            log.run(number - 1)
+    assert not log.machine._store.shares.records
+
+
+def test_a_tenant_with_one_task_waits_for_one_grant_of_each_other_tenant_at_most() -> None:
+    """However much the others have waiting, and however long they have been served."""
+    log = LogHarness()
+    open_peer(log)
+    for first in range(1, 3_001, 1_000):
+        log.submit(*[new(number, namespace="flood") for number in range(first, first + 1_000)])
+    log.submit(*[new(number, namespace="other") for number in range(5_001, 5_101)])
+    for _ in range(40):
+        wanted = tuple((task, 0) for task in head(log.machine, 5))
+        log.done(Claim("a", 1, wanted), "a")
+    log.submit(new(9_999, namespace="small"))
+    assert id_of(9_999) in head(log.machine, 3)
+
+
+@pytest.mark.parametrize(("weights", "shares"), [((1, 1), (50, 50)), ((3, 1), (75, 25)), ((9, 1), (90, 10))])
+def test_tenants_get_shares_by_their_weights(weights: tuple[int, int], shares: tuple[int, int]) -> None:
+    log = LogHarness()
+    open_peer(log)
+    for name, weight in zip("xy", weights, strict=True):
+        log.done(SetNamespace(name, weight))
+    log.submit(*[new(number, namespace="xy"[number % 2]) for number in range(1, 401)])
+    granted: Counter[str] = Counter()
+    for _ in range(25):
+        tasks = log.machine.ready_for(log.machine.sessions["a"], 4)
+        granted.update(task.namespace for task in tasks)
+        log.done(Claim("a", 1, tuple((task.id, 0) for task in tasks)), "a")
+    assert all(abs(granted[name] - share) <= 1 for name, share in zip("xy", shares, strict=True))
+
+
+def test_who_was_idle_has_saved_nothing_up() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(*[new(number, namespace=("busy", "third")[number % 2]) for number in range(1, 101)])
+    for _ in range(20):
+        log.done(Claim("a", 1, tuple((task, 0) for task in head(log.machine, 2))), "a")
+    log.submit(*[new(number, namespace="late") for number in range(201, 231)])
+    names = [task.namespace for task in log.machine.ready_for(log.machine.sessions["a"], 30)]
+    assert 9 <= names.count("late") <= 11
+
+
+# --- what waits behind, deadlines, failures
+
+
+def test_a_blocked_urgent_task_lifts_all_that_it_waits_for() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1), new(2), new(3, after=(2,)), new(4))
+    log.submit(new(5, after=(3,), priority=50))
+    assert head(log.machine) == [id_of(number) for number in (2, 1, 4)]
+    log.run(2)
+    assert head(log.machine) == [id_of(number) for number in (3, 1, 4)]
+    check_invariants(log.machine)
+
+
+def test_the_nearer_latest_start_goes_first_whether_its_own_or_of_what_waits_behind() -> None:
+    log = LogHarness()
+    open_peer(log)
+    soon, later = log.wall_ms + 60_000, log.wall_ms + 300_000
+    log.submit(new(1), new(2, deadline_ms=later), new(3, deadline_ms=soon), new(4))
+    log.submit(new(5, after=(4,), deadline_ms=soon - 20_000))
+    assert head(log.machine) == [id_of(number) for number in (4, 3, 2, 1)]
+    check_invariants(log.machine)
+
+
+def test_a_clock_set_forward_by_decades_while_something_runs_leaves_a_run_time_that_a_snapshot_can_hold() -> None:
+    """As when peers start with the clock of 1970 and then hear the time."""
+    log = LogHarness()
+    log.open()
+    log.submit(new(1))
+    log.claim(1)
+    log.wall_ms += 60 * 366 * 24 * 3600 * 1000
+    log.succeed(1)
+    assert log.machine.expected_ms("h") == MAX_RUN_MS
+    check_invariants(log.machine)
+
+
+def test_a_longer_chain_behind_goes_first_once_run_times_are_known() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1))
+    log.claim(1)
+    log.wait(8_000)
+    log.succeed(1)
+    assert log.machine.expected_ms("h") == pytest.approx(8_000, abs=10)
+    log.submit(new(2), new(3), new(4, after=(3,)), new(5, after=(4,)))
+    assert head(log.machine) == [id_of(number) for number in (3, 2)]
+    assert log.task(3).runtime.tail_ms == pytest.approx(16_000, abs=20)  # type: ignore[union-attr]
+    check_invariants(log.machine)
+
+
+def test_a_failed_attempt_goes_a_little_behind_others() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1, retry=Retry(max=3)))
+    log.claim(1)
+    log.fail(1, retry_ms=10)
+    log.wait(20)
+    log.submit(new(2))
+    assert head(log.machine) == [id_of(2), id_of(1)]
+    check_invariants(log.machine)
+
+
+@given(st.lists(st.integers(-100, 100), min_size=2, max_size=8), st.integers(0, 1 << 32))
+def test_no_task_is_overtaken_by_one_that_becomes_ready_later_than_the_bound(
+    priorities: list[int], later_ms: int
+) -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1, priority=-100))
+    log.wall_ms += MAX_OVERTAKE_MS + later_ms
+    for number, priority in enumerate(priorities, start=2):
+        log.submit(new(number, priority=priority, deadline_ms=log.wall_ms))
+    assert head(log.machine)[0] == id_of(1)
+
+
+def test_what_a_policy_decided_counts_instead_of_the_priority() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1, priority=100), new(2, terms=TaskOptions(head_start_ms=2_000_000)), new(3))
+    assert head(log.machine) == [id_of(number) for number in (2, 1, 3)]
+    log.done(SetPriority(id_of(2), 0, -5))
+    assert head(log.machine) == [id_of(number) for number in (1, 3, 2)]
+    check_invariants(log.machine)
+
+
+def test_a_priority_of_what_has_ended_or_never_was_is_refused() -> None:
+    log = LogHarness()
+    open_peer(log)
+    log.submit(new(1))
+    log.run(1)
+    log.rejected(SetPriority(id_of(1), 5), "already_ended")
+    log.rejected(SetPriority(id_of(7), 5), "not_found")
+
+
+# --- what it costs, counted
+
+
+class Counted(int):
+    """A key that counts its comparisons."""
+
+    compared = 0
+
+    def __lt__(self, other: int) -> bool:
+        Counted.compared += 1
+        return int.__lt__(self, other)
+
+
+def test_a_head_is_drawn_without_looking_at_the_tasks_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cost of a draw grows with what is drawn, not with what waits."""
+
+    def counted(task: Task) -> Counted:
+        return Counted(order_key(task))
+
+    monkeypatch.setattr("quorate.consensus.fsm.store.ready_queue.order_key", counted)
+    costs = []
+    for waiting in (100, 5_000):
+        log = LogHarness()
+        open_peer(log, handlers=("h", "g"))
+        for first in range(1, waiting + 1, 1_000):
+            last = min(waiting, first + 999)
+            log.submit(*[new(n, handler="hg"[n % 2], namespace="ab"[n % 2]) for n in range(first, last + 1)])
+        Counted.compared = 0
+        assert len(head(log.machine, 20)) == 20
+        costs.append(Counted.compared)
+    assert costs[1] <= costs[0] + 20
+
+
+def test_a_chain_submitted_task_by_task_presses_on_a_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
+    from quorate.consensus.fsm.resources import priority
+
+    calls = Counter[str]()
+    original = priority._inherit
+
+    def counted(*args: Any) -> bool:
+        calls["yields"] += 1
+        return original(*args)
+
+    monkeypatch.setattr(priority, "_inherit", counted)
+    log = LogHarness()
+    open_peer(log)
+    for number in range(1, 1_501):
+        log.submit(new(number, after=(number - 1,) if number > 1 else ()))
+    assert calls["yields"] <= 1_500, "what changes nothing goes no further"
+    calls.clear()
+    log.submit(new(2_000, after=(1_500,), priority=90))
+    assert calls["yields"] <= priority.MAX_VISITS + 1
+
+
+def test_what_a_request_presses_does_not_depend_on_the_order_in_which_it_names_its_tasks() -> None:
+    """A chain whose first task waits for the last costs what the same chain costs the other way round: each task is
+    pressed on by all that wait for it before it presses itself."""
+    heads = []
+    for turned in (False, True):
+        log = LogHarness()
+        open_peer(log)
+        count = 4_000
+        tasks = [
+            new(
+                n,
+                after=(n + 1,) if n < count else (),
+                priority=n % 7,
+                deadline_ms=log.wall_ms + 1_000_000 + 2_000 * n,
+            )
+            for n in range(1, count + 1)
+        ]
+        began = process_time()
+        log.submit(*(reversed(tasks) if turned else tasks))
+        assert process_time() - began < 5, "what grows with the square of the chain takes half a minute"
+        heads.append([priority_offset_of(log.task(n)) for n in range(1, count + 1)])
+    assert heads[0] == heads[1]

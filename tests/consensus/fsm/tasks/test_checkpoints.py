@@ -1,0 +1,239 @@
+"""Checkpoints: saved under the fence, handed out newest first, kept as long as another attempt may come."""
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.protocol.commands import (
+    Finish,
+    Limits,
+    RejectCheckpoint,
+    RestoreCheckpoint,
+    RetryTask,
+    SaveCheckpoint,
+    SetLimits,
+    SetResult,
+)
+from quorate.scheduling.model.effects import Checkpoint, checksum_of
+from quorate.scheduling.model.task import Retry
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+
+
+def checkpoint(n: int, size: int = 0) -> Checkpoint:
+    state = b"%d" % n + b" " * size
+    return Checkpoint(state, checksum_of(state))
+
+
+def running(**more: object) -> LogHarness:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1, retry=Retry(max=9), **more))
+    log.claim(1)
+    return log
+
+
+def save(log: LogHarness, n: int, number: int = 1) -> int:
+    (made,) = log.done(SaveCheckpoint(id_of(number), log.task(number).fence, checkpoint(n)))
+    return int(made)
+
+
+def resume_candidates(log: LogHarness, number: int = 1) -> list[int]:
+    return [saved.number for saved in log.machine.kv.resume_candidates(id_of(number))]
+
+
+def next_attempt(log: LogHarness) -> None:
+    log.fail(1, retry_ms=0)
+    log.wait(1)
+    log.claim(1)
+
+
+def test_the_last_few_are_kept_and_handed_out_newest_first() -> None:
+    log = running()
+    assert [save(log, n) for n in range(5)] == [1, 2, 3, 4, 5]
+    assert resume_candidates(log) == [5, 4, 3]
+    next_attempt(log)
+    assert resume_candidates(log) == [5, 4, 3]
+    check_invariants(log.machine)
+
+
+def test_a_stale_fence_saves_and_rejects_nothing() -> None:
+    log = running()
+    save(log, 1)
+    old = log.task(1).fence
+    next_attempt(log)
+    log.rejected(SaveCheckpoint(id_of(1), old, checkpoint(2)), "stale_fence", "fence")
+    log.rejected(RejectCheckpoint(id_of(1), old, 1, "checksum"), "stale_fence", "fence")
+
+
+def test_a_rejected_one_is_passed_over_from_then_on_and_the_timeline_says_why() -> None:
+    log = running()
+    save(log, 1)
+    save(log, 2)
+    log.done(RejectCheckpoint(id_of(1), log.task(1).fence, 2, "checksum"))
+    assert log.tasks_of("checkpoint_rejected") == [id_of(1)]
+    assert resume_candidates(log) == [1]
+    next_attempt(log)
+    assert resume_candidates(log) == [1]
+
+
+def test_the_running_moment_says_where_the_attempt_begins() -> None:
+    log = running()
+    save(log, 1)
+    log.fail(1, retry_ms=0)
+    log.wait(1)
+    log.claim(1)
+    details = [getattr(event, "detail", "") for event in log.changes[-1].events if event.kind == "running"]
+    assert details == ["from checkpoint 1"]
+
+
+def test_restoring_chooses_for_the_next_attempt_whatever_the_running_one_still_saves() -> None:
+    log = running()
+    for n in range(3):
+        save(log, n)
+    log.done(RestoreCheckpoint(id_of(1), 2))
+    save(log, 9)
+    assert resume_candidates(log) == [2]
+    next_attempt(log)
+    assert resume_candidates(log) == [2]
+    assert save(log, 10) == 5
+    assert resume_candidates(log) == [5, 2]
+    check_invariants(log.machine)
+
+
+def test_an_unknown_checkpoint_is_refused_naming_those_there_are() -> None:
+    log = running()
+    refused = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
+    assert "it has none" in refused.detail
+    save(log, 1)
+    save(log, 2)
+    refused = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
+    assert "there are 1, 2" in refused.detail
+
+
+def test_a_fresh_round_of_a_failed_task_goes_on_from_the_last_one() -> None:
+    log = running()
+    save(log, 1)
+    log.fail(1)
+    assert resume_candidates(log) == [1]
+    log.done(RetryTask(id_of(1), lookup_index=log.machine.index))
+    log.claim(1)
+    assert resume_candidates(log) == [1]
+    check_invariants(log.machine)
+
+
+def test_in_a_fresh_round_they_stay_however_long_it_takes() -> None:
+    log = running(timeout_ms=0)
+    log.done(SetLimits(Limits(history_ms=60_000)))
+    save(log, 1)
+    log.fail(1)
+    log.done(RetryTask(id_of(1), lookup_index=log.machine.index))
+    log.wait(120_000)
+    assert resume_candidates(log) == [1]
+    check_invariants(log.machine)
+
+
+def test_after_a_failure_they_go_when_history_forgets_the_task() -> None:
+    log = running()
+    log.done(SetLimits(Limits(history_ms=60_000)))
+    save(log, 1)
+    log.fail(1)
+    log.wait(59_000)
+    assert resume_candidates(log) == [1]
+    log.wait(2_000)
+    assert log.machine.kv.checkpoints(id_of(1)) is None
+    assert log.machine.kv.checkpoint_bytes == 0
+    check_invariants(log.machine)
+
+
+def test_of_a_success_only_what_was_committed_with_it_stays() -> None:
+    log = running()
+    save(log, 1)
+    log.done(Finish(id_of(1), log.task(1).fence, (checkpoint(2), SetResult(b"1"))))
+    kept = log.machine.kv.checkpoints(id_of(1))
+    assert kept is not None
+    assert [saved.number for saved in kept.saved] == [2]
+    log.rejected(RestoreCheckpoint(id_of(1), 2), "already_ended")
+    check_invariants(log.machine)
+
+
+@pytest.mark.parametrize("how", ["succeed", "cancel"])
+def test_nothing_stays_of_a_task_that_no_attempt_can_follow(how: str) -> None:
+    log = running()
+    save(log, 1)
+    getattr(log, how)(1)
+    assert log.machine.kv.checkpoints(id_of(1)) is None
+    check_invariants(log.machine)
+
+
+def test_those_of_ended_tasks_make_room_the_oldest_first() -> None:
+    log = LogHarness()
+    log.done(SetLimits(Limits(checkpoints_bytes=30)))
+    log.open()
+    log.submit(*[new(n) for n in (1, 2, 3)])
+    for n in (1, 2):
+        log.claim(n)
+        log.done(SaveCheckpoint(id_of(n), log.task(n).fence, checkpoint(n, 11)))
+        log.fail(n)
+    log.claim(3)
+    log.done(SaveCheckpoint(id_of(3), log.task(3).fence, checkpoint(3, 11)))
+    assert [log.machine.kv.checkpoints(id_of(n)) is None for n in (1, 2, 3)] == [True, False, False]
+    log.rejected(SaveCheckpoint(id_of(3), log.task(3).fence, checkpoint(4, 29)), "too_many_bytes", "state")
+
+
+def test_what_was_damaged_on_its_way_is_refused() -> None:
+    log = running()
+    damaged = Checkpoint(b"[1]", checksum_of(b"[2]"))
+    log.rejected(SaveCheckpoint(id_of(1), log.task(1).fence, damaged), "checksum", "state")
+
+
+class Model:
+    """A list of numbers, and what was chosen."""
+
+    def __init__(self) -> None:
+        self.saved: list[int] = []
+        self.rejected: set[int] = set()
+        self.last = 0
+        self.chosen = 0
+        self.chosen_by_running = False
+
+    def save(self) -> None:
+        self.last += 1
+        if self.chosen and not self.chosen_by_running:
+            self.saved = [n for n in self.saved if n <= self.chosen]
+            self.chosen = 0
+        self.saved.append(self.last)
+        while len(self.saved) > 3:
+            self.saved.remove(next(n for n in self.saved if n != self.chosen))
+
+    def choose(self, number: int) -> None:
+        if number in self.saved:
+            self.chosen, self.chosen_by_running = number, True
+            self.rejected.discard(number)
+
+    def resume_candidates(self) -> list[int]:
+        return [n for n in reversed(self.saved) if n not in self.rejected and (not self.chosen or n <= self.chosen)]
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.lists(st.sampled_from(["save", "save", "next", "choose", "reject", "copy"]), max_size=25), st.data())
+def test_attempts_begin_where_a_naive_model_says(steps: list[str], data: st.DataObject) -> None:
+    log, model = running(), Model()
+    for step in steps:
+        if step == "save":
+            model.save()
+            save(log, model.last)
+        elif step == "next":
+            next_attempt(log)
+            model.chosen_by_running = False
+        elif step == "copy":
+            log.machine = copy_of(log.machine)
+        elif model.last:
+            number = data.draw(st.integers(1, model.last))
+            if step == "choose":
+                log.do(RestoreCheckpoint(id_of(1), number))
+                model.choose(number)
+            else:
+                log.do(RejectCheckpoint(id_of(1), log.task(1).fence, number, "no"))
+                model.rejected |= {number} & set(model.saved)
+        assert resume_candidates(log) == model.resume_candidates()
+    check_invariants(log.machine)

@@ -1,0 +1,205 @@
+"""Deadlines by the wall and total timeouts by elapsed time."""
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.scheduling.model.options import HandlerCall
+from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskOptions
+from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
+
+SOON_MS = 5_000
+
+
+def due(number: int, at_deadline: str, **more: Any) -> NewTask:
+    return new(number, deadline_ms=START_MS + SOON_MS, terms=TaskOptions(at_deadline=at_deadline), **more)  # type: ignore[arg-type]  # drawn
+
+
+def total(number: int, total_ms: int, **more: Any) -> NewTask:
+    return new(number, terms=TaskOptions(total_timeout_ms=total_ms), **more)
+
+
+def ended(log: LogHarness, number: int) -> Task:
+    record = log.machine.tombstones[id_of(number)].record
+    assert record is not None
+    return record
+
+
+def in_every_state() -> LogHarness:
+    """Tasks 1 to 5: held, scheduled, blocked, ready, running, all to be cancelled at their deadline."""
+    log = LogHarness()
+    log.open()
+    log.submit(
+        due(1, "cancel", held=True),
+        due(2, "cancel", not_before_ms=START_MS + 60_000),
+        due(3, "cancel", after=(1,)),
+        due(4, "cancel"),
+        due(5, "cancel"),
+    )
+    log.claim(5)
+    return log
+
+
+def test_a_deadline_that_cancels_ends_a_task_in_whatever_state_it_is() -> None:
+    log = in_every_state()
+    log.wait(SOON_MS - 100)
+    assert [log.state(number) for number in range(1, 6)] == ["held", "scheduled", "blocked", "ready", "running"]
+    log.wait(200)
+    assert {(ended(log, number).state, ended(log, number).reason) for number in range(1, 6)} == {
+        (State.CANCELLED, "deadline")
+    }
+    check_invariants(log.machine)
+
+
+def plans(task: Task) -> list[tuple[str, str, str]]:
+    assert task.runtime is not None
+    return [(plan.failure, plan.action, plan.outcome) for plan in task.runtime.plans]
+
+
+def test_what_the_end_of_its_time_brings_a_task_stands_among_its_recovery_plans() -> None:
+    log = in_every_state()
+    handled = TaskOptions(total_timeout_ms=SOON_MS, on_failure=HandlerCall("h", b"{}"))
+    log.submit(total(6, SOON_MS, held=True), new(7, terms=handled), due(8, "cancel", retry=Retry(1)))
+    log.claim(8)
+    log.fail(8, retry_ms=SOON_MS)
+    log.wait(SOON_MS + 100)
+    for number in range(1, 6):
+        assert plans(ended(log, number))[-1:] == [("deadline", "cancel", "ended")]
+    assert plans(ended(log, 6)) == [("deadline", "fail", "ended")]
+    assert plans(log.task(7)) == [("deadline", "failure_handler", "")]
+    assert plans(ended(log, 8)) == [("handler_error", "retry", "failed again"), ("deadline", "cancel", "ended")]
+    check_invariants(log.machine)
+
+
+def test_the_leader_is_called_when_a_deadline_comes() -> None:
+    log = in_every_state()
+    _, by_wall = log.machine.next_due()
+    assert by_wall == START_MS + SOON_MS
+    assert not log.machine.due(log.elapsed, START_MS + SOON_MS - 1)
+    assert log.machine.due(log.elapsed, START_MS + SOON_MS)
+
+
+def test_a_deadline_that_raises_puts_a_ready_task_before_all_others_and_stops_none_that_runs() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1, priority=50), due(2, "raise"), due(3, "raise"), due(4, "raise", held=True))
+    log.claim(3)
+    log.wait(SOON_MS // 2)
+    log.open()
+    log.wait(SOON_MS // 2)
+    assert [task.id for task in log.machine.ready_head(["h"], 9)] == [id_of(2), id_of(1)]
+    assert (log.state(3), log.state(4), log.task(4).priority) == ("running", "held", 100)
+    log.wait(60_000)
+    assert log.kinds().count("raised") == 0, "a deadline comes once"
+    check_invariants(log.machine)
+
+
+def test_a_deadline_that_does_nothing_does_nothing() -> None:
+    log = LogHarness()
+    log.submit(due(1, "nothing"), new(2, deadline_ms=START_MS + SOON_MS))
+    log.wait(SOON_MS * 2)
+    assert (log.state(1), log.state(2)) == ("ready", "ready")
+
+
+def test_a_total_timeout_counts_attempts_and_pauses_together() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(total(1, SOON_MS, retry=Retry(max=100, schedule=(2.0,))))
+    for _ in range(2):
+        log.claim(1)
+        log.fail(1, retry_ms=2_000)
+        log.wait(2_000)
+    assert log.state(1) == "ready"
+    log.wait(1_000)
+    assert log.state(1) == "failed"
+    assert ended(log, 1).error is not None
+    assert ended(log, 1).error.type == "TotalTimeout"  # type: ignore[union-attr]  # the line above
+
+
+def test_a_fresh_round_has_its_total_timeout_anew() -> None:
+    from quorate.consensus.protocol.commands import RetryTask
+
+    log = LogHarness()
+    log.submit(total(1, SOON_MS))
+    log.wait(SOON_MS)
+    assert log.state(1) == "failed"
+    log.done(RetryTask(id_of(1)))
+    log.wait(SOON_MS - 100)
+    assert log.state(1) == "ready"
+    log.wait(200)
+    assert log.state(1) == "failed"
+
+
+def test_a_wall_clock_that_jumps_meets_deadlines_and_touches_no_total_timeout() -> None:
+    log = LogHarness()
+    log.submit(due(1, "cancel"), total(2, SOON_MS))
+    log.wall_ms += 10 * SOON_MS
+    log.entry([])
+    assert (log.state(1), log.state(2)) == ("cancelled", "ready")
+    log.elapsed += SOON_MS
+    log.entry([])
+    assert log.state(2) == "failed"
+
+
+TASKS = st.lists(
+    st.tuples(
+        st.sampled_from(["nothing", "cancel", "raise"]),
+        st.integers(0, 3_000),
+        st.integers(0, 3_000),
+        st.booleans(),
+        st.integers(-100, 100),
+    ),
+    max_size=8,
+)
+STEPS = st.lists(st.tuples(st.integers(0, 900), st.integers(0, 900)), max_size=8)
+
+
+@given(TASKS, STEPS)
+def test_what_becomes_of_tasks_is_what_a_list_of_their_times_says(
+    tasks: list[tuple[str, int, int, bool, int]], steps: list[tuple[int, int]]
+) -> None:
+    """The model: after every step look at all of them. Total timeouts are looked at first."""
+    log = LogHarness()
+    log.wait(0)
+    accepted = log.elapsed + 1
+    for number, (at_deadline, deadline, total_ms, held, priority) in enumerate(tasks, 1):
+        terms = TaskOptions(at_deadline=at_deadline, total_timeout_ms=total_ms)  # type: ignore[arg-type]  # drawn
+        log.submit(new(number, deadline_ms=deadline and START_MS + deadline, terms=terms, held=held, priority=priority))
+    ends: dict[int, str] = {}
+    raised: set[int] = set()
+    for elapsed_ms, wall_ms in [(0, 0), *steps]:
+        log.elapsed += elapsed_ms
+        log.wall_ms += wall_ms
+        log.entry([])
+        for number, (at_deadline, deadline, total_ms, _, _) in enumerate(tasks, 1):
+            if total_ms and log.elapsed >= accepted + number - 1 + total_ms:
+                ends.setdefault(number, "failed")
+            if deadline and log.wall_ms >= START_MS + deadline and number not in ends:
+                if at_deadline == "cancel":
+                    ends[number] = "cancelled"
+                elif at_deadline == "raise":
+                    raised.add(number)
+        for number, (_, _, _, held, priority) in enumerate(tasks, 1):
+            assert log.state(number) == ends.get(number, "held" if held else "ready")
+            if number not in ends:
+                assert log.task(number).priority == (100 if number in raised else priority)
+    check_invariants(log.machine)
+
+
+@pytest.mark.parametrize("at_deadline", ["cancel", "raise"])
+def test_ten_thousand_deadlines_at_once_are_met_a_thousand_an_entry(at_deadline: str) -> None:
+    """One entry's derived work is bounded; the next entry goes on."""
+    log = LogHarness()
+    log.submit(*[due(number, at_deadline) for number in range(1, 2_501)])
+    log.wait(SOON_MS)
+    for _ in range(4):
+        assert log.machine.due(log.elapsed, log.wall_ms)
+        log.entry([])
+        if not log.machine.due(log.elapsed, log.wall_ms):
+            break
+    kind = "cancelled" if at_deadline == "cancel" else "raised"
+    met = [sum(event.kind == kind for event in change.events) for change in log.changes]
+    assert sum(met) == 2_500
+    assert max(met) <= 1_000

@@ -1,0 +1,179 @@
+"""What an attempt staged is committed with its result, all of it, or nothing is changed but that the attempt failed."""
+
+from random import Random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.protocol.commands import (
+    Arrive,
+    ChangeValue,
+    Done,
+    Finish,
+    FinishOp,
+    Limits,
+    Requeue,
+    SaveCheckpoint,
+    SetError,
+    SetLimits,
+    SetResult,
+    StageTasks,
+)
+from quorate.scheduling.model.effects import Checkpoint, CustomEvent, DeleteValue, PutValue, StagedArrival, checksum_of
+from quorate.scheduling.model.task import TaskError
+from tests.consensus.fsm.harness import LogHarness, check_invariants, content, id_of, new
+
+
+def checkpoint(state: bytes = b"[1]") -> Checkpoint:
+    return Checkpoint(state, checksum_of(state))
+
+
+GOOD: tuple[FinishOp, ...] = (
+    StageTasks((new(50), new(51, after=(50,)))),
+    PutValue("default", "fresh", b"1", 0),
+    PutValue("shop", "any", b"2"),
+    DeleteValue("default", "there"),
+    DeleteValue("default", "nowhere"),
+    checkpoint(),
+    CustomEvent("paid", '{"cents":5}'),
+    StagedArrival("barrier", "default", "gate", "p", 2, 9_000, "break", "again", 9_000),
+    StagedArrival("latch", "default", "gate", "p", 2, 9_000, "shrink", "once", 9_000),
+)
+BAD: dict[str, FinishOp] = {
+    "version_mismatch": PutValue("default", "there", b"1", 99),
+    "value_too_large": PutValue("default", "large", b'"' + b"x" * 300 + b'"'),
+    "too_many_values": PutValue("full", "one-more", b"1"),
+    "checkpoint_too_large": checkpoint(b'"' + b"x" * 300 + b'"'),
+    "checksum": Checkpoint(b"[1]", b"0" * 16),
+    "duplicate_id": StageTasks((new(1),)),
+    "key_reused": StageTasks((new(60, key="taken", digest=b"other"),)),
+    "unknown_dependency": StageTasks((new(61, after=(999,)),)),
+    "cycle": StageTasks((new(62, after=(63,)), new(63, after=(62,)))),
+    "differs": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "again", 9_000),
+    "too_many_tasks": StageTasks(tuple([new(100 + n) for n in range(60)])),
+}
+WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submission", "differs": "arrival"}
+
+
+def started() -> LogHarness:
+    """Task 1 runs; there are values, and limits within reach."""
+    log = LogHarness()
+    log.done(SetLimits(Limits(value_bytes=200, value_keys=5, checkpoint_bytes=200, live_tasks=50)))
+    log.open()
+    log.done(ChangeValue(PutValue("default", "there", b"0")))
+    log.done(Arrive("barrier", "default", "taken", "q", "k", "", 2, 9_000))
+    for n in range(5):
+        log.done(ChangeValue(PutValue("full", f"k{n}", b"0")))
+    log.submit(new(1), new(2, key="taken", digest=b"d"))
+    log.claim(1)
+    return log
+
+
+def finish(log: LogHarness, *staged: FinishOp) -> Finish:
+    ops = [msg if not isinstance(msg, StageTasks) else StageTasks(msg.tasks, log.machine.index) for msg in staged]
+    return Finish(id_of(1), log.task(1).fence, (*ops, SetResult(b"1")))
+
+
+def untouched(log: LogHarness) -> object:
+    """Everything but the task itself, which has failed, and what counts its end."""
+    _, tables = content(log.machine)
+    return {
+        name: [row for row in rows if row[0] != id_of(1)]
+        for name, rows in tables.items()
+        if name in ("tasks", "ended", "values", "checkpoints", "groups")
+    }
+
+
+def test_all_of_it_comes_about_with_the_result() -> None:
+    log = started()
+    assert log.done(finish(log, *GOOD)) == []
+    kept = log.machine.kv
+    assert log.state(1) == "succeeded"
+    assert (log.state(50), log.state(51)) == ("ready", "blocked")
+    assert kept.value("default", "there") is None
+    fresh, anywhere = kept.value("default", "fresh"), kept.value("shop", "any")
+    assert fresh is not None
+    assert anywhere is not None
+    assert (fresh.value, anywhere.value, anywhere.task) == (b"1", b"2", id_of(1))
+    saved = kept.checkpoints(id_of(1))
+    assert saved is not None
+    assert [one.state for one in saved.saved] == [b"[1]"]
+    events = [event for event in log.changes[-1].events if event.kind == "event"]
+    assert [getattr(event, "detail", "") for event in events] == ['paid {"cents":5}']
+    check_invariants(log.machine)
+
+
+@pytest.mark.parametrize("reason", BAD)
+def test_one_bad_operation_is_named_and_no_other_comes_about(reason: str) -> None:
+    log = started()
+    before = untouched(log)
+    assert log.done(finish(log, *GOOD, BAD[reason])) == ["staged_refused", reason]
+    assert untouched(log) == before
+    error = log.machine.tombstones[id_of(1)].record.error  # type: ignore[union-attr]  # it has just ended here
+    assert error is not None
+    assert (error.type, error.code) == ("StagedRefused", reason)
+    assert f"a staged {WORDS.get(reason, '')}" in error.message
+    assert not [event for event in log.changes[-1].events if event.kind in ("event", "submitted")]
+    check_invariants(log.machine)
+
+
+@settings(max_examples=200, deadline=None)
+@given(
+    st.permutations(GOOD).flatmap(lambda order: st.integers(0, len(GOOD)).map(lambda many: order[:many])),
+    st.sampled_from(sorted(BAD)),
+    st.integers(0, 100),
+)
+def test_for_any_mix_with_one_bad_among_them_nothing_is_changed(good: list[FinishOp], bad: str, seed: int) -> None:
+    log = started()
+    staged = list(good)
+    staged.insert(Random(seed).randrange(len(staged) + 1), BAD[bad])
+    before = untouched(log)
+    assert log.done(finish(log, *staged))[0] == "staged_refused"
+    assert untouched(log) == before
+
+
+def test_a_stale_lookup_refuses_the_end_itself_and_changes_nothing() -> None:
+    """The attempt is still its own: the peer looks again."""
+    log = started()
+    log.run(2)
+    log.wait(60_000)
+    log.submit(new(3))
+    assert log.machine.lookup_floor > 1
+    log.open(incarnation=2)
+    log.claim(1, incarnation=2)
+    staged = Finish(id_of(1), log.task(1).fence, (StageTasks((new(60, key="k"),), 1), GOOD[1], SetResult(b"1")))
+    log.rejected(staged, "stale_lookup")
+
+
+@pytest.mark.parametrize("ending", [SetError(TaskError("Broken", "it broke"), None), Requeue("full")])
+def test_nothing_is_staged_beside_anything_but_a_result(ending: FinishOp) -> None:
+    log = started()
+    log.rejected(Finish(id_of(1), log.task(1).fence, (GOOD[1], ending)), "malformed", "ops")
+
+
+def test_a_stale_fence_commits_nothing_of_what_it_brings() -> None:
+    log = started()
+    log.rejected(Finish(id_of(1), log.task(1).fence - 1, (*GOOD, SetResult(b"1"))), "stale_fence", "fence")
+
+
+def test_what_is_expected_is_compared_with_how_it_stood_before_the_attempt_ended() -> None:
+    """Two changes of one value in one attempt: both see the version the attempt saw, and the last one counts."""
+    log = started()
+    there = log.machine.kv.value("default", "there")
+    assert there is not None
+    version = there.version
+    twice = (PutValue("default", "there", b"1", version), PutValue("default", "there", b"2", version))
+    assert log.done(finish(log, *twice)) == []
+    after = log.machine.kv.value("default", "there")
+    assert after is not None
+    assert (after.value, after.version > version) == (b"2", True)
+
+
+def test_an_interim_checkpoint_stays_though_what_was_staged_is_refused() -> None:
+    """It was saved by a command of its own: the next attempt begins from it."""
+    log = started()
+    assert log.done(SaveCheckpoint(id_of(1), log.task(1).fence, checkpoint())) == ["1"]
+    log.done(finish(log, *GOOD, BAD["version_mismatch"]))
+    assert [saved.number for saved in log.machine.kv.resume_candidates(id_of(1))] == [1]
+    assert isinstance(log.changes[-1].results[0][3], Done)

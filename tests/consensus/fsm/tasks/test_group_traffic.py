@@ -1,0 +1,128 @@
+"""Groups after any traffic: counts equal a recount, no saga stands half-way, a restored state is the same."""
+
+from typing import Any
+
+import msgspec
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorate.consensus.protocol.commands import (
+    Cancel,
+    CancelGroup,
+    Claim,
+    CloseGroup,
+    Finish,
+    ResumeSaga,
+    RetryGroup,
+    RetryTask,
+    SetError,
+    SetResult,
+    StageTasks,
+    Submit,
+    SubmitGroup,
+)
+from quorate.scheduling.model.group import NewGroup
+from quorate.scheduling.model.options import Compensation, TaskOptions
+from quorate.scheduling.model.task import Retry, TaskError
+from tests.consensus.fsm.harness import LogHarness, id_of
+from tests.consensus.fsm.tasks.group_helpers import check_groups, gid, member, ready_log
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.data())
+def test_after_any_traffic_counts_equal_a_recount_and_every_saga_ends_done_undone_or_parked(
+    data: st.DataObject,
+) -> None:
+    log = ready_log()
+    last, groups = 0, 0
+    for _ in range(data.draw(st.integers(5, 40))):
+        act = data.draw(st.sampled_from("GSsccffffxrkwpad"))
+        known = [gid(n) for n in range(1, groups + 1)] or [gid()]
+        chosen = data.draw(st.sampled_from(known))
+        if act in "GS":
+            groups += 1
+            size = data.draw(st.integers(1, 4))
+            numbers = range(last + 1, last + 1 + size)
+            last += size
+            undos = [Compensation("h", b"{}", (id_of(n),), 0) if data.draw(st.booleans()) else None for n in numbers]
+            chained = act == "S" or data.draw(st.booleans())
+            tasks = [
+                member(n, groups, undo, after=(n - 1,) if chained and n > numbers[0] else (), retry=Retry(1))
+                for n, undo in zip(numbers, undos, strict=True)
+            ]
+            group = NewGroup(
+                gid(groups),
+                "saga" if act == "S" else "parallel",
+                tolerance_percent=data.draw(st.sampled_from((0, 50, 100))),
+                open=data.draw(st.booleans()),
+            )
+            log.do(SubmitGroup(group, tuple(tasks), log.machine.index))
+        elif act == "s":
+            last += 1
+            task = member(last, data.draw(st.integers(1, max(1, groups))), stage="added")
+            log.do(Submit((task,), log.machine.index))
+        elif act == "x":
+            log.do(CancelGroup(chosen, "enough"))
+        elif act == "d":
+            log.do(Cancel(id_of(data.draw(st.integers(1, max(1, last))))))
+        elif act == "k":
+            log.do(CloseGroup(chosen))
+        elif act == "p":
+            log.do(ResumeSaga(chosen, data.draw(st.booleans())))
+        elif act in "ra":
+            again = tuple(RetryTask(task) for task in log.machine.groups.unsuccessful(chosen, 9))
+            log.do(RetryGroup(chosen, again) if act == "r" or not again else again[0])
+        elif act == "w":
+            log.wait(data.draw(st.sampled_from((1, 1_000, 20_000, 100_000))))
+            log.open(slots=100)
+        else:
+            _one_attempt(log, data)
+        check_groups(log.machine)
+    _finish_everything(log)
+
+
+def _one_attempt(log: LogHarness, data: st.DataObject) -> None:
+    ready = log.machine.ready_head(("h",), 5)
+    running = sorted(task.id for task in log.machine.running_on("a"))
+    if ready and (not running or data.draw(st.booleans())):
+        task = data.draw(st.sampled_from(ready))
+        log.do(Claim("a", 1, ((task.id, task.attempt),)), "a")
+    elif running:
+        name = data.draw(st.sampled_from(running))
+        child = member(10_000 + len(log.entries), stage="child")
+        group = log.machine.groups.member(name)
+        assert group is not None
+        child = msgspec.structs.replace(child, options=TaskOptions(group=group.group, stage="child"))
+        endings: tuple[Any, ...] = (
+            (SetResult(b"1"),),
+            (SetResult(b"1"),),
+            (SetError(TaskError("Broken", "no"), data.draw(st.sampled_from((None, 0)))),),
+            (StageTasks((child,), log.machine.index), SetResult(b"2")),
+        )
+        log.do(Finish(name, log.machine.tasks[name].fence, data.draw(st.sampled_from(endings))))
+
+
+def _finish_everything(log: LogHarness) -> None:
+    """Everything is closed and runs well from here on: then every group ends, and no saga is left half-way."""
+    store = log.machine._store
+    for group in list(store.groups.records):
+        log.do(CloseGroup(group))
+        log.do(ResumeSaga(group, True))
+    for _ in range(200):
+        log.wait(2_000)
+        log.open(slots=100)
+        for task in log.machine.ready_head(("h",), 50):
+            log.do(Claim("a", 1, ((task.id, task.attempt),)), "a")
+        for task in list(log.machine.running_on("a")):
+            log.do(Finish(task.id, task.fence, (SetResult(b"1"),)))
+        if not log.machine.tasks:
+            break
+    for group_record in store.groups.records.values():
+        assert group_record.phase == "ended", (group_record.phase, group_record.mode)
+        if group_record.mode == "saga":
+            steps = [one for one in store.members.records.values() if one.group == group_record.id]
+            if group_record.outcome == "done":
+                assert all(one.outcome == "succeeded" for one in steps if one.stage != "compensation")
+            else:
+                assert all(one.compensation_state != "owed" for one in steps)
+    check_groups(log.machine)

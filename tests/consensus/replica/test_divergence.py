@@ -1,0 +1,49 @@
+"""Who is taken for damaged when the states of peers differ."""
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.snapshot import schema_hash
+from quorate.consensus.protocol.failpoints import Failpoints
+from quorate.consensus.protocol.members import RaftMember
+from quorate.consensus.replica.divergence import DivergenceDetector
+
+OURS, OTHER = schema_hash(), b"else"
+VOTERS = {"a": "1", "b": "2", "c": "3"}
+
+
+def quarantine_reason(*hashes: bytes) -> str:
+    """What the leader, `a`, makes of the hashes that it, `b` and `c` report for the same entry; its own first."""
+    raft: Any = SimpleNamespace(
+        config=SimpleNamespace(voters=VOTERS, members={peer: RaftMember(disk) for peer, disk in VOTERS.items()}),
+        stand_down=lambda: None,
+    )
+    settings: Any = SimpleNamespace(me="a")
+    divergence = DivergenceDetector(
+        settings, raft, lambda _to, _message: True, cast(Failpoints, SimpleNamespace(reach=str))
+    )
+    divergence.on_applied(999, 1_000, StateMachine())
+    divergence.latest = (1_000, hashes[0])
+    divergence.compare(1_000, dict(zip(VOTERS, hashes, strict=False)))
+    return divergence.quarantined
+
+
+def test_a_peer_that_differs_from_a_majority_quarantines_itself_and_nobody_writes_when_all_differ() -> None:
+    assert not quarantine_reason(OURS + b"1", OURS + b"1", OURS + b"2")
+    assert "majority's" in quarantine_reason(OURS + b"2", OURS + b"1", OURS + b"1")
+    assert "nobody" in quarantine_reason(OURS + b"1", OURS + b"2", OURS + b"3")
+
+
+@pytest.mark.parametrize(
+    "hashes",
+    [
+        (OURS + b"1", OTHER + b"2", OTHER + b"2"),
+        (OURS + b"1", OURS + b"1", OTHER + b"2"),
+        (OURS + b"1", OTHER + b"2"),
+    ],
+)
+def test_versions_that_keep_other_records_are_not_taken_for_damaged(hashes: tuple[bytes, ...]) -> None:
+    assert not quarantine_reason(*hashes)

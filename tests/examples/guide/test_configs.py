@@ -1,0 +1,41 @@
+"""The example of the guide's page about named configurations, on a real peer, and its commands."""
+
+from collections.abc import Iterator
+
+import pytest
+
+import quorate
+from examples.guide import configs
+from quorate.cli.app import main
+from tests.live.processes import LiveCluster
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]:
+    cluster = LiveCluster(tmp_path_factory.mktemp("configurations"), "a")
+    with quorate.Peer(cluster.file, "a", configs.HANDLERS) as peer, quorate.Client([peer.url]) as client:
+        yield client
+
+
+def test_a_configuration_affects_what_is_submitted_afterwards(client: quorate.Client) -> None:
+    assert configs.run(client) == {
+        "timeouts": (600, 900, 5),
+        "retries": 3,
+        "group": ["the total of thursday", "the total of friday"],
+        "tolerated": 20,
+        "refused": "retries: expected `int` <= 10 (a whole number from 0 to 10)",
+    }
+
+
+def test_the_commands_of_the_page_do_what_they_say(
+    client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
+    wanted = ("--max-parallel", "4", "--attempt-timeout", "600", "--retries", "3", "--failure-tolerance", "20")
+    assert main(["configs", "put", "nightly", *wanted]) == 0
+    capsys.readouterr()
+    assert main(["submit", "guide.total", "day=monday", "--config", "nightly", "--wait"]) == 0
+    assert "nightly@" in capsys.readouterr().out
+    assert main(["configs", "delete", "nightly"]) == 0
+    assert main(["submit", "guide.total", "day=monday", "--config", "nightly"]) == 1
+    assert "there is no configuration 'nightly'" in capsys.readouterr().err

@@ -1,0 +1,30 @@
+"""The examples of the guide's pages about failing and circuit breakers, on a real peer."""
+
+from collections.abc import Iterator
+
+import pytest
+
+import quorate
+from examples.guide import breakers, failures
+from quorate.scheduling.model.handler import HandlerDefinition
+from tests.live.processes import LiveCluster
+
+HANDLERS: list[HandlerDefinition] = [*failures.HANDLERS, *breakers.HANDLERS]
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]:
+    cluster = LiveCluster(tmp_path_factory.mktemp("failing"), "a")
+    with quorate.Peer(cluster.file, "a", HANDLERS) as peer, quorate.Client([peer.url]) as client:
+        yield client
+
+
+def test_what_fails_is_retried_handled_or_looked_at_later(client: quorate.Client) -> None:
+    paid, error, handled, seen = failures.run(client)
+    assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
+    assert (error["type"], error["message"], error["code"]) == ("Fail", "o-1 has no address", "ADDRESS")
+    assert handled == "told the customer of o-1: o-1 has no address (ADDRESS)"
+
+
+def test_an_open_breaker_keeps_a_task_until_a_probe_succeeds(client: quorate.Client) -> None:
+    assert breakers.run(client) == ["open", "circuit_open", "o-3 is paid"]

@@ -1,0 +1,46 @@
+"""Changes to books, for tests that plant errors in them; and which checks see one."""
+
+import msgspec
+
+from examples.orders.checks import check
+from examples.orders.checks.books import Books, TaskRecord
+from examples.orders.gateway.ledger import LedgerLine, TransferKind
+from examples.orders.order import Order, Step
+
+
+def failed_checks(books: Books) -> set[str]:
+    return {finding.name for finding in check(books) if not finding.ok}
+
+
+def charge_of(books: Books, number: str) -> LedgerLine:
+    return next(line for line in books.ledger if line.order == number)
+
+
+def find_transfer(books: Books, order: Order, way: TransferKind) -> LedgerLine:
+    return next(line for line in books.ledger if (line.order, line.motion) == (order.number, way))
+
+
+def without_line(books: Books, gone: LedgerLine) -> Books:
+    return msgspec.structs.replace(books, ledger=tuple(line for line in books.ledger if line is not gone))
+
+
+def with_line(books: Books, line: LedgerLine) -> Books:
+    return msgspec.structs.replace(books, ledger=(*books.ledger, line))
+
+
+def without_movement(books: Books, order: Order, step: Step) -> Books:
+    kept = tuple(one for one in books.movements if (one.number, one.step) != (order.number, step))
+    return msgspec.structs.replace(books, movements=kept)
+
+
+def without_parcel(books: Books, order: Order, step: Step) -> Books:
+    kept = tuple(one for one in books.parcels if (one.number, one.step) != (order.number, step))
+    return msgspec.structs.replace(books, parcels=kept)
+
+
+def with_tasks_on_all_peers(books: Books, *tasks: TaskRecord) -> Books:
+    return msgspec.structs.replace(books, answers=dict.fromkeys(books.answers, tasks))
+
+
+def with_tasks_on_one_peer(books: Books, *tasks: TaskRecord) -> Books:
+    return msgspec.structs.replace(books, answers={**books.answers, "b": tasks})

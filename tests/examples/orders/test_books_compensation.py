@@ -1,0 +1,174 @@
+"""Each error in undoing, planted in books that balance, is seen by exactly the checks that should see it."""
+
+from collections.abc import Callable
+
+import msgspec
+import pytest
+
+from examples.orders.checks.books import Books, SagaRecord
+from examples.orders.gateway.ledger import LedgerOutcome, TransferKind
+from examples.orders.order import Step
+from tests.examples.orders.mutations import (
+    failed_checks,
+    find_transfer,
+    with_line,
+    with_tasks_on_all_peers,
+    without_line,
+    without_movement,
+    without_parcel,
+)
+from tests.examples.orders.records import (
+    GIFT,
+    NO_ADDRESS,
+    NOT_SIGNED,
+    SALE,
+    SOLD_OUT,
+    balanced_books,
+)
+
+
+def never_refunded(books: Books) -> Books:
+    """Paid, and cannot be sent."""
+    return without_line(books, find_transfer(books, SOLD_OUT, TransferKind.REFUND))
+
+
+def refunded_twice_what_was_undone(books: Books) -> Books:
+    again = msgspec.structs.replace(find_transfer(books, NO_ADDRESS, TransferKind.REFUND), receipt="receipt-again")
+    return with_line(books, again)
+
+
+def refunded_though_it_was_sent(books: Books) -> Books:
+    back = msgspec.structs.replace(
+        find_transfer(books, NO_ADDRESS, TransferKind.REFUND), order=SALE.number, key=SALE.number
+    )
+    return with_line(books, msgspec.structs.replace(back, cents=SALE.amount_cents))
+
+
+def half_the_money_back(books: Books) -> Books:
+    line = find_transfer(books, NOT_SIGNED, TransferKind.REFUND)
+    half = msgspec.structs.replace(line, cents=line.cents // 2)
+    return with_line(without_line(books, line), half)
+
+
+def goods_never_back(books: Books) -> Books:
+    return without_movement(books, NO_ADDRESS, Step.PUT_BACK)
+
+
+def goods_back_twice(books: Books) -> Books:
+    again = next(one for one in books.movements if one.step is Step.PUT_BACK)
+    return msgspec.structs.replace(books, movements=(*books.movements, again))
+
+
+def parcel_never_recalled(books: Books) -> Books:
+    return without_parcel(books, NOT_SIGNED, Step.RECALL)
+
+
+def sent_though_sold_out(books: Books) -> Books:
+    parcel = next(one for one in books.parcels if one.number == GIFT.number)
+    return msgspec.structs.replace(
+        books, parcels=(*books.parcels, msgspec.structs.replace(parcel, number=SOLD_OUT.number))
+    )
+
+
+def refunded_before_the_goods_were_back(books: Books) -> Books:
+    """What is undone is undone in reverse order."""
+    line = find_transfer(books, NO_ADDRESS, TransferKind.REFUND)
+    return with_line(without_line(books, line), msgspec.structs.replace(line, at_ns=1))
+
+
+def refund_of_another_charge(books: Books) -> Books:
+    line = find_transfer(books, NO_ADDRESS, TransferKind.REFUND)
+    return with_line(without_line(books, line), msgspec.structs.replace(line, because="receipt-other"))
+
+
+def nothing_undone(books: Books) -> Books:
+    """Books in which no saga was ever undone prove nothing about undoing."""
+    kept = tuple(order for order in books.orders if order.number not in books.obstacles)
+    numbers = {order.number for order in kept}
+    belongs = {
+        "orders": kept,
+        "acknowledged": tuple(told for told in books.acknowledged if told[1] in numbers),
+        "ledger": tuple(line for line in books.ledger if line.order in numbers),
+        "movements": tuple(one for one in books.movements if one.number in numbers),
+        "parcels": tuple(one for one in books.parcels if one.number in numbers),
+        "answers": {
+            peer: tuple(task for task in tasks if task.number in numbers) for peer, tasks in books.answers.items()
+        },
+        "sagas": tuple(saga for saga in books.sagas if saga.number in numbers),
+        "begun": tuple(one for one in books.begun if one.number in numbers),
+    }
+    left = msgspec.structs.replace(books, obstacles={}, **belongs)
+    sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}
+    for line in left.ledger:
+        if line.outcome is LedgerOutcome.MOVED:
+            sales[f"{line.motion}s"] += 1
+            sales["charged" if line.motion is TransferKind.CHARGE else "refunded"] += line.cents
+    return msgspec.structs.replace(left, sales=sales)
+
+
+def with_saga(books: Books, number: str, outcome: str) -> Books:
+    sagas = tuple(SagaRecord(one.id, number, outcome) if one.number == number else one for one in books.sagas)
+    return msgspec.structs.replace(books, sagas=sagas)
+
+
+def saga_parked(books: Books) -> Books:
+    return with_saga(books, SOLD_OUT.number, "")
+
+
+def saga_undone_for_nothing(books: Books) -> Books:
+    return with_saga(books, SALE.number, "undone")
+
+
+def sagas_forgotten(books: Books) -> Books:
+    return msgspec.structs.replace(books, sagas=())
+
+
+def compensation_failed(books: Books) -> Books:
+    return with_tasks_on_all_peers(
+        books,
+        *[
+            msgspec.structs.replace(task, state="failed")
+            if (task.number, task.step) == (NO_ADDRESS.number, Step.VOID)
+            else task
+            for task in books.tasks
+        ],
+    )
+
+
+def hopeless_step_succeeded(books: Books) -> Books:
+    return with_tasks_on_all_peers(
+        books,
+        *[
+            msgspec.structs.replace(task, state="succeeded")
+            if (task.number, task.step) == (SOLD_OUT.number, Step.RESERVE)
+            else task
+            for task in books.tasks
+        ],
+    )
+
+
+@pytest.mark.parametrize(
+    ("plant", "seen_by"),
+    [
+        (never_refunded, {"money moved once", "never half", "sales add up", "steps in order"}),
+        (refunded_twice_what_was_undone, {"money moved once", "never half", "sales add up"}),
+        (refunded_though_it_was_sent, {"money moved once", "never half", "sales add up"}),
+        (half_the_money_back, {"money moved once", "never half", "sales add up"}),
+        (goods_never_back, {"goods moved once", "never half", "steps in order"}),
+        (goods_back_twice, {"goods moved once", "never half"}),
+        (parcel_never_recalled, {"parcels sent once", "never half", "steps in order"}),
+        (sent_though_sold_out, {"parcels sent once", "never half", "results are true"}),
+        (refunded_before_the_goods_were_back, {"steps in order"}),
+        (refund_of_another_charge, {"steps in order"}),
+        (nothing_undone, {"never half"}),
+        (saga_parked, {"sagas ended"}),
+        (saga_undone_for_nothing, {"sagas ended"}),
+        (sagas_forgotten, {"sagas ended"}),
+        (compensation_failed, {"nothing missing"}),
+        (hopeless_step_succeeded, {"nothing missing"}),
+    ],
+    ids=lambda value: value.__name__ if callable(value) else "",
+)
+def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
+    """...by the checks that should see it, and by no other."""
+    assert failed_checks(plant(balanced_books())) == seen_by

@@ -1,0 +1,63 @@
+"""What becomes of an order follows from the order and the seed, and every obstacle comes about."""
+
+from collections import Counter
+
+from examples.orders.expectations import NEVER_STARTED, Obstacle, allowed_states, expectation_of, obstacle_of, obstacles
+from examples.orders.generator import generate
+from examples.orders.order import Kind, Order, Step
+from tests.examples.orders.records import CANCELLATION, GIFT, NO_ADDRESS, NOT_SIGNED, SALE, SOLD_OUT
+
+DAY = list({order.number: order for order in generate(3_000, seed=7)}.values())
+
+
+def obstacles_for(seed: int) -> dict[str, Obstacle]:
+    return obstacles(seed, DAY)
+
+
+def test_the_same_seed_puts_the_same_in_the_way() -> None:
+    assert obstacles_for(1) == obstacles_for(1)
+    assert obstacles_for(1) != obstacles_for(2)
+
+
+def test_every_obstacle_comes_about_in_its_share_and_only_for_sales() -> None:
+    by_number = {order.number: order for order in DAY}
+    found = obstacles_for(1)
+    counts = Counter(found.values())
+    sales = sum(order.kind is Kind.SALE for order in DAY)
+    assert all(by_number[number].kind is Kind.SALE for number in found)
+    assert 0.015 < counts[Obstacle.SOLD_OUT] / sales < 0.045
+    assert 0.015 < counts[Obstacle.NO_SUCH_ADDRESS] / sales < 0.045
+    assert counts[Obstacle.NOT_SIGNED] > 10
+
+
+def test_even_the_smallest_demo_has_something_to_undo() -> None:
+    few = list(generate(300, seed=2011))
+    assert len({obstacle_of(2011, order) for order in few}) == len(Obstacle)
+
+
+def cases() -> list[tuple[Order, Obstacle]]:
+    return [
+        (SALE, Obstacle.NONE),
+        (SOLD_OUT, Obstacle.SOLD_OUT),
+        (NO_ADDRESS, Obstacle.NO_SUCH_ADDRESS),
+        (NOT_SIGNED, Obstacle.NOT_SIGNED),
+        (GIFT, Obstacle.SOLD_OUT),
+        (CANCELLATION, Obstacle.NONE),
+    ]
+
+
+def test_what_was_done_is_undone_in_reverse_order() -> None:
+    undone = [expectation_of(order, obstacle).compensations for order, obstacle in cases()]
+    assert undone == [(), (Step.VOID,), (Step.PUT_BACK, Step.VOID), (Step.RECALL, Step.PUT_BACK, Step.VOID), (), ()]
+
+
+def test_an_order_ends_with_its_last_deed_or_with_the_refusal() -> None:
+    last = [expectation_of(order, obstacle).last for order, obstacle in cases()]
+    assert last == [Step.SHIP, Step.VOID, Step.VOID, Step.VOID, Step.RESERVE, Step.REFUND]
+
+
+def test_what_comes_after_the_step_that_fails_never_begins() -> None:
+    states = allowed_states(expectation_of(SOLD_OUT, Obstacle.SOLD_OUT))
+    assert states[Step.SHIP] == NEVER_STARTED
+    assert states[Step.RESERVE] == {"failed"}
+    assert states[Step.PUT_BACK] == {"succeeded", ""}

@@ -1,0 +1,68 @@
+"""What any version has ever written is read by this one. `make formats` keeps the files of a new release."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from quorate.consensus.admin.backup import verify_backup
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.levels import NEWEST, Since
+from tests.consensus.fsm.harness import check_invariants
+from tests.formats import files
+from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, RecordedLog, malformed_in
+
+BACKUPS = sorted(GOLDEN_DIR.rglob(f"*{BACKUP}"))
+LOGS = sorted(GOLDEN_DIR.rglob(f"*{LOG}"))
+
+
+def name_of(path: Path) -> str:
+    return str(path.relative_to(GOLDEN_DIR))
+
+
+@pytest.mark.parametrize("path", BACKUPS, ids=name_of)
+def test_a_saved_cluster_of_an_older_version_is_restored_and_lives_on(path: Path) -> None:
+    with path.open("rb") as file:
+        found = verify_backup(file)
+    machine = found.machine
+    assert found.header.quorate_version == path.parent.name
+    assert machine.index == found.header.index
+    assert machine.tasks
+    check_invariants(machine)
+    machine.apply(machine.index + 1, machine.term + 1, msgspec.msgpack.encode((machine.elapsed + 60_000, 0, True, [])))
+    check_invariants(machine)
+
+
+def diverging_tables(path: Path) -> list[str]:
+    """The tables in which the log leads to another state than it led to when it was kept."""
+    log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
+    machine = StateMachine()
+    for index, entry in enumerate(log.entries, 1):
+        machine.apply(index, 1, entry)
+    with path.with_suffix(BACKUP).open("rb") as file:
+        before = verify_backup(file).machine
+    now, then = [dict(msgspec.msgpack.decode(one.dump())) for one in (machine, before)]
+    return [table for table in now if now[table] != then[table]]
+
+
+@pytest.mark.parametrize("path", LOGS, ids=name_of)
+def test_an_older_log_is_understood_and_leads_to_the_state_it_led_to(path: Path) -> None:
+    """Otherwise peers of two versions, which apply the same log, would have two states. What `apply` is to do in
+    another way, or to remember anew, needs a feature level: `levels.Since`."""
+    log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
+    assert log.entries
+    assert malformed_in(log.entries) == log.malformed
+    was_released = "dev" not in path.parent.name
+    assert not was_released or not diverging_tables(path)
+
+
+def test_a_change_of_apply_without_a_level_is_seen_in_the_files_of_a_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
+    monkeypatch.setattr(files, "SEEDS", (1,))
+    files.write("1.0")
+    (log,) = tmp_path.rglob(f"*{LOG}")
+    assert diverging_tables(log) == []
+    monkeypatch.setattr(Since, "DOOMED_WAIT_NO_LONGER", NEWEST + 1)
+    assert diverging_tables(log) == ["ended"]

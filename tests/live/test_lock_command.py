@@ -1,0 +1,61 @@
+"""`quorate lock` and `quorate elect` against three real peers."""
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.live.processes import ROOT, LiveCluster
+from tests.polling import eventually
+
+WORKER_SCRIPT = str(ROOT / "tests/quorate/supervise/deeds.py")
+PRINT_FENCE_AND_TIME = "import os, time; print(os.environ['QUORATE_FENCE'], time.clock_gettime(time.CLOCK_BOOTTIME))"
+TIMEOUT_S = 60.0
+
+
+class Holders:
+    def __init__(self, cluster: LiveCluster) -> None:
+        self._endpoints = ",".join(f"127.0.0.1:{port}" for port in cluster.http_port.values())
+        self._started: list[subprocess.Popen[str]] = []
+
+    def start(self, verb: str, *command: str) -> subprocess.Popen[str]:
+        asked = [sys.executable, "-m", "quorate.cli", verb, "door", "--ttl", "3", "--endpoints", self._endpoints]
+        holder = subprocess.Popen([*asked, "--", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+        self._started.append(holder)
+        return holder
+
+    def close(self) -> None:
+        for holder in self._started:
+            holder.kill()
+            holder.communicate()
+
+
+@pytest.fixture
+def holders(shared: LiveCluster) -> Iterator[Holders]:
+    holders = Holders(shared)
+    yield holders
+    holders.close()
+
+
+def test_the_exit_code_of_a_command_under_a_lock_is_its_own(holders: Holders) -> None:
+    assert holders.start("lock", "sh", "-c", "exit 9").wait(TIMEOUT_S) == 9
+
+
+@pytest.mark.parametrize("verb", ["lock", "elect"])
+def test_the_next_begins_after_the_last_deed_of_one_whose_supervisor_was_killed(
+    holders: Holders, tmp_path: Path, verb: str
+) -> None:
+    first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "deaf", "stray")
+    eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder's deeds")
+    second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)
+    first.kill()
+    killed_at = time.clock_gettime(time.CLOCK_BOOTTIME)
+    said, _ = second.communicate(timeout=TIMEOUT_S)
+    fence, began = said.split()
+    assert int(fence) > 0
+    assert second.returncode == 0
+    assert max(float(path.read_text()) for path in tmp_path.glob("*.deed")) < float(began)
+    assert float(began) > killed_at

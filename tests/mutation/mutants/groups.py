@@ -1,0 +1,233 @@
+"""Mistakes about groups of tasks: sagas, counts, bags."""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
+from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.store.group_index import GroupIndex
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import group_members, groups, submit, transitions, work_queues
+from quorate.consensus.protocol.commands import Applied
+from quorate.consensus.protocol.commands.groups import ResumeSaga
+from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.task import State, Task, TaskId
+from tests.mutation.mutants.replication import always
+from tests.mutation.patch import Patcher
+
+# --- sagas ---
+
+
+def undo_from_the_first_step(patch: Patcher) -> None:
+    """What was done is undone in the order in which it was done."""
+
+    def first_owed(self: GroupIndex, group: TaskId) -> TaskId | None:
+        owed = self.uncompensated.get(group)
+        return self.by_end[owed[0]] if owed else None
+
+    patch.setattr(GroupIndex, "last_uncompensated", first_owed)
+
+
+def undo_everything_at_once(patch: Patcher) -> None:
+    """No compensation waits for the one before."""
+    undo_one = groups._compensate_one
+
+    def undo_all(store: Store, group: GroupRecord) -> None:
+        while (owed := store.group_index.last_uncompensated(group.id)) is not None:
+            undo_one(store, group)
+            group_members.settle_step(store, store.members.records[owed], "undone")
+        group.compensation_task = TaskId("")
+
+    patch.setattr(groups, "_compensate_one", undo_all)
+
+
+def undo_while_steps_live(patch: Patcher) -> None:
+    """Undoing begins before what still lives is cancelled."""
+    work_of = GroupIndex.next_action
+
+    def hasty(self: GroupIndex, group: GroupRecord) -> str:
+        work = work_of(self, group)
+        return "undo" if work == "cancel" and group.phase == "undoing" and group.id in self.uncompensated else work
+
+    patch.setattr(GroupIndex, "next_action", hasty)
+
+
+def leave_what_was_interrupted(patch: Patcher) -> None:
+    """Only steps that succeeded are undone."""
+
+    def has_succeeded(task: Task) -> bool:
+        return task.state is State.SUCCEEDED
+
+    patch.setattr(group_members, "may_have_effects", has_succeeded)
+
+
+def undo_what_never_began(patch: Patcher) -> None:
+    """Every step that ended is undone."""
+    patch.setattr(group_members, "may_have_effects", always(True))
+
+
+def pass_over_what_cannot_be_undone(patch: Patcher) -> None:
+    """A compensation that has failed for good is as good as one that succeeded."""
+    count = group_members._count_compensation
+
+    def lenient(store: Store, group: GroupRecord, member: GroupMember) -> None:
+        member.outcome = "succeeded"
+        count(store, group, member)
+
+    patch.setattr(group_members, "_count_compensation", lenient)
+
+
+def go_on_after_a_person_as_if_resolved(patch: Patcher) -> None:
+    """Whoever says that a compensation is to be tried again is taken to have undone the step himself."""
+
+    def assume(store: Store, command: ResumeSaga) -> Applied:
+        return groups.resume_saga(store, replace(command, resolved=True))
+
+    patch.setitem(dispatch.APPLY, ResumeSaga, assume)
+
+
+# --- counts ---
+
+
+def tolerate_one_less(patch: Patcher) -> None:
+    """A group is called off when as many have failed as it tolerates."""
+
+    def is_reached(failed: int, of: int, tolerance_percent: int) -> bool:
+        return failed > 0 and failed * 100 >= tolerance_percent * of
+
+    patch.setattr(group_members, "exceeds_tolerance", is_reached)
+    patch.setattr(groups, "exceeds_tolerance", is_reached)
+
+
+def tolerate_everything(patch: Patcher) -> None:
+    """Failures never call a group off."""
+    patch.setattr(group_members, "exceeds_tolerance", always(False))
+
+
+def count_what_is_tried_again_twice(patch: Patcher) -> None:
+    """What a member was counted as is not taken back when it gets a fresh round."""
+    revive = group_members.revive_member
+
+    def keep(store: Store, task: Task) -> None:
+        group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
+        before = (group.failed, group.cancelled) if group is not None else (0, 0)
+        revive(store, task)
+        if group is not None:
+            group.failed, group.cancelled = before
+
+    patch.setattr(submit, "revive_member", keep)
+
+
+def let_children_join_what_has_ended(patch: Patcher) -> None:
+    """What a member submits joins its group whatever has become of that."""
+    takes = group_members._accepts
+
+    def welcome(group: GroupRecord, stage: str) -> bool:
+        return stage == group_members.STAGE_OF_CHILD or takes(group, stage)
+
+    patch.setattr(group_members, "_accepts", welcome)
+
+
+def run_one_more_than_allowed(patch: Patcher) -> None:
+    """The limit of members at once is off by one."""
+
+    def roomy(key: str, running: int) -> Throttle:
+        return Throttle(key, running + 1)
+
+    patch.setattr(group_members, "Throttle", roomy)
+
+
+def forget_what_follows_at_a_restore(patch: Patcher) -> None:
+    """A restored state does not know which groups have something to be done."""
+    settle_in = GroupIndex.finish_restore
+
+    def forgetful(self: GroupIndex, records: Mapping[TaskId, GroupRecord], of: Mapping[TaskId, GroupMember]) -> None:
+        settle_in(self, records, of)
+        for group in records.values():
+            if group.seq in self._due:
+                self.due.remove(group.seq)
+                self._due.discard(group.seq)
+
+    patch.setattr(GroupIndex, "finish_restore", forgetful)
+
+
+def count_the_cancelled_as_failed(patch: Patcher) -> None:
+    """A member that was cancelled stands among those that failed."""
+    count = group_members._count
+
+    def confused(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
+        count(store, group, member, task)
+        if task.state is State.CANCELLED:
+            group.cancelled, group.failed = group.cancelled - 1, group.failed + 1
+
+    patch.setattr(group_members, "_count", confused)
+
+
+def never_end_a_group(patch: Patcher) -> None:
+    """A group whose members have all ended goes on."""
+    work_of = GroupIndex.next_action
+
+    def idle(self: GroupIndex, group: GroupRecord) -> str:
+        work = work_of(self, group)
+        return "" if work == "end" else work
+
+    patch.setattr(GroupIndex, "next_action", idle)
+
+
+def end_while_members_live(patch: Patcher) -> None:
+    """A group that is called off has ended at once."""
+    work_of = GroupIndex.next_action
+
+    def hasty(self: GroupIndex, group: GroupRecord) -> str:
+        return "end" if group.phase == "cancelling" else work_of(self, group)
+
+    patch.setattr(GroupIndex, "next_action", hasty)
+
+
+# --- bags ---
+
+
+def never_give_back_an_item(patch: Patcher) -> None:
+    """What a worker held when its attempt ended stays with it."""
+    patch.setattr(transitions, "requeue_item", always(None))
+
+
+def count_a_lost_item_as_done(patch: Patcher) -> None:
+    """An item whose worker is lost is taken for done."""
+    patch.setattr(transitions, "requeue_item", work_queues.finish_item)
+
+
+def count_an_item_twice(patch: Patcher) -> None:
+    """Every second item is counted twice when it is done."""
+    finish = work_queues.finish_item
+
+    def counted(store: Store, task: Task) -> None:
+        held = work_queues._held_item(store, task)
+        finish(store, task)
+        if held is not None and held.number % 2 == 0:
+            store.groups.records[held.group].items_done += 1
+
+    patch.setattr(work_queues, "finish_item", counted)
+    patch.setattr(transitions, "finish_item", counted)
+
+
+def hand_an_item_to_two(patch: Patcher) -> None:
+    """An item that a worker holds still waits to be given out."""
+    leave = GroupIndex.remove_item
+
+    def stay(self: GroupIndex, item: WorkItem) -> None:
+        if item.worker:
+            self.taken[item.worker] = item.number
+        self.waiting.setdefault(item.group, SortedIndex()).add(item.number)
+
+    def leave_both(self: GroupIndex, item: WorkItem) -> None:
+        if item.worker:
+            del self.taken[item.worker]
+        taker, item.worker = item.worker, TaskId("")
+        leave(self, item)
+        item.worker = taker
+
+    patch.setattr(GroupIndex, "add_item", stay)
+    patch.setattr(GroupIndex, "remove_item", leave_both)

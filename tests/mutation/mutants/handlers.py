@@ -1,0 +1,114 @@
+"""Mistakes in what handlers are given and told."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.plugins import RecoveryPlanner
+from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.fsm import StateMachine, housekeeping
+from quorate.consensus.fsm.records.core import Tombstone
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.timers import TaskTimers
+from quorate.consensus.fsm.tasks import tombstones
+from quorate.consensus.protocol.commands import PlannedRecovery
+from quorate.consensus.protocol.events import Event
+from quorate.consensus.replica.divergence import DivergenceDetector
+from quorate.scheduling.model.task import Failed, Task
+from tests.mutation.mutants.replication import always
+from tests.mutation.patch import Patcher
+
+
+def begin_without_a_trusted_session(patch: Patcher) -> None:
+    """What was granted is begun, however long ago."""
+    start = AttemptManager._start
+
+    def start_trusting(self: AttemptManager, task: Task, fence: int) -> None:
+        trusted = Proctor.trusted
+        lies = iter([True])  # to the first who asks: the world, which asks next, hears the truth
+        Proctor.trusted = lambda self, now: next(lies, False) or trusted(self, now)  # type: ignore[method-assign]  # for this one call
+        start(self, task, fence)
+        Proctor.trusted = trusted  # type: ignore[method-assign]  # as it was
+
+    patch.setattr(AttemptManager, "_start", start_trusting)
+
+
+def begin_an_attempt_twice(patch: Patcher) -> None:
+    """A grant that is seen again is begun again."""
+    start = AttemptManager._start
+
+    def twice(self: AttemptManager, task: Task, fence: int) -> None:
+        start(self, task, fence)
+        if self._held.pop(task.id, None) is not None:
+            start(self, task, fence)
+
+    patch.setattr(AttemptManager, "_start", twice)
+
+
+def let_what_was_taken_away_run_on(patch: Patcher) -> None:
+    """A handler is not told that its attempt counts no more."""
+    follow = AttemptManager.on_events
+
+    def unmoved(self: AttemptManager, events: Sequence[Event]) -> None:
+        follow(self, [event for event in events if event.kind == "running"])
+
+    patch.setattr(AttemptManager, "on_events", unmoved)
+
+
+def keep_the_loss_of_a_session_secret(patch: Patcher) -> None:
+    """Handlers are not told that what they hold may be given away."""
+    patch.setattr(AttemptManager, "on_lease_lost", always(None))
+
+
+def never_take_an_attempt_away(patch: Patcher) -> None:
+    """A handler that does not end is waited for."""
+    add, remove = TaskTimers.add, TaskTimers.remove
+
+    def add_others(self: TaskTimers, task: Task) -> None:
+        if self._kind(task) is not self.attempts:
+            add(self, task)
+
+    def remove_others(self: TaskTimers, task: Task) -> None:
+        if self._kind(task) is not self.attempts:
+            remove(self, task)
+
+    patch.setattr(TaskTimers, "add", add_others)
+    patch.setattr(TaskTimers, "remove", remove_others)
+
+
+def forget_a_result_somebody_waits_for(patch: Patcher) -> None:
+    """What has ended goes when its time has passed, whoever still depends on it."""
+
+    def is_spent(store: Store, stub: Tombstone) -> bool:
+        return stub.until_elapsed <= store.now.elapsed
+
+    patch.setattr(tombstones, "is_unused", is_spent)
+    patch.setattr(housekeeping, "is_unused", is_spent)
+
+
+def hand_over_no_results(patch: Patcher) -> None:
+    """A handler is not given what its task has waited for."""
+    patch.setattr(StateMachine, "results_for", always({}))
+
+
+def never_try_again(patch: Patcher) -> None:
+    """The first failure is the last."""
+    plan = RecoveryPlanner.plan
+
+    def give_up(self: RecoveryPlanner, machine: StateMachine, task: Task, ending: Failed) -> PlannedRecovery:
+        return replace(plan(self, machine, task, ending), action="fail")
+
+    patch.setattr(RecoveryPlanner, "plan", give_up)
+
+
+def cry_wolf(patch: Patcher) -> None:
+    """A peer believes that its state differs from the others', which it does not."""
+    applied = DivergenceDetector.on_applied
+
+    def mistaken(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
+        applied(self, before, index, machine)
+        if index == 100 and self._settings.me == "b":
+            self._quarantine("a slip")
+
+    patch.setattr(DivergenceDetector, "on_applied", mistaken)

@@ -1,0 +1,226 @@
+"""Mistakes in replication: what counts as held, what is cut, what is installed."""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.raft.compaction import Compaction
+from quorate.consensus.raft.core.flush_gate import FlushGate
+from quorate.consensus.raft.core.log import RaftLog
+from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.follower import RaftFollower
+from quorate.consensus.raft.replication import Replication
+from quorate.consensus.raft.snapshot_install import SnapshotReceiver
+from tests.mutation.patch import Patcher
+
+
+def always(value: Any) -> Callable[..., Any]:
+    """A function that says so whatever it is asked."""
+    return lambda *_: value
+
+
+# --- flushed before promised (S12) ---
+
+
+def open_the_gate(patch: Patcher) -> None:
+    """A batch counts as durable when it is handed to the disk."""
+    flush = FlushGate.flush
+
+    def flush_and_believe(self: FlushGate) -> None:
+        flush(self)
+        if self.flushing:
+            self.flushed(self._ticket)
+
+    patch.setattr(FlushGate, "flush", flush_and_believe)
+
+
+def acknowledge_unflushed(patch: Patcher) -> None:
+    """What is in memory counts as flushed."""
+    believed = property(lambda self: self.last_index, always(None))
+    patch.setattr(RaftState, "flushed_index", believed, raising=False)
+
+
+def count_an_unflushed_leader(patch: Patcher) -> None:
+    """A leader counts its own disk before it has flushed."""
+
+    def flushed_index(self: RaftState) -> int:
+        return self.last_index if self.leading else vars(self)["_flushed"]
+
+    def keep(self: RaftState, index: int) -> None:
+        vars(self)["_flushed"] = index
+
+    patch.setattr(RaftState, "flushed_index", property(flushed_index, keep), raising=False)
+
+
+def commit_alone(patch: Patcher) -> None:
+    """Every follower counts as if it held everything."""
+
+    def show_matches(self: Replication) -> None:
+        for peer in self.progress:
+            self._engine.set_match_index(peer, self._state.flushed_index)
+
+    patch.setattr(Replication, "publish_match_indexes", show_matches)
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked
+
+
+# --- what is committed, what is cut (S1, S2) ---
+
+
+def commit_what_was_not_verified(patch: Patcher) -> None:
+    """A follower believes the leader's commit index about entries it has never compared."""
+    accepts = RaftFollower.accept_leader
+
+    def credulous(self: RaftFollower, frm: str, term: int) -> bool:
+        accepted = accepts(self, frm, term)
+        self._verified = max(self._verified, self._state.last_index)
+        return accepted
+
+    patch.setattr(RaftFollower, "accept_leader", credulous)
+
+
+def commit_on_a_slice_of_a_snapshot(patch: Patcher) -> None:
+    """The announcement of a snapshot commits whatever the receiver has (S1)."""
+    on_chunk = SnapshotReceiver.on_chunk
+
+    def commit_first(self: SnapshotReceiver, frm: str, message: Any) -> None:
+        self._engine.commit_to(min(message.index, self._state.last_index))
+        on_chunk(self, frm, message)
+
+    patch.setattr(SnapshotReceiver, "on_chunk", commit_first)
+
+
+def cut_what_matches(patch: Patcher) -> None:
+    """Whatever stands behind the entry before an append gives way to it, equal or not (S2)."""
+
+    def take(self: RaftFollower, message: Any) -> bool:
+        log = self._log
+        first = max(message.prev_index, log.base_index, self._state.committed) + 1
+        entries = message.entries[first - message.prev_index - 1 :]
+        if entries and log.has(first):
+            log.truncate_from(first)
+        for command, index, term in entries:
+            log.add(command, index, term)
+        return True
+
+    patch.setattr(RaftFollower, "_append_entries", take)
+
+
+# --- snapshots (S4, S8, S13) ---
+
+
+class _ZeroCommitState:
+    """A state in which nothing is committed."""
+
+    commit_index = 0
+
+    def __init__(self, state: RaftState) -> None:
+        self._state = state
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._state, name)
+
+
+def go_back_to_an_old_snapshot(patch: Patcher) -> None:
+    """A snapshot older than what is committed here is installed all the same (S8). Two guards stand here (when it
+    arrives, when it is put into place): both fall.
+    """
+    on_chunk, finish = SnapshotReceiver.on_chunk, SnapshotReceiver._finish
+
+    def on_any_chunk(self: SnapshotReceiver, frm: str, message: Any) -> None:
+        state = self._state
+        self._state = _ZeroCommitState(state)  # type: ignore[assignment]  # stands in for the state
+        on_chunk(self, frm, message)
+        self._state = state
+
+    def finish_any(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
+        if header.index <= self._state.applied_index:
+            self._log.reset(header.index, header.term, header.config)
+            self._state.applied_index = 0
+        finish(self, incoming, header)
+
+    patch.setattr(SnapshotReceiver, "on_chunk", on_any_chunk)
+    patch.setattr(SnapshotReceiver, "_finish", finish_any)
+
+
+def drop_the_log_behind_a_snapshot(patch: Patcher) -> None:
+    """What the log holds beyond an installed snapshot is thrown away though it matches (S8)."""
+    finish = SnapshotReceiver._finish
+
+    def finish_and_drop(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
+        if header.index > self._state.applied_index:
+            self._log.reset(header.index, header.term, header.config)
+        finish(self, incoming, header)
+
+    patch.setattr(SnapshotReceiver, "_finish", finish_and_drop)
+
+
+def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
+    """The log is dropped when a snapshot is begun (S4)."""
+    start = Compaction._start
+
+    def start_and_drop(self: Compaction) -> None:
+        start(self)
+        assert self.in_progress is not None
+        index = self.in_progress.header.index
+        self._log.compact_to(index)
+        self._gate.write(self._wal.drop_to(index))
+
+    patch.setattr(Compaction, "_start", start_and_drop)
+
+
+def keep_the_snapshot_in_memory(patch: Patcher) -> None:
+    """The file never gets its name, and the log is dropped nevertheless (S13)."""
+    slice_ = Compaction._write_chunk
+
+    def slice_without_rename(self: Compaction, taking: Any) -> None:
+        written = self._gate.write
+        self._gate.write = lambda ops: written([op for op in ops if type(op).__name__ != "Rename"])  # type: ignore[method-assign]  # for this one call
+        slice_(self, taking)
+        self._gate.write = written  # type: ignore[method-assign]  # as it was
+
+    patch.setattr(Compaction, "_write_chunk", slice_without_rename)
+
+
+# --- acknowledgements (S14, L1) ---
+
+
+def count_a_stale_acknowledgement(patch: Patcher) -> None:
+    """Whatever a follower once acknowledged counts now. Two guards stand here (the term, the flight): both fall."""
+    on_append_reply = Replication.on_append_reply
+
+    def credulous(self: Replication, frm: str, message: Any) -> bool:
+        if message.ok and message.term < self._state.term and self._state.leading:
+            message = replace(message, term=self._state.term, epoch=self.progress[frm].epoch)
+        return on_append_reply(self, frm, message)
+
+    patch.setattr(Replication, "on_append_reply", credulous)
+
+
+def keep_a_log_that_contradicts_a_snapshot(patch: Patcher) -> None:
+    """Whatever stands in the log where a snapshot ends is taken for what it ends with."""
+    reset = RaftLog.reset
+
+    def lenient(self: RaftLog, index: int, term: int, config: RaftConfig) -> None:
+        if self.has(index):
+            self.covered_to(index)
+        else:
+            reset(self, index, term, config)
+
+    patch.setattr(RaftLog, "reset", lenient)
+
+
+def count_entries_of_earlier_terms(patch: Patcher) -> None:
+    """What a majority holds is committed, whatever its term (Raft, figure 8)."""
+    show_matches = Replication.publish_match_indexes
+
+    def count(self: Replication) -> None:
+        show_matches(self)
+        if self._state.leading:
+            own = self._state.flushed_index
+            held = [min(one.match, own) if self.counts(peer) else 0 for peer, one in self.progress.items()]
+            self._engine.commit_to(sorted([own, *held], reverse=True)[self._roster.majority - 1])
+
+    patch.setattr(Replication, "publish_match_indexes", count)
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked

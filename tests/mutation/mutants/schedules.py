@@ -1,0 +1,22 @@
+"""Mistakes about recurring tasks."""
+
+from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import schedules
+from quorate.consensus.protocol.commands import Applied, FireSchedule
+from tests.mutation.patch import Patcher
+
+
+def decide_an_occasion_as_often_as_it_is_proposed(patch: Patcher) -> None:
+    """Whoever proposes an occasion is believed that it is the next one."""
+
+    def credulous(store: Store, command: FireSchedule) -> Applied:
+        schedule = store.schedules.records.get((command.namespace, command.name))
+        if schedule is not None:
+            store.schedules.touch(schedule.address)
+            store.detach_schedule(schedule)
+            schedule.next_ms, schedule.last_ms = command.due_ms, 0
+            store.attach_schedule(schedule)
+        return schedules.fire(store, command)
+
+    patch.setitem(dispatch.APPLY, FireSchedule, credulous)

@@ -1,0 +1,103 @@
+"""Rules of scheduling broken on purpose, each with the test that then fails.
+
+Law: as in `test_broken_promises.py`. These mistakes leave a random run as it is, or need a moment that it seldom meets.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, NamedTuple
+
+import pytest
+
+from quorate.consensus.execution.planner import CapacityLedger
+from quorate.consensus.fsm.resources import pauses, priority
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.intake import groups
+from quorate.consensus.leader.cron import CronScheduler
+from quorate.scheduling.model.task import Task
+from tests.consensus.execution import test_capacity_reservation
+from tests.consensus.fsm.resources import test_quotas_throttles_pauses
+from tests.consensus.fsm.store import test_ready_queue
+from tests.mutation.mutants.replication import always
+from tests.netsim.integration import test_group_keys, test_schedules
+
+
+def unbounded_run_time(patch: pytest.MonkeyPatch) -> None:
+    """A clock that was set by decades meanwhile is believed."""
+    patch.setattr(priority, "MAX_RUN_MS", 1 << 80)
+
+
+def report_paused_if_any_peer_is(patch: pytest.MonkeyPatch) -> None:
+    """Whoever else could take the task."""
+
+    def of_any(store: Store, _task: Task) -> list[Any]:
+        return [paused for (kind, _), paused in sorted(store.pauses.records.items()) if kind == "peer"]
+
+    patch.setattr(pauses, "_pauses_of_all_peers", of_any)
+
+
+def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
+    """A schedule that stood still goes on with what comes next: what was missed is passed over."""
+    after_last = CronScheduler._next_after_last
+
+    def next_from_now(self: CronScheduler, schedule: Any) -> int | None:
+        next_ms, now_ms = after_last(self, schedule), self._peer.ports.clock.wall_ms()
+        return None if next_ms is None else max(next_ms, now_ms - now_ms % 60_000 + 60_000)
+
+    patch.setattr(CronScheduler, "_next_after_last", next_from_now)
+
+
+def ignore_group_keys_in_history(patch: pytest.MonkeyPatch) -> None:
+    """History is not asked whether the key of a new group was used before."""
+    patch.setattr(groups, "find_group_by_key", always(None))
+
+
+def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
+    """Every peer makes room for the same large task, and small ones run nowhere."""
+    keep = CapacityLedger.reserve
+
+    def everywhere(self: CapacityLedger, peer: str, requires: Mapping[str, int]) -> Collection[str]:
+        for each in self.free_slots if peer else ():
+            keep(self, each, requires)
+        return []
+
+    patch.setattr(CapacityLedger, "reserve", everywhere)
+
+
+def check_group_key_reuse() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        test_group_keys.test_a_key_of_a_forgotten_group_is_refused_by_every_peer_until_its_first_task_is_forgotten(
+            patch
+        )
+
+
+class Mutant(NamedTuple):
+    apply: Callable[[pytest.MonkeyPatch], None]
+    check: Callable[[], None]
+
+
+MUTANTS = [
+    Mutant(
+        unbounded_run_time,
+        test_ready_queue.test_a_clock_set_forward_by_decades_while_something_runs_leaves_a_run_time_that_a_snapshot_can_hold,
+    ),
+    Mutant(
+        report_paused_if_any_peer_is,
+        test_quotas_throttles_pauses.test_what_every_peer_that_could_take_it_is_paused_for_is_paused,
+    ),
+    Mutant(
+        resume_schedule_from_now, test_schedules.test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion
+    ),
+    Mutant(ignore_group_keys_in_history, check_group_key_reuse),
+    Mutant(
+        reserve_capacity_on_every_peer,
+        test_capacity_reservation.test_one_peer_keeps_room_the_others_go_on_and_all_agree_which,
+    ),
+]
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.apply.__name__)
+def test_the_check_fails_when_its_rule_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That it passes without is shown where it stands."""
+    mutant.apply(monkeypatch)
+    with pytest.raises(AssertionError):
+        mutant.check()

@@ -1,0 +1,433 @@
+"""Every checker is seen to catch a mistake, and to say nothing of a sound run.
+
+Law: a checker that cannot fire checks nothing. Each row plants one mistake, plays one scenario with all checkers in
+place, and demands that the named checker is the one that raises.
+"""
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.commands import Done
+from quorate.netsim.checkers import ClientRecord, all_checkers
+from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.core.progress import ProgressTracker
+from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
+from quorate.netsim.runner.play import play
+from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
+from quorate.netsim.runner.swarm import expand_load, generate_scenario
+from quorate.netsim.scenario.operations import LockParams, OutboxParams
+from quorate.netsim.scenario.scenario import (
+    COORDINATION_OPERATIONS,
+    Conditions,
+    Fault,
+    Load,
+    Operation,
+    Scenario,
+    TaskFlow,
+)
+from quorate.netsim.scenario.violation import Violation
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.breaker import BreakerRule
+from quorate.scheduling.model.task import TaskId
+from tests.mutation.mutants import (
+    apply,
+    attempts,
+    catch,
+    coordination,
+    effects,
+    events,
+    groups,
+    handlers,
+    islands,
+    membership,
+    replication,
+    scheduler,
+)
+from tests.netsim.checkers import bugs
+
+
+def repeat_fault(do: str, on: str, at: tuple[float, ...], for_s: float) -> tuple[Fault, ...]:
+    return tuple(Fault(at=each, do=do, on=(on,), for_s=for_s) for each in at)
+
+
+QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
+LEADER_DIES = Scenario(
+    name="the leader dies",
+    seed=5,
+    seconds=6.0,
+    load=Load(rate=20.0),
+    faults=repeat_fault("kill", "leader", (2.0,), 2.0),
+)
+CLOCK_AHEAD = Scenario(
+    name="the leader's clock jumps ahead",
+    seconds=5.0,
+    faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
+)
+ALL_DIE = Scenario(
+    name="all die at once", seed=5, seconds=6.0, load=Load(rate=20.0), faults=repeat_fault("kill", "all", (3.0,), 0.5)
+)
+LEADER_PARTITIONED = Scenario(
+    name="the leader is cut off",
+    seed=1,
+    seconds=9.0,
+    load=Load(rate=25.0),
+    faults=repeat_fault("partition", "leader", (2.0, 5.0), 2.0),
+)
+FROZEN = Scenario(
+    name="peers freeze while they work",
+    seed=2,
+    seconds=20.0,
+    load=Load(rate=15.0),
+    conditions=Conditions(run_s=(0.5, 3.0)),
+    faults=(*repeat_fault("freeze", "follower", (2.0,), 7.0), *repeat_fault("freeze", "leader", (11.0,), 7.0)),
+)
+SHORT_DEADLINES = Scenario(
+    name="the leader freezes for longer than clients wait",
+    seed=4,
+    seconds=6.0,
+    load=Load(rate=40.0),
+    conditions=Conditions(deadline_s=0.3),
+    faults=repeat_fault("freeze", "leader", (1.5, 2.3, 3.1, 3.9, 4.7), 0.5),
+)
+LAGGING_FOLLOWER = Scenario(
+    name="a follower is away until only a snapshot helps",
+    seed=7,
+    seconds=10.0,
+    load=Load(rate=30.0),
+    conditions=Conditions(run_s=(0.5, 2.0), snapshot_entries=30, keep_entries=3),
+    faults=repeat_fault("partition", "follower", (2.0, 6.0), 2.5),
+)
+SUBSCRIBERS = Scenario(
+    name="the event stream is followed by many",
+    seed=7,
+    seconds=6.0,
+    load=Load(rate=30.0),
+    operations=tuple(Operation(at=1.0 + n / 10, do="follow", via="abc"[n % 3]) for n in range(6)),
+    faults=repeat_fault("partition", "follower", (3.0,), 1.0),
+)
+GROUPED = Scenario(
+    name="groups of tasks, and a peer that dies with some",
+    seed=6,
+    seconds=7.0,
+    load=Load(rate=5.0, controls={"sagas": 2.0, "groups": 2.0, "pools": 0.5, "persons": 1.0}),
+    faults=repeat_fault("kill", "follower", (3.0,), 1.0),
+)
+TASK_OPTIONS = Scenario(
+    name="tasks that want much, and peers that differ",
+    seed=5,
+    seconds=6.0,
+    conditions=replace(
+        HETEROGENEOUS_PEERS, breaker=BreakerRule(failures=3, percent=30, window_ms=1_500, open_ms=400, probes=2)
+    ),
+    load=Load(
+        rate=35.0,
+        wants=0.8,
+        controls={"pauses": 0.6, "tenants": 1.0, "priorities": 0.5, "values": 8.0, "forgetting": 0.7},
+    ),
+    faults=repeat_fault("kill", "follower", (3.0,), 1.0),
+)
+ROLLED_OUT = Scenario(
+    name="versions come and go",
+    seed=5,
+    seconds=5.0,
+    conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",)}),
+    load=Load(rate=25.0, reads=0.1, controls={"rollouts": 1.5}),
+)
+THROTTLED = Scenario(
+    name="tasks that share throttles",
+    seed=3,
+    seconds=5.0,
+    conditions=Conditions(run_s=(0.3, 0.8)),
+    load=Load(rate=40.0, reads=0.1, wants=1.0),
+)
+FLOODED = Scenario(
+    name="one namespace is flooded and others are not",
+    seed=3,
+    seconds=4.0,
+    conditions=Conditions(run_s=(0.3, 0.6)),
+    load=Load(rate=40.0),
+    faults=(Fault(at=1.5, do="overload", amount=300.0),),
+)
+CALENDAR = Scenario(
+    name="recurring tasks, and nobody to lead for a while",
+    seed=3,
+    seconds=9.0,
+    load=Load(rate=5.0, controls={"schedules": 2.0}),
+    faults=repeat_fault("kill", "all", (3.0,), 3.5),
+)
+LOCKED = Scenario(
+    name="programs share locks, wait for each other and count, and the leader dies",
+    seed=8,
+    seconds=6.0,
+    conditions=Conditions(delay_s=(0.001, 0.05)),
+    load=Load(rate=4.0, controls={"locks": 4.0, "barriers": 1.0, "counters": 3.0}),
+    faults=repeat_fault("kill", "leader", (3.0,), 1.0),
+)
+ONE_LOCK = Scenario(
+    name="holders of one lock freeze before they write",
+    seed=1,
+    seconds=8.0,
+    operations=(
+        Operation(at=1.0, do="submit", key="k1", flow=TaskFlow()),
+        *[
+            Operation(at=1.5 + n / 4, do="hold", key="ledger", ask=LockParams(ttl_s=1.0, stands_still_s=2.5 * (n % 2)))
+            for n in range(8)
+        ],
+    ),
+)
+ONE_ELECTION = replace(
+    ONE_LOCK,
+    name="candidates of one election freeze in office",
+    operations=tuple(
+        replace(each, ask=replace(each.ask, kind="election")) if isinstance(each.ask, LockParams) else each
+        for each in ONE_LOCK.operations
+    ),
+)
+ISLANDS = Scenario(
+    name="two peers of five are cut off, and one of them dies meanwhile",
+    seed=4,
+    seconds=12.0,
+    conditions=Conditions(peers=5),
+    load=Load(rate=3.0, controls={"letters": 8.0}),
+    faults=(
+        Fault(at=2.0, do="partition", on=("a", "b"), for_s=9.0),
+        Fault(at=9.0, do="kill", on=("b",), for_s=1.0),
+    ),
+    operations=tuple(
+        Operation(at=7.5 + n / 10, do="put", via=via, key=f"twin{n}", ask=OutboxParams(run_s=0.5))
+        for n in range(3)
+        for via in "ab"
+    ),
+)
+MULTI_LOCK = Scenario(
+    name="one holds what another wants together with more",
+    seed=1,
+    seconds=3.0,
+    operations=(
+        Operation(at=1.0, do="submit", key="k1", flow=TaskFlow()),
+        Operation(at=1.2, do="hold", key="left", ask=LockParams(for_s=0.6)),
+        Operation(at=1.2, do="hold", key="right", ask=LockParams(for_s=1.5)),
+        Operation(at=1.4, do="hold", key="left", ask=LockParams(also=("right",))),
+    ),
+)
+MEMBERS = generate_scenario(0, PROFILES["members"])
+COORDINATION = generate_scenario(1, PROFILES["together"])
+SCENARIOS = (
+    QUIET,
+    LEADER_DIES,
+    ALL_DIE,
+    LEADER_PARTITIONED,
+    FROZEN,
+    SHORT_DEADLINES,
+    LAGGING_FOLLOWER,
+    SUBSCRIBERS,
+    GROUPED,
+    TASK_OPTIONS,
+    THROTTLED,
+    FLOODED,
+    CALENDAR,
+    LOCKED,
+    ONE_LOCK,
+    ONE_ELECTION,
+    MEMBERS,
+    ISLANDS,
+    COORDINATION,
+    MULTI_LOCK,
+)
+
+
+class InjectedBug(NamedTuple):
+    checker: str
+    bug: Callable[[pytest.MonkeyPatch], None]
+    scenario: Scenario
+
+
+INJECTED_BUGS = [
+    InjectedBug("never_back", bugs.reset_commit_index_on_step_down, LEADER_PARTITIONED),
+    InjectedBug("equal_events", bugs.reverse_events_on_one_peer, QUIET),
+    InjectedBug("log_matching", bugs.corrupt_entries_on_one_follower, QUIET),
+    InjectedBug("committed_for_good", bugs.truncate_one_entry_too_many, LEADER_PARTITIONED),
+    InjectedBug("flushed_majority", replication.commit_alone, QUIET),
+    InjectedBug("one_leader", bugs.vote_twice_per_term, LEADER_DIES),
+    InjectedBug("leader_completeness", apply.forget_the_log_at_a_start, ALL_DIE),
+    InjectedBug("equal_states", bugs.diverge_on_one_peer, QUIET),
+    InjectedBug("full_states", bugs.omit_sessions_from_hash, QUIET),
+    InjectedBug("rising_fences", attempts.give_out_a_fence_again, QUIET),
+    InjectedBug("one_holder", bugs.requeue_from_live_session, QUIET),
+    InjectedBug("one_result", attempts.forget_the_fence_check, FROZEN),
+    InjectedBug("failure_followed", membership.forget_who_runs_again, FROZEN),
+    InjectedBug("retries_kept", handlers.never_try_again, QUIET),
+    InjectedBug("begun_rightly", handlers.begin_an_attempt_twice, QUIET),
+    InjectedBug("begun_rightly", handlers.hand_over_no_results, QUIET),
+    InjectedBug("handlers_stopped", handlers.let_what_was_taken_away_run_on, FROZEN),
+    InjectedBug("handlers_warned", handlers.keep_the_loss_of_a_session_secret, FROZEN),
+    InjectedBug("no_false_alarm", bugs.report_false_divergence, QUIET),
+    InjectedBug("dependencies", attempts.release_a_dependant_early, QUIET),
+    InjectedBug("trust_ends_first", attempts.trust_the_session_twice_as_long, FROZEN),
+    InjectedBug("never_doubled", bugs.ignore_idempotency_keys, QUIET),
+    InjectedBug("accepted_kept", bugs.reply_before_apply, QUIET),
+    InjectedBug("refused_never_applied", apply.tell_unknown_as_refused, SHORT_DEADLINES),
+    InjectedBug("answered_once", apply.never_answer, LEADER_PARTITIONED),
+    InjectedBug("answered_once", bugs.reply_twice, QUIET),
+    InjectedBug("reads_see_acknowledged", attempts.read_the_own_replica, LEADER_PARTITIONED),
+    InjectedBug("linearizable", bugs.acknowledge_late_cancel, QUIET),
+    InjectedBug("waiters_woken", bugs.wake_only_first_waiter, SHORT_DEADLINES),
+    InjectedBug("waiters_woken", bugs.skip_waiters_on_snapshot_install, LAGGING_FOLLOWER),
+    InjectedBug("every_event_once", events.resume_at_the_next_entry, SUBSCRIBERS),
+    InjectedBug("told_the_end", events.let_late_waiters_sleep, QUIET),
+    InjectedBug("claimed_in_time", bugs.never_claim_retries, QUIET),
+    InjectedBug("replicas_converge", bugs.stop_applying_on_one_peer, QUIET),
+    InjectedBug("tasks_end", attempts.tell_no_dependant, QUIET),
+    InjectedBug("histories_equal", attempts.drop_the_row_of_an_ended_task, QUIET),
+    InjectedBug("pause_kept", scheduler.grant_under_a_pause, TASK_OPTIONS),
+    InjectedBug("quota_kept", scheduler.run_more_than_the_quota, TASK_OPTIONS),
+    InjectedBug("throttle_kept", scheduler.let_everybody_into_a_throttle, THROTTLED),
+    InjectedBug("resources_kept", scheduler.place_anywhere, TASK_OPTIONS),
+    InjectedBug("resources_kept", scheduler.hand_out_more_than_there_is, TASK_OPTIONS),
+    InjectedBug("no_starvation", bugs.serve_namespaces_alphabetically, FLOODED),
+    InjectedBug("deadline_kept", scheduler.count_deadlines_by_the_life_of_the_cluster, TASK_OPTIONS),
+    InjectedBug("deadline_kept", scheduler.cancel_a_second_before_the_deadline, TASK_OPTIONS),
+    InjectedBug("deadline_kept", scheduler.begin_the_total_time_anew_with_a_retry, TASK_OPTIONS),
+    InjectedBug("handled_once", scheduler.let_the_failure_handler_succeed_for_the_task, TASK_OPTIONS),
+    InjectedBug("breaker_kept", scheduler.never_half_open, TASK_OPTIONS),
+    InjectedBug("breaker_kept", scheduler.grant_while_a_breaker_is_open, TASK_OPTIONS),
+    InjectedBug("version_kept", scheduler.give_any_version_to_any_peer, ROLLED_OUT),
+    InjectedBug("version_kept", scheduler.go_on_with_what_was_rolled_back, ROLLED_OUT),
+    InjectedBug("staged_whole", scheduler.end_an_attempt_whatever_was_refused, TASK_OPTIONS),
+    InjectedBug("staged_whole", effects.keep_values_of_an_attempt_that_was_refused, TASK_OPTIONS),
+    InjectedBug("checkpoint_resumes", effects.begin_from_the_oldest_checkpoint, TASK_OPTIONS),
+    InjectedBug("values_linearizable", effects.put_values_without_compare, TASK_OPTIONS),
+    InjectedBug("forgotten_stays_gone", effects.forget_in_words_only, TASK_OPTIONS),
+    InjectedBug("forgotten_stays_gone", effects.let_history_forget_later, TASK_OPTIONS),
+    InjectedBug("occasion_once", scheduler.fire_without_looking_at_the_occasion, CALENDAR),
+    InjectedBug("occasion_once", scheduler.lose_the_occasions_of_an_election, CALENDAR),
+    InjectedBug("stamps_agreed", scheduler.believe_the_own_wall_clock, CLOCK_AHEAD),
+    InjectedBug("times_rise", scheduler.set_the_life_of_the_cluster_back, LEADER_DIES),
+    InjectedBug("histories_equal", bugs.skew_history_timestamps, QUIET),
+    InjectedBug("saga_end", groups.undo_from_the_first_step, GROUPED),
+    InjectedBug("saga_end", groups.undo_what_never_began, GROUPED),
+    InjectedBug("group_counts", groups.count_the_cancelled_as_failed, GROUPED),
+    InjectedBug("group_outcome", groups.tolerate_everything, GROUPED),
+    InjectedBug("group_parallel", groups.run_one_more_than_allowed, GROUPED),
+    InjectedBug("group_ends", groups.never_end_a_group, GROUPED),
+    InjectedBug("bag_once", groups.count_an_item_twice, GROUPED),
+    InjectedBug("learned_first", membership.vote_without_learning, MEMBERS),
+    InjectedBug("guard_kept", coordination.grant_without_a_new_fence, ONE_LOCK),
+    InjectedBug("guard_kept", coordination.begin_fences_anew, ONE_LOCK),
+    InjectedBug("one_at_a_time", coordination.give_everybody_room, ONE_ELECTION),
+    InjectedBug("one_trusting_holder", coordination.give_everybody_room, ONE_LOCK),
+    InjectedBug("nobody_overtakes", coordination.serve_who_came_last, LOCKED),
+    InjectedBug("all_pass_or_none", coordination.count_an_arrival_as_often_as_it_comes, LOCKED),
+    InjectedBug("counted_once", coordination.forget_what_was_done_once, LOCKED),
+    InjectedBug("loss_told_once", coordination.tell_a_loss_twice, ONE_LOCK),
+    InjectedBug("loss_told_once", coordination.keep_the_places_of_the_dead, ONE_LOCK),
+    InjectedBug("outage_spares_sessions", coordination.renew_no_program_after_an_outage, LOCKED),
+    InjectedBug("all_or_none", coordination.take_a_part_for_the_whole, MULTI_LOCK),
+    InjectedBug("token_goes_round", coordination.serve_a_ring_like_a_line, COORDINATION),
+    InjectedBug("all_pass_or_none", coordination.let_whoever_is_ready_leave, COORDINATION),
+    InjectedBug("votes_count", coordination.decide_by_the_first_votes, COORDINATION),
+    InjectedBug("rate_kept", coordination.forget_what_was_let_through, COORDINATION),
+    InjectedBug("turn_comes", coordination.forget_to_serve_the_next, ONE_LOCK),
+    InjectedBug("turn_comes", coordination.wake_nobody_whose_turn_has_come, ONE_LOCK),
+    InjectedBug("letters_kept", islands.keep_letters_in_memory, ISLANDS),
+    InjectedBug("island_runs_once", islands.let_everybody_lead, ISLANDS),
+    InjectedBug("island_runs_once", islands.call_every_silence_an_island, ISLANDS),
+    InjectedBug("cut_off_told_in_time", islands.trust_the_session_while_it_lasts, ISLANDS),
+]
+
+DIRECTED = {
+    "voters_overlap": "change_before_anything_of_the_term_is_committed",
+    "deeds_accounted": "hear_every_deed_anew",
+    "healing_order": "merge_without_compare",
+}
+"""By checker, a mutant that shows only when frames are held back at the right moment."""
+
+
+COORDINATION_CHECKERS = {
+    checker.name
+    for checker in all_checkers(World(1), ClientRecord())
+    if checker.trigger is CheckTrigger.COORDINATION_EVENTS
+}
+
+
+@pytest.fixture(autouse=True)
+def little_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Mistakes that keep a run from settling are waited for less than users wait; sound runs settle all the same."""
+    monkeypatch.setattr("quorate.netsim.runner.play.SETTLE_WITHIN_S", 25.0)
+
+
+@pytest.mark.parametrize("planted", INJECTED_BUGS, ids=lambda p: f"{p.checker}-{p.bug.__name__}")
+def test_the_named_checker_raises_when_its_promise_is_broken(
+    planted: InjectedBug, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not just some checker: the one that says what went wrong."""
+    planted.bug(monkeypatch)
+    violation = play(planted.scenario).violation
+    assert violation is not None, "nobody noticed"
+    assert violation.check == planted.checker, str(violation)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
+def test_all_checkers_are_silent_on_a_sound_run(scenario: Scenario) -> None:
+    """What raises above raises because of the mistake."""
+    outcome = play(scenario)
+    assert outcome.violation is None
+    assert outcome.report.accepted > 0
+    never = {name for name, looks in outcome.report.checks.items() if not looks}
+    works = any(operation.do in COORDINATION_OPERATIONS for operation in expand_load(scenario).operations)
+    assert never == (set() if works else COORDINATION_CHECKERS), (
+        "only who watches programs has nothing to see without them"
+    )
+
+
+def test_stale_writes_are_tried_and_all_of_them_refused() -> None:
+    """Promise 3: a holder that froze for longer than its session lasts writes when it goes on."""
+    outcome = play(ONE_LOCK)
+    assert outcome.violation is None
+    assert outcome.report.stale_writes >= 3
+
+
+def test_every_standard_checker_has_a_planted_mistake() -> None:
+    planted = {planted.checker for planted in INJECTED_BUGS} | DIRECTED.keys()
+    assert {checker.name for checker in all_checkers(World(1), ClientRecord())} == planted
+
+
+def test_the_table_of_the_docs_names_each_checker_with_its_mistakes() -> None:
+    guide = (Path(__file__).parents[3] / "docs" / "testing.md").read_text("utf-8")
+    rows = re.findall(r"^\| (`[^|]*) \| [^|]* \| (`[^|]*) \|$", guide, re.MULTILINE)
+    told = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", broken)) for names, broken in rows}
+    planted = [(planted.checker, planted.bug.__name__) for planted in INJECTED_BUGS] + list(DIRECTED.items())
+    for checker in all_checkers(World(1), ClientRecord()):
+        (names,) = [names for names in told if checker.name in names]
+        assert told[names] == {mistake for name, mistake in planted if name in names}, checker.name
+
+
+@pytest.mark.parametrize("checker", DIRECTED)
+def test_what_no_load_brings_about_is_seen_in_a_directed_scenario(checker: str) -> None:
+    """As above."""
+    assert catch(DIRECTED[checker]).check == checker
+
+
+def test_a_mistake_is_told_at_the_moment_it_can_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Safety is not left to the end: it is where the run stands that helps to find the cause."""
+    replication.commit_alone(monkeypatch)
+    violation = play(QUIET).violation
+    assert violation is not None
+    assert violation.at < 2.0
+
+
+def test_a_read_answered_from_a_state_that_lags_is_seen() -> None:
+    """The point it was given may be right and the replica not yet there."""
+    story, record = MergedEventLog(ProgressTracker()), ClientRecord()
+    story.accepted[TaskId("T")] = 7
+    record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
+    read = record.begin_read("b")
+    record.end_read(read, 9, 6)
+    with pytest.raises(Violation, match="answered from a state at 6; entry 7 was acknowledged"):
+        ReadsSeeAcknowledged(story, record).end()

@@ -1,0 +1,161 @@
+"""Three peers place tasks: only where they may, never more than there is, whatever strategies the peers have."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.world.peer_config import HANDLERS
+from quorate.netsim.world.workers import SLOTS
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
+from quorate.scheduling.placement.score import Weights
+from quorate.scheduling.placement.strategies import PlacementPolicy
+from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, running, wait_for_reply, workers_of
+
+IN_EU = (Constraint("region", "=", ("eu",)),)
+REGIONS = {"a": "eu", "b": "eu", "c": "us"}
+GPUS = {"a": 1_000, "b": 2_000, "c": 4_000}
+
+
+def describe(world: World, peer_id: str, **more: Any) -> None:
+    running(world, peer_id).describe(PeerDescriptor(http="", slots=SLOTS, handlers=HANDLERS, **more))
+    world.wake(peer_id)
+
+
+def describe_with_gpus(world: World, peer_id: str) -> None:
+    describe(world, peer_id, region=REGIONS[peer_id], resources={"gpu": GPUS[peer_id]})
+
+
+def submit(world: World, through: str, count: int, **terms: Any) -> list[TaskId]:
+    peer = running(world, through)
+    tasks = [
+        NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", options=TaskOptions(**terms) if terms else None)
+        for _ in range(count)
+    ]
+    asked = ReplyRecorder()
+    peer.submit(tasks, peer.now() + 10.0, asked)
+    world.wake(through)
+    assert wait_for_reply(world, asked)
+    return [task.id for task in tasks]
+
+
+class PlacementObserver:
+    """Every attempt that any peer saw begin, and what each peer held at each step."""
+
+    def __init__(self, world: World) -> None:
+        self.started_on: dict[TaskId, set[str]] = {}
+        self._world = world
+        for peer_id in world.ids:
+            self._follow(running(world, peer_id))
+        world.watchers.append(lambda _machine: self._check_capacity())
+
+    def _follow(self, peer: Peer) -> None:
+        follow: Callable[[Sequence[object]], None] = peer.attempts.on_events  # type: ignore[assignment]
+
+        def noted(events: Sequence[object]) -> None:
+            for event in events:
+                if isinstance(event, TaskEvent) and event.kind == "running":
+                    self.started_on.setdefault(event.task, set()).add(event.peer)
+            follow(events)
+
+        peer.attempts.on_events = noted  # type: ignore[method-assign]  # a tap that lets everything pass
+
+    def _check_capacity(self) -> None:
+        for peer_id in self._world.ids:
+            peer = self._world.running(peer_id)
+            for at, session in peer.machine.sessions.items() if peer is not None else ():
+                held = peer.machine.held_by(at).get("gpu", 0) if peer is not None else 0
+                assert held <= session.info.resources.get("gpu", 0), f"{at} was given more than it has"
+
+
+def test_a_task_only_ever_runs_where_it_may_and_no_peer_is_given_more_than_it_has() -> None:
+    world = cluster()
+    for peer_id in world.ids:
+        describe_with_gpus(world, peer_id)
+    world.run(1.0)
+    watched = PlacementObserver(world)
+    tasks = submit(world, "c", 30, where=IN_EU, requires={"gpu": 1_000})
+    free = submit(world, "a", 30, requires={"gpu": 2_000})
+    world.kill("b")
+    world.run(1.0)
+    world.start("b")
+    assert world.run_until(lambda: has_session(world, "b"), 20.0)
+    describe_with_gpus(world, "b")
+    assert world.run_until(lambda: all(ended_everywhere(world, task)() for task in tasks + free), 240.0)
+    for task in tasks:
+        assert watched.started_on[task] <= {"a", "b"}, "it ran outside its region"
+    for task in free:
+        assert watched.started_on[task] <= {"b", "c"}, "it ran where there is not enough"
+    assert all(not machine.machine.held_by(peer) for machine in peers(world) for peer in world.ids)
+
+
+def has_session(world: World, peer_id: str) -> bool:
+    peer = world.running(peer_id)
+    return peer is not None and peer.proctor.trusted(peer.now())
+
+
+def peers(world: World) -> list[Peer]:
+    return [running(world, peer_id) for peer_id in world.ids]
+
+
+def test_no_suitable_peer_ends_when_a_suitable_one_joins() -> None:
+    world = cluster()
+    (task,) = submit(world, "a", 1, where=IN_EU)
+    world.run(5.0)
+    for peer in peers(world):
+        assert peer.machine.tasks[task].attempt == 0
+        assert peer.machine.blocking_reason(peer.machine.tasks[task]) == "no_suitable_peer"
+    describe(world, "c", region="eu")
+    assert world.run_until(ended_everywhere(world, task), 10.0)
+
+
+def last_name(_wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    return sorted((candidate.peer for candidate in candidates), reverse=True)
+
+
+def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    raise RuntimeError("a bug of a plug-in")
+
+
+def test_peers_with_different_plug_ins_never_differ_in_state_and_everything_runs() -> None:
+    """Each has another strategy under the same name, and another default; one of them raises."""
+    placings = {
+        "a": PlacementPolicy("mine", plugins={"mine": last_name}),
+        "b": PlacementPolicy("load", plugins={"mine": broken}),
+        "c": PlacementPolicy("round-robin", Weights(1.0, 0.0, 0.0)),
+    }
+    world = cluster()
+    for peer_id, placing in placings.items():
+        describe_with_gpus(world, peer_id)
+        planner = running(world, peer_id).attempts.planner
+        planner._policy = placing
+    world.run(1.0)
+    tasks = [
+        task
+        for strategy in ("mine", "", "cost", "geographic")
+        for task in submit(world, "a", 10, strategy=strategy, requires={"gpu": 500})
+    ]
+    assert world.run_until(lambda: all(ended_everywhere(world, task)() for task in tasks), 240.0)
+    assert world.run_until(lambda: len({peer.machine.index for peer in peers(world)}) == 1, 10.0)
+    assert len({peer.machine.state_hash for peer in peers(world)}) == 1
+
+
+def test_a_task_that_needs_a_whole_peer_runs_though_small_ones_never_cease() -> None:
+    """Each second there come more small ones than can run; the large one stands behind the first of them."""
+    world = cluster()
+    for peer_id in world.ids:
+        describe(world, peer_id, resources={"gpu": 4_000})
+        workers_of(world, peer_id).run_s = (0.5, 2.0)
+    world.run(1.0)
+    submit(world, "a", 20, requires={"gpu": 1_000})
+    (large,) = submit(world, "b", 1, requires={"gpu": 4_000})
+    for _ in range(40):
+        missing = max(0, 40 - running(world, "c").machine.ready_count)
+        if missing:
+            submit(world, "c", missing, requires={"gpu": 1_000})
+        world.run(0.5)
+    assert any(task.attempt for peer in peers(world) if (task := peer.find(large)) is not None), "it is passed over"

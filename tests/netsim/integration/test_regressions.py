@@ -1,0 +1,351 @@
+"""Mistakes of our own that seeds of the simulator found, each kept as the moment that shows it."""
+
+from collections.abc import Mapping
+
+import pytest
+
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.commands import Done, PeerDescriptor, PurgeTasks
+from quorate.consensus.protocol.events import Event, TaskEvent
+from quorate.consensus.protocol.levels import NEWEST
+from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.replica import divergence
+from quorate.consensus.replica.history import find_finished
+from quorate.consensus.replica.proposer import Proposer
+from quorate.consensus.replica.reads import ReadReply
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
+from quorate.netsim.runner.play import TOMBSTONES_EXPIRED_S
+from quorate.netsim.world.network import NetworkPort
+from quorate.netsim.world.world import World
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, NewTask, Succeeded, Task, TaskId
+from tests.consensus.fsm.harness import LogHarness, id_of, new
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    ended_everywhere,
+    leader_id,
+    others,
+    running,
+    submit,
+    wait_for_reply,
+    workers_of,
+)
+
+
+def test_a_wiped_peer_is_never_given_the_answers_of_its_earlier_life() -> None:
+    """It has forgotten how often it lived and under which numbers; the state has not."""
+    world = cluster(seed=20)
+    wiped = others(world, leader_id(world))[0]
+    earlier = running(world, wiped).proposer.incarnation
+    before = [submit(world, wiped, held=True) for _ in range(30)]
+    assert world.run_until(lambda: all(asked.answered for asked in before), 10.0)
+    world.wipe(wiped)
+    peer = world.start(wiped)
+    assert peer.proposer.incarnation > earlier
+    after = [submit(world, wiped, held=True) for _ in range(30)]
+    assert world.run_until(lambda: all(asked.answered for asked in after), 10.0)
+    assert not {asked.task for asked in before} & {asked.task for asked in after}
+
+
+def test_peers_that_start_from_snapshots_report_no_hash_of_a_mark_they_have_not_crossed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each would tell another state's hash for the same mark, and equal peers would quarantine each other."""
+    monkeypatch.setattr(divergence, "COMPARE_INTERVAL", 40)
+    world = World(21)
+    world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", snapshot_entries=15)
+    for peer in world.ids:
+        world.start(peer)
+    for turn in range(6):
+        world.run(4.0)
+        world.kill(world.ids[turn % 3])
+        world.run(1.5)
+        world.start(world.ids[turn % 3])
+    world.run(10.0)
+    assert all(running(world, peer).divergence.latest[0] >= 40 for peer in world.ids), "no mark was crossed"
+    assert [running(world, peer).divergence.quarantined for peer in world.ids] == ["", "", ""]
+
+
+def test_a_task_is_running_when_its_submission_is_answered_on_an_idle_cluster() -> None:
+    """The claim that travels with a submission stays behind it: two commits from request to result, not three."""
+    world = cluster(seed=22)
+    for peer_id in world.ids:
+        asked = submit(world, peer_id)
+        assert world.run_until(asked.is_answered, 5.0)
+        assert running(world, peer_id).attempts.held == 1, f"{peer_id} was told of its task before it had claimed it"
+        world.run(2.0)
+
+
+def test_a_repetition_answered_from_history_tells_an_index_at_which_the_task_is_there() -> None:
+    """After a restart the state begins at a snapshot, and history knows what has ended since: an answer out of it
+    reflects more than the state does.
+    """
+    world = cluster(seed=24, peers=1)
+    first = submit(world, "a", key="k", digest=b"d" * 16)
+    assert wait_for_reply(world, first)
+    assert world.run_until(ended_everywhere(world, first.task), 10.0)
+    world.run(1.0)
+    world.kill("a")
+    world.start("a")
+    assert running(world, "a").find(first.task) is not None, "only history answers here, and it does not"
+    again = submit(world, "a", key="k", digest=b"d" * 16)
+    assert wait_for_reply(world, again)
+    assert again.task == first.task
+    assert again.index >= first.index > 0
+
+
+class RecordingWorkers:
+    """`ports.Work` that only remembers."""
+
+    def __init__(self) -> None:
+        self.tasks: list[TaskId] = []
+
+    def start(self, attempt: Attempt) -> None:
+        self.tasks.append(attempt.task)
+
+    def cancel(self, task: TaskId, fence: int) -> None:
+        raise AssertionError(f"task {task} was taken away from fence {fence}")
+
+    def slots_for(self, _handler: str) -> int:
+        raise AssertionError("nothing is planned")
+
+    def notify_lease_lost(self) -> None:
+        raise AssertionError("the session was never in doubt")
+
+
+class NoIsland:
+    def tasks(self) -> tuple[TaskId, ...]:
+        return ()
+
+    def on_lease_lost(self, _held: Mapping[TaskId, int]) -> None:
+        raise AssertionError("the session was never in doubt")
+
+    def is_continued(self, _task: TaskId, _fence: int) -> bool:
+        return False
+
+    def on_work_done(self, _task: TaskId, _fence: int, _ending: AttemptOutcome) -> bool:
+        return False
+
+
+class FakePeer:
+    """Of the attempts of peer a, incarnation 1, with a trusted session."""
+
+    serving = True
+    history_complete = True
+    attempts: AttemptManager
+
+    def __init__(self, machine: StateMachine, settings: PeerSettings, ports: Ports) -> None:
+        self.ticker = Ticker()
+        self.machine = machine
+        self.settings = settings
+        self.ports = ports
+        self.proposer = Proposer("a", 1, 100, lambda: NEWEST)
+        self.meter = LoadMeter(0.0)
+        self.proctor = Proctor(self)
+        self.proctor.describe(PeerDescriptor("", 10, ("h",)))
+        self.proctor.step(self.now())
+        self.proposer.on_applied(1, Done(), 1)
+        self.island = NoIsland()
+
+    def now(self) -> float:
+        return 1.0
+
+    def find(self, task: TaskId) -> Task | None:
+        return self.machine.tasks.get(task)
+
+    def read(self, _deadline: float, _reply: ReadReply) -> None:
+        raise AssertionError("nothing was staged")
+
+
+def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManager, FakePeer]:
+    world = World(23)
+    settings = PeerSettings(me="a", voters=world.ids, cluster="sim")
+    ports = Ports(
+        clock=world.hosts["a"].clock,
+        entropy=world.stream("a"),
+        network=NetworkPort(world.network, "a"),
+        disk=world.hosts["a"].disk,
+        work=work,
+        history=world.hosts["a"].history,
+    )
+    peer = FakePeer(log.machine, settings, ports)
+    attempts = peer.attempts = AttemptManager(settings, ports, peer)
+    attempts.on_events([event for change in log.changes for event in change.events if _starts(event, id_of(1))])
+    return attempts, peer
+
+
+def test_an_attempt_granted_inside_a_snapshot_is_started_though_another_completion_is_on_its_way() -> None:
+    """Completions are remembered one by one: what is being reported is not started again, everything else is."""
+    log = LogHarness()
+    log.open()
+    log.submit(new(1), new(2))
+    fence = log.claim(1)
+    log.claim(2)
+    work = RecordingWorkers()
+    attempts, _ = attempts_of_a(log, work)
+    attempts.on_work_done(id_of(1), fence, Succeeded(b"1"))
+    attempts.resync(log.machine)
+    assert work.tasks == [id_of(1), id_of(2)]
+
+
+def test_what_ended_while_nobody_led_for_hours_or_the_peer_was_no_member_is_told_afterwards() -> None:
+    """The cluster took it for running, until its time was up: with no timeout for ever."""
+    log = LogHarness()
+    log.open()
+    log.submit(new(1))
+    fence = log.claim(1)
+    attempts, peer = attempts_of_a(log, RecordingWorkers())
+    attempts.on_work_done(id_of(1), fence, Succeeded(b"1"))
+    peer.proposer.expire(float("inf"))
+    assert len(peer.proposer) == 0
+    attempts.step(peer.now())
+    assert len(peer.proposer) == 1
+
+
+def _starts(event: Event, task: TaskId) -> bool:
+    return isinstance(event, TaskEvent) and (event.kind, event.task) == ("running", task)
+
+
+def test_a_peer_that_lags_does_not_answer_for_a_key_whose_task_was_forgotten() -> None:
+    """Its history still has the task: who submits anew would be told that it is there already, and it is gone."""
+    world = cluster(seed=24)
+    leader = leader_id(world)
+    first = submit(world, leader, key="k", digest=b"1")
+    assert wait_for_reply(world, first)
+    assert world.run_until(ended_everywhere(world, first.task), 30.0)
+    world.run(TOMBSTONES_EXPIRED_S)
+    lagging = others(world, leader)[0]
+    for other in others(world, lagging):
+        world.network.block(lagging, other)
+        world.network.block(other, lagging)
+    world.run(0.5)
+    leader = next(peer for peer in others(world, lagging) if running(world, peer).raft.role == "leader")
+    peer, forgotten = running(world, leader), ReplyRecorder()
+    found = peer.find(first.task)
+    assert found is not None
+    peer.propose(PurgeTasks(((first.task, found.end_seq),), peer.machine.index), peer.now() + 10.0, forgotten)
+    world.wake(leader)
+    assert wait_for_reply(world, forgotten)
+    assert forgotten.outcome == Done([""])
+    again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
+    world.run(1.0)
+    assert not again.answered, again.outcome
+    for other in others(world, lagging):
+        world.network.unblock(lagging, other)
+        world.network.unblock(other, lagging)
+    assert wait_for_reply(world, again, 20.0)
+    assert again.task != first.task
+
+
+def test_what_an_attempt_stages_at_a_peer_that_lags_is_not_taken_for_a_task_that_was_forgotten() -> None:
+    """The same for tasks with keys that are committed with a result: the new one would not have been made."""
+    world = cluster(seed=25)
+    leader = leader_id(world)
+    first = submit(world, leader, key="k", digest=b"1")
+    assert wait_for_reply(world, first)
+    assert world.run_until(ended_everywhere(world, first.task), 30.0)
+    world.run(TOMBSTONES_EXPIRED_S)
+    lagging = others(world, leader)[0]
+    for peer_id in world.ids:
+        workers_of(world, peer_id).run_s = (60.0, 60.0)
+        running(world, peer_id).attempts.slots = 8 if peer_id == lagging else 0
+    parent = submit(world, lagging)
+    assert wait_for_reply(world, parent)
+    peer = running(world, lagging)
+    assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
+    for other in others(world, lagging):
+        world.network.block(other, lagging)
+    forgetting, forgotten = running(world, leader), ReplyRecorder()
+    found = forgetting.find(first.task)
+    assert found is not None
+    forgetting.propose(
+        PurgeTasks(((first.task, found.end_seq),), forgetting.machine.index), forgetting.now() + 2.0, forgotten
+    )
+    world.wake(leader)
+    assert wait_for_reply(world, forgotten, 2.0)
+    staged = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", key="k", digest=b"1")
+    peer.on_work_done(parent.task, peer.machine.tasks[parent.task].fence, Succeeded(b"1", (staged,)))
+    world.wake(lagging)
+    world.run(0.2)
+    for other in others(world, lagging):
+        world.network.unblock(other, lagging)
+    assert world.run_until(ended_everywhere(world, parent.task), 20.0)
+    assert forgetting.find(staged.id) is not None
+
+
+def test_a_key_is_not_used_twice_because_the_peer_that_is_asked_lags() -> None:
+    """Its state still knows the task that has ended, and left it to the cluster's to say so; that has forgotten it
+    meanwhile, and only history knows. After a cut of twenty seconds an order was there twice."""
+    world = cluster(seed=26)
+    leader = leader_id(world)
+    first = submit(world, leader, key="k", digest=b"1")
+    assert wait_for_reply(world, first)
+    assert world.run_until(ended_everywhere(world, first.task), 30.0)
+    lagging = others(world, leader)[0]
+    with world.partition(lagging):
+        world.run(TOMBSTONES_EXPIRED_S)
+        assert first.task in running(world, lagging).machine.tombstones
+        assert first.task not in running(world, leader).machine.tombstones
+        again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
+        world.run(0.1)
+        done_here = NewTask(TaskId("z" * 26), "sim.work", b"{}", key="k", digest=b"1")
+        met = find_finished(running(world, lagging), done_here.id, done_here)
+        assert met is not None, "what an island has done under that key would be new to the cluster"
+        assert met.id == first.task
+    assert wait_for_reply(world, again, 20.0)
+    assert again.task == first.task
+
+
+def test_who_was_just_elected_does_not_take_itself_for_cut_off() -> None:
+    """On an island it would begin work without the log; to clients it would say that it reaches nobody."""
+    world = cluster(peers=5)
+    world.kill(leader_id(world))
+    isolated_s: list[float] = []
+    world.watchers.append(
+        lambda one: isolated_s.append(one.peer.isolated_s) if one.peer is not None and one.peer.raft.leading else None
+    )
+    world.run(4.0)
+    assert 0.0 < max(isolated_s) < 1.0
+
+
+def test_programs_beside_a_cut_off_peer_are_each_answered_in_their_own_time() -> None:
+    """Whose life sign came while another was under way waited for the most patient of those it was then sent with."""
+    world = cluster(seed=23)
+    peer = running(world, "a")
+    late: dict[str, float] = {}
+
+    def renew(session: str, patience_s: float) -> None:
+        deadline = peer.now() + patience_s
+        peer.keepalives.renew(session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline}))
+        world.wake("a")
+
+    with world.partition("a"):
+        for number in range(12):
+            renew(f"s{number}", 2.0)
+            world.run(0.7)
+        world.run(3.0)
+    assert len(late) == 12
+    assert max(late.values()) < 0.1
+
+
+def test_hasty_programs_cost_patient_ones_no_renewal_where_disks_are_slow() -> None:
+    """What they shared was given up at the first of their deadlines, each time just before it was committed."""
+    world = cluster(seed=23)
+    peer = running(world, others(world, leader_id(world))[0])
+    for machine in world.hosts.values():
+        machine.disk.flush_s = (0.45, 0.45)
+    answered_at: list[int] = []
+    for number in range(25):
+        peer.keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
+        world.wake(peer.id)
+        world.run(0.1)
+        peer.keepalives.renew(f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index))
+        world.wake(peer.id)
+        world.run(0.1)
+    world.run(3.0)
+    assert len(answered_at) == 25
+    assert all(answered_at), "each by an entry of the log"

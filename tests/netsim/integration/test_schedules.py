@@ -1,0 +1,299 @@
+"""Promise 8 in a whole cluster: leaders die, wall clocks jump, tables of time zones differ."""
+
+from collections import Counter
+
+import pytest
+
+from quorate.consensus.fsm.records.schedules import ScheduleRecord
+from quorate.consensus.leader.cron import MAX_BACKOFF_S, MAX_IN_FLIGHT
+from quorate.consensus.protocol.commands import (
+    Command,
+    Done,
+    PauseSchedule,
+    ResumeSchedule,
+    SetNamespace,
+    SetSchedule,
+    TriggerSchedule,
+)
+from quorate.netsim.world.clock import WALL_START_MS
+from quorate.netsim.world.world import World
+from quorate.scheduling.cron.calendar import Zone, next_ms, parse_rule
+from quorate.scheduling.cron.schedule import CatchUp, Overlap, ScheduleSpec
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    has_session,
+    leader_id,
+    others,
+    running,
+    wait_for_reply,
+    workers_of,
+)
+
+TEMPLATE = NewTask(TaskId(""), "sim.work", b"{}")
+
+
+def propose(world: World, peer_id: str, command: Command) -> Done:
+    asked, peer = ReplyRecorder(), running(world, peer_id)
+    peer.propose(command, peer.now() + 10.0, asked)
+    world.wake(peer_id)
+    assert wait_for_reply(world, asked, 11.0)
+    assert isinstance(asked.outcome, Done), asked.outcome
+    return asked.outcome
+
+
+def create_schedule(
+    world: World,
+    rule: str,
+    *,
+    zone: str = "UTC",
+    overlap: Overlap = "allow",
+    catch_up: CatchUp = "all",
+    window_ms: int = 3_600_000,
+    jitter_ms: int = 0,
+) -> None:
+    asked = ScheduleSpec(rule, zone, TEMPLATE, jitter_ms, overlap, catch_up, window_ms)
+    leader = leader_id(world)
+    table = world.hosts[leader].zones(zone)
+    assert table is not None
+    first_ms = next_ms(parse_rule(rule), table, world.hosts[leader].clock.wall_ms())
+    assert first_ms is not None
+    propose(world, leader, SetSchedule("default", "beat", asked, first_ms))
+
+
+def schedule_at(world: World, peer_id: str) -> ScheduleRecord:
+    found = running(world, peer_id).machine.schedules.get("default", "beat")
+    assert found is not None
+    return found
+
+
+def created_tasks(world: World, peer_id: str) -> list[Task]:
+    """Every task of the schedule, live or ended, as one peer knows them."""
+    peer = running(world, peer_id)
+    known = {task.id: task for task in peer.machine.tasks.values()}
+    for stub in peer.machine.tombstones.values():
+        if stub.record is not None:
+            known[stub.id] = stub.record
+    history = world.hosts[peer_id].history
+    for row in history.rows_between(0, peer.machine.end_seq, 1 << 30):
+        known.setdefault(row.id, row)
+    return [task for task in known.values() if task.options is not None and task.options.schedule == "default/beat"]
+
+
+def occurrences(world: World, peer_id: str) -> list[int]:
+    return sorted(task.options.occasion_ms for task in created_tasks(world, peer_id) if task.options is not None)
+
+
+def all_up(world: World) -> bool:
+    return all(has_session(world, peer) for peer in world.ids)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_promise_8_an_occasion_creates_one_task_though_leaders_die_at_every_one_of_them(seed: int) -> None:
+    """A leader is killed as each occasion comes; none is lost, none comes twice."""
+    world = cluster(seed=20 + seed)
+    create_schedule(world, "every 10s")
+    for _ in range(6):
+        leader = leader_id(world)
+        at_ms = schedule_at(world, leader).next_ms
+        clock = world.hosts[leader].clock
+        assert world.run_until(lambda clock=clock, at_ms=at_ms: clock.wall_ms() >= at_ms - 1, 20.0)  # type: ignore[misc]
+        world.run(0.001 * seed)
+        world.kill(leader)
+        world.run(2.5)
+        world.start(leader)
+        assert world.run_until(lambda: all_up(world), 15.0)
+    world.run(5.0)
+    seen = occurrences(world, leader_id(world))
+    assert len(seen) >= 6
+    assert [count for count in Counter(seen).values() if count > 1] == []
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+
+
+@pytest.mark.parametrize("jump_ms", [45_000, -45_000])
+def test_promise_8_an_occasion_creates_one_task_though_wall_clocks_jump(jump_ms: int) -> None:
+    """Of one peer, which then must not lead, and of all at once: what was is not again, what was passed over is caught
+    up."""
+    world = cluster(seed=31)
+    create_schedule(world, "every 10s")
+    world.run(25.0)
+    world.hosts[leader_id(world)].clock.wall_offset_ms += jump_ms
+    world.run(25.0)
+    for peer in world.ids:
+        world.hosts[peer].clock.wall_offset_ms += jump_ms
+    world.run(100.0)
+    assert world.run_until(lambda: world.leader() is not None, 10.0)
+    seen = occurrences(world, leader_id(world))
+    assert [count for count in Counter(seen).values() if count > 1] == []
+    assert len(seen) >= 8
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+
+
+def test_promise_8_an_occasion_creates_one_task_though_everything_restarts() -> None:
+    """All peers are down for a minute and a half: what was missed is caught up, once each."""
+    world = cluster(seed=32)
+    create_schedule(world, "every 10s")
+    world.run(15.0)
+    for peer in world.ids:
+        world.kill(peer)
+    world.run(90.0)
+    for peer in world.ids:
+        world.start(peer)
+    assert world.run_until(lambda: all_up(world), 15.0)
+    world.run(5.0)
+    seen = occurrences(world, leader_id(world))
+    assert len(seen) >= 10
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000))
+
+
+def test_without_catching_up_what_nobody_could_fire_is_counted_and_left() -> None:
+    world = cluster(seed=33)
+    create_schedule(world, "every 10s", catch_up="none")
+    world.run(15.0)
+    for peer in world.ids:
+        world.kill(peer)
+    world.run(200.0)
+    for peer in world.ids:
+        world.start(peer)
+    assert world.run_until(lambda: all_up(world), 15.0)
+    world.run(5.0)
+    schedule = schedule_at(world, leader_id(world))
+    assert 10 <= schedule.missed <= 15
+    seen = occurrences(world, leader_id(world))
+    assert len(seen) + schedule.missed == (schedule.next_ms - seen[0]) // 10_000
+
+
+def fixed_offset_zone(hours: int) -> Zone:
+    return lambda _at_s: hours * 3600
+
+
+def test_peers_with_different_tables_of_time_zones_have_equal_states() -> None:
+    """What follows an occasion is data: whoever leads reckons by its own table, and all have what it said."""
+    world = cluster(seed=34)
+    for hours, peer in enumerate(world.ids):
+        tables = {"Test/Zone": fixed_offset_zone(hours)}
+        world.hosts[peer].zones = tables.get
+        world.kill(peer)
+        world.start(peer)
+        assert world.run_until(lambda: all_up(world), 15.0)
+    create_schedule(world, "*/2 * * * *", zone="Test/Zone", catch_up="all")
+    for _ in range(3):
+        world.run(130.0)
+        leader = leader_id(world)
+        world.kill(leader)
+        world.run(3.0)
+        world.start(leader)
+        assert world.run_until(lambda: all_up(world), 15.0)
+    world.run(2.0)
+    seen = occurrences(world, leader_id(world))
+    assert len(seen) >= 3
+    assert len(set(seen)) == len(seen)
+    applied = {running(world, peer).machine.index for peer in world.ids}
+    assert world.run_until(lambda: len({running(world, peer).machine.index for peer in world.ids}) == 1, 5.0), applied
+    assert len({running(world, peer).machine.state_hash for peer in world.ids}) == 1
+
+
+def test_a_leader_that_does_not_know_the_zone_says_so_in_the_schedule() -> None:
+    world = cluster(seed=35)
+    leader = leader_id(world)
+    world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
+    create_schedule(world, "* * * * *", zone="Test/Zone")
+    world.run(70.0)
+    schedule = schedule_at(world, leader)
+    assert "Test/Zone" in schedule.problem
+    assert schedule.next_ms == 0
+    assert len(occurrences(world, leader)) == 1
+
+
+def test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion() -> None:
+    world = cluster(seed=35)
+    leader = leader_id(world)
+    world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
+    create_schedule(world, "* * * * *", zone="Test/Zone")
+    assert world.run_until(lambda: bool(schedule_at(world, leader).problem), 70.0)
+    for peer in others(world, leader):
+        world.hosts[peer].zones = {"Test/Zone": fixed_offset_zone(1)}.get
+        world.kill(peer)
+        world.start(peer)
+        assert world.run_until(lambda: all_up(world), 15.0)
+    world.run(130.0)
+    assert leader_id(world) == leader, "the same leader does not know it still"
+    assert len(occurrences(world, leader)) == 1
+    world.kill(leader)
+    heir = others(world, leader)[0]
+    assert world.run_until(lambda: len(occurrences(world, heir)) >= 4, 100.0)
+    seen = occurrences(world, heir)
+    assert seen == list(range(seen[0], seen[-1] + 1, 60_000)), "what was missed meanwhile is caught up, each once"
+    assert schedule_at(world, heir).problem == ""
+
+
+def test_nothing_fires_while_paused_and_what_comes_after_goes_on() -> None:
+    world = cluster(seed=36)
+    create_schedule(world, "every 10s")
+    world.run(15.0)
+    leader = leader_id(world)
+    propose(world, others(world, leader)[0], PauseSchedule("default", "beat"))
+    before = occurrences(world, leader)
+    world.run(60.0)
+    assert occurrences(world, leader) == before
+    now_ms = world.hosts[leader].clock.wall_ms()
+    resume_ms = next_ms(parse_rule("every 10s"), lambda _: 0, now_ms)
+    assert resume_ms is not None
+    propose(world, leader, ResumeSchedule("default", "beat", schedule_at(world, leader).generation, resume_ms))
+    world.run(25.0)
+    after = occurrences(world, leader)
+    assert after[len(before)] == resume_ms
+
+
+def test_a_task_of_an_occasion_waits_out_its_jitter_and_never_begins_before_the_occasion() -> None:
+    world = cluster(seed=37)
+    create_schedule(world, "every 10s", jitter_ms=5_000)
+    world.run(80.0)
+    leader = leader_id(world)
+    waits = set()
+    for task in created_tasks(world, leader):
+        assert task.options is not None
+        if task.state in (State.SUCCEEDED, State.FAILED):
+            late_ms = (task.started_stamp >> 16) - task.options.occasion_ms
+            assert 0 <= late_ms < 7_000
+            waits.add(late_ms // 1000)
+    assert len(waits) > 1, "all began at once: there is no jitter"
+
+
+def test_queued_occasions_run_one_after_the_other() -> None:
+    world = cluster(seed=38)
+    for peer in world.ids:
+        workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (12.0, 13.0), 0.0
+    create_schedule(world, "every 10s", overlap="queue")
+    leader = leader_id(world)
+    for _ in range(20):
+        world.run(3.0)
+        assert sum(task.state is State.RUNNING for task in created_tasks(world, leader)) <= 1
+    assert len([task for task in created_tasks(world, leader) if task.state is State.SUCCEEDED]) >= 3
+    task = TaskId(running(world, leader).new_id())
+    assert propose(world, leader, TriggerSchedule("default", "beat", task, forced=True)).value == [task]
+    assert schedule_at(world, leader).last_ms > WALL_START_MS
+
+
+def test_schedules_that_are_refused_keep_no_others_from_their_occasions() -> None:
+    """A tenant's namespace is closed, and it has more schedules than are proposed at once: they wait, nobody else
+    does. When it is open again, what was missed is caught up."""
+    world = cluster(seed=33)
+    leader = leader_id(world)
+    asked = ScheduleSpec("every 10s", "UTC", TEMPLATE, 0, "allow", "all", 3_600_000)
+    first_ms = world.hosts[leader].clock.wall_ms() + 10_000
+    for number in range(MAX_IN_FLIGHT + 20):
+        propose(world, leader, SetSchedule("shut", f"n{number}", asked, first_ms))
+    propose(world, leader, SetNamespace("shut", closed=True))
+    create_schedule(world, "every 10s")
+    world.run(65.0)
+    seen = occurrences(world, leader_id(world))
+    assert len(seen) >= 4
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+    recurring = running(world, leader_id(world)).machine.schedules
+    assert {schedule.fired for schedule in recurring.in_namespace("shut")} == {0}
+    propose(world, leader_id(world), SetNamespace("shut"))
+    world.run(MAX_BACKOFF_S + 5.0)
+    recurring = running(world, leader_id(world)).machine.schedules
+    assert min(schedule.fired for schedule in recurring.in_namespace("shut")) > 0

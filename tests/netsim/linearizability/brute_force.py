@@ -1,0 +1,32 @@
+"""The dumb model of the checker: try every order of every choice of what happened."""
+
+from collections.abc import Sequence
+from itertools import chain, combinations, permutations
+
+from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, SequentialModel
+from quorate.netsim.linearizability.operation import HistoryOperation
+
+
+def has_order(operations: Sequence[HistoryOperation], model: SequentialModel, starts: Sequence[ModelState]) -> bool:
+    """From any of the states given."""
+    certain = [operation for operation in operations if not operation.is_open]
+    maybe = [operation for operation in operations if operation.is_open]
+    choices = chain.from_iterable(combinations(maybe, count) for count in range(len(maybe) + 1))
+    return any(
+        respects_real_time(order) and any(is_valid_order(order, model, start) for start in starts)
+        for happened in choices
+        for order in permutations((*certain, *happened))
+    )
+
+
+def respects_real_time(order: Sequence[HistoryOperation]) -> bool:
+    return not any(later.ret < earlier.call for earlier, later in combinations(order, 2))
+
+
+def is_valid_order(order: Sequence[HistoryOperation], model: SequentialModel, start: ModelState) -> bool:
+    state = start
+    for operation in order:
+        state = model.step(state, operation)
+        if state is IMPOSSIBLE:
+            return False
+    return True

@@ -1,0 +1,177 @@
+"""Mistakes planted in the checker itself are seen by the comparison with trying every order."""
+
+import random
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.netsim.linearizability import (
+    MODELS,
+    counterexample,
+    queues,
+    search,
+    submissions,
+    unique_queues,
+    unique_registers,
+)
+from quorate.netsim.linearizability.budget import SearchBudget
+from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, SequentialModel
+from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
+from tests.netsim.linearizability import agreement, generators
+
+HISTORIES = 600
+"""Drawn for each kind at most, until one disagrees."""
+_search = search.search
+Patch = Callable[[pytest.MonkeyPatch], None]
+
+
+def patch_model(patch: pytest.MonkeyPatch, name: str, **parts: object) -> None:
+    patch.setitem(MODELS, name, msgspec.structs.replace(MODELS[name], **parts))
+
+
+def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperation | None]) -> Patch:
+    """The search sees other operations than there were."""
+
+    def changed(
+        operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
+    ) -> search.SearchResult:
+        seen = [new for each in operations if (new := change(each)) is not None]
+        return _search(seen, model, start, budget)
+
+    def apply(patch: pytest.MonkeyPatch) -> None:
+        patch.setattr(counterexample, "search", changed)
+        patch.setattr(agreement, "search", changed)
+
+    return apply
+
+
+class AlwaysEqualState:
+    """A state that equals every other."""
+
+    def __init__(self, state: ModelState) -> None:
+        self.state = state
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, AlwaysEqualState)
+
+    def __hash__(self) -> int:
+        return 0
+
+
+def omit_state_from_cache_key(patch: pytest.MonkeyPatch) -> None:
+    def blurred(
+        operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
+    ) -> search.SearchResult:
+        def step(state: Any, operation: HistoryOperation) -> ModelState:
+            result = model.step(state.state, operation)
+            if result is state.state:
+                return state  # type: ignore[no-any-return]  # a Blurred
+            return result if result is IMPOSSIBLE else AlwaysEqualState(result)
+
+        return _search(operations, msgspec.structs.replace(model, step=step), AlwaysEqualState(start), budget)
+
+    patch.setattr(counterexample, "search", blurred)
+    patch.setattr(agreement, "search", blurred)
+
+
+def share_one_slot(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(search, "assign_slots", lambda operations: [1] * len(operations))
+
+
+def reverse_equivalent_operation_order(patch: pytest.MonkeyPatch) -> None:
+    true_twins = search._earlier_equivalents
+
+    def twins(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
+        turned: list[list[int]] = [[] for _ in operations]
+        for late, earlier in enumerate(true_twins(operations, model)):
+            for early in earlier:
+                turned[early].append(late)
+        return turned
+
+    patch.setattr(search, "_earlier_equivalents", twins)
+
+
+def drop_every_open_write(patch: pytest.MonkeyPatch) -> None:
+    for name in ("register", "cas-register"):
+        patch_model(patch, name, needed=lambda operations: [each for each in operations if not each.is_open])
+
+
+def treat_writes_as_read_only(patch: pytest.MonkeyPatch) -> None:
+    patch_model(patch, "register", observes=lambda _: True, decide=lambda _operations, _start: None)
+
+
+def treat_task_reads_as_read_only(patch: pytest.MonkeyPatch) -> None:
+    patch_model(patch, "submissions", observes=lambda operation: operation.f == submissions.LOOK)
+
+
+def ignore_that_chains_overlap(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_registers, "_spans_are_orderable", lambda _: True)
+
+
+def ignore_that_the_first_value_comes_first(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_registers, "_initial_chain_is_first", lambda _: True)
+
+
+def ignore_the_order_of_a_queue(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_queues, "_is_fifo", lambda _enqueues, _taken: True)
+
+
+def ignore_empty_dequeues(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_queues, "_may_be_empty", lambda _looks, _occupied: True)
+
+
+def drop_unknown_dequeues(patch: pytest.MonkeyPatch) -> None:
+    patch_model(
+        patch,
+        "queue",
+        needed=lambda operations: [
+            each for each in queues.prune(operations) if not (each.is_open and each.f == queues.DEQUEUE)
+        ],
+    )
+
+
+MUTANTS: dict[str, Patch] = {
+    "ignore real-time order": with_altered_operations(lambda each: msgspec.structs.replace(each, call=0)),
+    "answers come at once": with_altered_operations(
+        lambda each: each if each.is_open else msgspec.structs.replace(each, ret=each.call)
+    ),
+    "drop what is open": with_altered_operations(lambda each: None if each.is_open else each),
+    "take what is open for certain": with_altered_operations(
+        lambda each: msgspec.structs.replace(each, ret=NEVER - 1 - each.call) if each.is_open else each
+    ),
+    "forget the state in the cache": omit_state_from_cache_key,
+    "share one slot": share_one_slot,
+    "wait for the twin that is due later": reverse_equivalent_operation_order,
+    "drop every open write": drop_every_open_write,
+    "take writes for observations": treat_writes_as_read_only,
+    "take a look at a task for an observation": treat_task_reads_as_read_only,
+    "ignore that chains overlap": ignore_that_chains_overlap,
+    "ignore that the first value comes first": ignore_that_the_first_value_comes_first,
+    "ignore the order of a queue": ignore_the_order_of_a_queue,
+    "ignore who found a queue empty": ignore_empty_dequeues,
+    "drop unknown dequeues": drop_unknown_dequeues,
+}
+
+
+def first_disagreement() -> str | None:
+    for seed in range(HISTORIES):
+        for kind in generators.KINDS:
+            try:
+                found = agreement.disagreement(kind, agreement.small_history(kind, random.Random(seed)))
+            except (AssertionError, AttributeError, IndexError) as error:
+                return f"{kind}: {error!r}"
+            if found is not None:
+                return found
+    return None
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_planted_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    MUTANTS[name](monkeypatch)
+    assert first_disagreement() is not None
+
+
+def test_without_a_planted_mistake_there_is_no_disagreement() -> None:
+    assert first_disagreement() is None

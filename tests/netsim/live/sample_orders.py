@@ -1,0 +1,124 @@
+"""The accounts of a run of orders in which everything went well, for tests to tamper with."""
+
+from msgspec import structs
+
+from quorate.netsim.live.checks.evidence import Evidence, ObservedTask
+from quorate.netsim.live.orders.evidence import (
+    ObservedConflict,
+    ObservedConflictSide,
+    ObservedOutboxEntry,
+    ObservedPartitionState,
+    ObservedReconciliation,
+    OrderEvidence,
+)
+from quorate.netsim.live.orders.ledger import LedgerLine, LedgerRun, OrderLedger
+from quorate.netsim.live.orders.order import ShopOrder
+from quorate.netsim.live.orders.workload import OrderReceipt
+from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sample
+
+PLAIN = ShopOrder("o1", 100, "waits", 0.1)
+DUPLICATED = ShopOrder("o2", 250, "undone", 0.1)
+"""Given to a till of `c`, which was cut off, and on the web."""
+ISLAND_ONLY = ShopOrder("o3", 470, "runs", 0.1)
+"""Given to that till only."""
+REUSED_KEY = ShopOrder("o1", 101, "undone", 0.1)
+"""At that till too, under the number of another."""
+
+
+def result(run: str) -> dict[str, str]:
+    return {"run": run, "line": run}
+
+
+def task(order: ShopOrder, run: str) -> ObservedTask:
+    return ObservedTask(f"t-{order.key}", order.key, "orders.pack", "succeeded", 1, 1, result(run))
+
+
+def valid_evidence() -> OrderEvidence:
+    tasks = {
+        f"t-{order.key}": task(order, run) for order, run in ((PLAIN, "a-1"), (DUPLICATED, "a-2"), (ISLAND_ONLY, "c-3"))
+    }
+    evidence = Evidence(
+        asked=[
+            recorded_request(0, "submit", "o1", 10, task="t-o1"),
+            recorded_request(1, "submit", "o2", 20, task="t-o2"),
+            recorded_request(2, "put", "o2", 20, status=202),
+            recorded_request(3, "put", "o3", 30, status=202),
+            recorded_request(4, "put", "o1", 30, status=202),
+            recorded_request(5, "submit", "o1", 50, "refused", status=422),
+        ],
+        tasks=dict.fromkeys(PEERS, tasks),
+        views=[status_sample(peer, 1.0, "leader" if peer == "a" else "follower") for peer in PEERS],
+        final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
+    )
+    letters = {
+        1: ObservedOutboxEntry(1, "taken", ["t-o2"]),
+        2: ObservedOutboxEntry(2, "taken", ["t-o3"]),
+        3: ObservedOutboxEntry(3, "refused", [], "key_reused: the key was used for task t-o1 with other contents"),
+    }
+    conflicts = [
+        ObservedConflict(
+            "8", "t-o2", "ended", "settled", ObservedConflictSide("succeeded", "c", result("c-1")), "7", "undone"
+        ),
+        ObservedConflict(
+            "9", "t-o1", "key_reused", "settled", ObservedConflictSide("succeeded", "c", result("c-2")), "7", "undone"
+        ),
+    ]
+    return OrderEvidence(
+        evidence=evidence,
+        tried=frozenset((PLAIN, DUPLICATED, ISLAND_ONLY, REUSED_KEY)),
+        receipts=[
+            OrderReceipt(PLAIN, "a", "t-o1", 0),
+            OrderReceipt(DUPLICATED, "b", "t-o2", 0),
+            OrderReceipt(DUPLICATED, "c", "", 1),
+            OrderReceipt(ISLAND_ONLY, "c", "", 2),
+            OrderReceipt(REUSED_KEY, "c", "", 3),
+        ],
+        told=ObservedPartitionState(
+            letters={"a": {}, "b": {}, "c": letters},
+            untold=dict.fromkeys(PEERS, 0),
+            branches=[ObservedReconciliation("7", "c", "settled", 3, 2, {"total": 1.5})],
+            conflicts=conflicts,
+        ),
+        book=OrderLedger(
+            lines=[
+                LedgerLine("t-o1", "a-1", "o1", 100, undone=False),
+                LedgerLine("t-o2", "a-2", "o2", 250, undone=False),
+                LedgerLine("c-1", "c-1", "o2", 250, undone=True),
+                LedgerLine("c-2", "c-2", "o1", 101, undone=True),
+                LedgerLine("o3", "c-3", "o3", 470, undone=False),
+            ],
+            runs=[
+                LedgerRun("a-1", "o1", "a", 1),
+                LedgerRun("a-2", "o2", "a", 2),
+                *(LedgerRun(f"c-{n}", key, "c", None) for n, key in enumerate(("o2", "o1", "o3"), 1)),
+            ],
+        ),
+    )
+
+
+def with_line(accounts: OrderEvidence, name: str, **changed: object) -> OrderEvidence:
+    """One line of the book reads otherwise."""
+    lines = [structs.replace(line, **changed) if line.name == name else line for line in accounts.book.lines]
+    return structs.replace(accounts, book=structs.replace(accounts.book, lines=lines))
+
+
+def with_partition_state(accounts: OrderEvidence, **changed: object) -> OrderEvidence:
+    return structs.replace(accounts, told=structs.replace(accounts.told, **changed))
+
+
+def with_outbox_entry(accounts: OrderEvidence, number: int, letter: ObservedOutboxEntry | None) -> OrderEvidence:
+    """That letter of `c` is another, or (None) gone."""
+    letters = {**accounts.told.letters["c"]}
+    del letters[number]
+    if letter is not None:
+        letters[number] = letter
+    return with_partition_state(accounts, letters={**accounts.told.letters, "c": letters})
+
+
+def with_task(accounts: OrderEvidence, name: str, state: str | None) -> OrderEvidence:
+    """All peers tell that task as being in that state, or (None) not at all."""
+    tasks = dict(accounts.evidence.tasks["a"])
+    gone = tasks.pop(name)
+    if state is not None:
+        tasks[name] = structs.replace(gone, state=state)
+    return structs.replace(accounts, evidence=structs.replace(accounts.evidence, tasks=dict.fromkeys(PEERS, tasks)))

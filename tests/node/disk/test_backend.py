@@ -1,0 +1,46 @@
+"""A storage of one's own, as a package brings it."""
+
+from pathlib import Path
+
+import pytest
+
+import quorate
+from quorate.node.config import ConfigError
+from tests.live.processes import LiveCluster
+
+PACKAGE = """
+from quorate.node.disk.directory import open_disk
+
+def elsewhere(folder, loop, on_flushed, on_failed):
+    return open_disk(folder / "own", loop, on_flushed, on_failed)
+"""
+
+
+@pytest.fixture
+def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
+    """A cluster of one, in whose program the package is installed."""
+    packages = tmp_path / "packages"
+    info = packages / "shop_storage-1.0.dist-info"
+    info.mkdir(parents=True)
+    (packages / "shop_storage.py").write_text(PACKAGE)
+    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: shop-storage\nVersion: 1.0\n")
+    (info / "entry_points.txt").write_text("[quorate.storages]\nelsewhere = shop_storage:elsewhere\n")
+    monkeypatch.syspath_prepend(str(packages))
+    return LiveCluster(tmp_path, "a")
+
+
+def test_a_peer_keeps_its_log_where_a_plug_in_puts_it(alone: LiveCluster) -> None:
+    """And finds it there when it comes back."""
+    alone.file.write_text(alone.file.read_text() + "\nstorage: elsewhere\n")
+    with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
+        held = client.options(held=True).submit("builtin.noop").id
+    journals = [path.parent.name for path in alone.file.parent.rglob("journal-*")]
+    assert set(journals) == {"own"}
+    with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
+        assert client.task(held).state is quorate.State.HELD
+
+
+def test_one_that_is_not_installed_is_refused_by_name(alone: LiveCluster) -> None:
+    alone.file.write_text(alone.file.read_text() + "\nstorage: nowhere\n")
+    with pytest.raises(ConfigError, match="expected one of elsewhere"), quorate.Peer(alone.file, "a"):
+        pass

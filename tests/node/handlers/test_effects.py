@@ -1,0 +1,196 @@
+"""What a handler stages is looked at when it is staged, and refused to it at once with the field named."""
+
+from collections.abc import Callable
+
+import msgspec
+import pytest
+
+from quorate.consensus.protocol.commands import Done, Refused, RejectCheckpoint, SaveCheckpoint, Unknown
+from quorate.consensus.protocol.handler_rpc import (
+    DefaultsReply,
+    GetDefaults,
+    GetValue,
+    RpcRequest,
+    RpcResponse,
+    ValueReply,
+)
+from quorate.context import InvalidEffectError, OperationFailedError, OperationTimeoutError, StaleFenceError
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects
+from quorate.node.security.authorization import Permissions
+from quorate.scheduling.model.effects import CustomEvent, DeleteValue, PutValue, SavedCheckpoint, checksum_of
+from quorate.scheduling.model.handler import Handler
+from tests.node.workers.harness import make_attempt
+
+SETTINGS = StagingSettings(
+    value_max_bytes=20, checkpoint_max_bytes=20, principals={"ann": Permissions(frozenset(["shop", "open"]))}
+)
+
+
+class ScriptedChannel:
+    """A peer that answers what the test says."""
+
+    def __init__(self, *answers: RpcResponse) -> None:
+        self.responses = list(answers)
+        self.requests: list[RpcRequest] = []
+
+    def call(self, question: RpcRequest) -> RpcResponse:
+        if isinstance(question, GetDefaults):
+            return DefaultsReply(None, None, None)
+        self.requests.append(question)
+        return self.responses.pop(0)
+
+
+def context_with(*answers: RpcResponse, saved: tuple[SavedCheckpoint, ...] = ()) -> tuple[Context, ScriptedChannel]:
+    line = ScriptedChannel(*answers)
+    context = Context(msgspec.structs.replace(make_attempt("t.add"), saved=saved), SETTINGS)
+    context.channel = line
+    return context, line
+
+
+@pytest.fixture
+def context() -> Context:
+    return context_with()[0]
+
+
+def test_effects_are_collected_in_order_in_the_tasks_own_namespace(context: Context) -> None:
+    context.put("a", {"n": 1}, expect=3)
+    context.delete("b", namespace="open")
+    context.event("paid", 5)
+    assert context.effects == (PutValue("shop", "a", b'{"n":1}', 3), DeleteValue("open", "b"), CustomEvent("paid", "5"))
+
+
+@pytest.mark.parametrize(
+    ("ask", "field"),
+    [
+        (lambda c: c.put("no/slash", 1), "key"),
+        (lambda c: c.put("", 1), "key"),
+        (lambda c: c.put(5, 1), "key"),
+        (lambda c: c.put("k", object()), "value"),
+        (lambda c: c.put("k", "x" * 20), "value"),
+        (lambda c: c.put("k", 1, expect=-1), "expect"),
+        (lambda c: c.put("k", 1, expect=True), "expect"),
+        (lambda c: c.put("k", 1, namespace="no spaces"), "namespace"),
+        (lambda c: c.put("k", 1, namespace="other"), "namespace"),
+        (lambda c: c.delete("k", namespace="other"), "namespace"),
+        (lambda c: c.get("k", namespace="other"), "namespace"),
+        (lambda c: c.get("no/slash"), "key"),
+        (lambda c: c.checkpoint("x" * 20, final=True), "state"),
+        (lambda c: c.checkpoint({1, 2, object()}), "state"),
+        (lambda c: c.event("no spaces"), "name"),
+        (lambda c: c.event("paid", "x" * 1_100), "data"),
+    ],
+)
+def test_what_cannot_be_staged_is_refused_at_once_and_nothing_is_staged(
+    context: Context, ask: Callable[[Context], object], field: str
+) -> None:
+    with pytest.raises(InvalidEffectError) as refused:
+        ask(context)
+    assert refused.value.field == field
+    assert (context.effects, context.staged) == ((), ())
+
+
+def test_a_task_in_a_namespace_the_principal_may_not_use_is_refused_at_once(context: Context) -> None:
+    class Elsewhere:
+        def request(self) -> dict[str, object]:
+            return {"handler": "t.add", "namespace": "other"}
+
+    with pytest.raises(InvalidEffectError, match="may not submit in namespace 'other'"):
+        context.submit(Elsewhere())
+    assert context.staged == ()
+
+
+def test_events_of_an_attempt_have_a_limit(context: Context) -> None:
+    for _ in range(EVENTS_MAX):
+        context.event("tick")
+    with pytest.raises(InvalidEffectError, match="16 events"):
+        context.event("tick")
+
+
+def test_all_that_is_staged_shares_one_limit_of_bytes() -> None:
+    context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
+    context.put("a", "x" * (3 * 1024 * 1024 - 10))
+    with pytest.raises(InvalidEffectError, match="4,194,304 bytes together"):
+        context.put("b", "x" * (3 * 1024 * 1024 - 10))
+
+
+def test_a_value_is_asked_of_the_cluster_and_told_with_its_version() -> None:
+    context, line = context_with(ValueReply(b'{"n":1}', 7), ValueReply(None, 0))
+    assert context.get("k") == ({"n": 1}, 7)
+    assert context.get("nothing") == (None, 0)
+    assert line.requests == [GetValue("shop", "k"), GetValue("shop", "nothing")]
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"),
+    [
+        (Refused("stale_fence", "another has it"), StaleFenceError),
+        (Refused("no_quorum"), OperationTimeoutError),
+        (Unknown(), OperationTimeoutError),
+        (Refused("too_many_bytes", "full"), OperationFailedError),
+    ],
+)
+def test_a_checkpoint_that_is_not_saved_raises_and_says_why(
+    answer: RpcResponse, error: type[OperationFailedError]
+) -> None:
+    context, line = context_with(answer)
+    with pytest.raises(error):
+        context.checkpoint({"n": 1})
+    (asked,) = line.requests
+    assert isinstance(asked, SaveCheckpoint)
+    assert (asked.task, asked.fence) == (context.task, context.fence)
+
+
+def saved(number: int, state: bytes, checksum: bytes | None = None) -> SavedCheckpoint:
+    return SavedCheckpoint(number, 1, 1, 0, state, checksum or checksum_of(state))
+
+
+def test_a_checkpoint_with_a_wrong_checksum_is_passed_over_and_that_is_recorded() -> None:
+    context, line = context_with(Done(), saved=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
+    assert context.restored == 1
+    assert line.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
+
+
+def test_a_check_that_raises_fails_the_attempt_and_rejects_nothing() -> None:
+    context, line = context_with(saved=(saved(1, b"1"),))
+
+    def broken(_state: object) -> bool:
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        context.restore(check=broken)
+    assert line.requests == []
+
+
+def test_without_a_sound_checkpoint_the_attempt_begins_anew() -> None:
+    context, line = context_with(Done(), Unknown(), saved=(saved(2, b"2"), saved(1, b"1")))
+    assert context.restore(check=lambda _state: False) is None
+    assert context.restored is None
+    assert len(line.requests) == 2
+
+
+def test_a_checkpoint_is_due_when_the_declared_interval_has_passed() -> None:
+    context, _ = context_with(Done(["1"]))
+    seen = [context.checkpoint_due]
+    context.definition = Handler("t.add", print, checkpoint_interval_s=1000.0)
+    seen.append(context.checkpoint_due)
+    context.started_at -= 1001
+    seen.append(context.checkpoint_due)
+    context.checkpoint(1)
+    seen.append(context.checkpoint_due)
+    assert seen == [False, False, True, False]
+
+
+def test_what_a_child_process_says_it_has_staged_is_looked_at_again() -> None:
+    attempt = make_attempt("t.add")
+    assert verify_child_effects(attempt, SETTINGS, (), (PutValue("shop", "k", b"1"),)) == ""
+    assert "may not submit in namespace 'other'" in verify_child_effects(
+        attempt, SETTINGS, (), (PutValue("other", "k", b"1"),)
+    )
+    free = Context(attempt, StagingSettings())
+    free.submit("t.add")
+    (task,) = free.staged
+    assert verify_child_effects(attempt, SETTINGS, (task,), ()) == ""
+    assert "principal" in verify_child_effects(
+        attempt, SETTINGS, (msgspec.structs.replace(task, principal="root"),), ()
+    )

@@ -1,0 +1,54 @@
+"""What a handler sees when its peer is cut off."""
+
+import asyncio
+
+import pytest
+
+from quorate.guards import FenceRejectedError
+from quorate.guards.fence import require_fence
+from quorate.node.handlers.context import Context, current
+from quorate.node.handlers.effects import DEFAULT_STAGING
+from quorate.node.workers.invocation import invoke_handler
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.options import OnPartition
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Returned, Succeeded, TaskId
+
+
+def attempt(mode: OnPartition, fence: int = 7) -> Attempt:
+    return Attempt(
+        TaskId("0" * 26), "h", b"{}", 1, fence, 0, 0, {}, "default", "default", "", {}, "", on_partition=mode
+    )
+
+
+async def awaits() -> bool:
+    await asyncio.sleep(0)
+    return current().lost.is_set()
+
+
+def sleeps() -> bool:
+    context = current()
+    if not context.sleep(0.001):
+        raise InterruptedError
+    return context.lost.is_set()
+
+
+@pytest.mark.parametrize("function", [awaits, sleeps])
+@pytest.mark.parametrize(
+    ("mode", "ending"),
+    [("stop", Returned("lost")), ("finish", b"true"), ("continue", b"true")],
+    ids=lambda v: str(v)[:8],
+)
+def test_it_is_told_in_every_mode_and_stopped_in_one(
+    function: object, mode: OnPartition, ending: AttemptOutcome | bytes
+) -> None:
+    context = Context(attempt(mode), DEFAULT_STAGING)
+    context.lost.set("lost")
+    ended = invoke_handler(Handler("h", function), context._attempt, context, 1_000)  # type: ignore[arg-type]
+    assert (ended.result if isinstance(ended, Succeeded) else ended) == ending
+
+
+def test_what_is_begun_on_an_island_has_no_fence_and_every_guard_refuses_it() -> None:
+    fence = Context(attempt("continue", fence=0), DEFAULT_STAGING).fence
+    assert fence is None
+    with pytest.raises(FenceRejectedError):
+        require_fence("the till", fence)

@@ -1,0 +1,48 @@
+"""Histories of one folder, for the tests of history."""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+from quorate.node.history import FILE_NAME, HistoryError, SqliteHistory
+from quorate.scheduling.model.task import Task
+from tests.polling import eventually_async
+
+NO_FLOOR = (0, 0)
+
+
+class HistoryHarness:
+    """Opens histories of one folder, one after the other, and notes their failures."""
+
+    def __init__(self, folder: Path) -> None:
+        self.directory = folder
+        self.failures: list[HistoryError] = []
+        self.opened: list[SqliteHistory] = []
+
+    @property
+    def file(self) -> Path:
+        return self.directory / FILE_NAME
+
+    def open(self) -> SqliteHistory:
+        history = SqliteHistory(self.directory, asyncio.get_running_loop(), self.failures.append)
+        self.opened.append(history)
+        return history
+
+    async def reopen(self) -> SqliteHistory:
+        self.opened[-1].close()
+        return self.open()
+
+
+async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
+    async def look() -> object:
+        return predicate()
+
+    await eventually_async(look, within_s)
+
+
+async def wait_until_durable(history: SqliteHistory) -> None:
+    await wait_until(lambda: history.backlog() == 0)
+
+
+def end_seqs(rows: list[Task]) -> list[int]:
+    return [found.end_seq for found in rows]

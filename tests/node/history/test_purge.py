@@ -1,0 +1,114 @@
+"""What is forgotten is gone for every reader, from the moment it is said."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from threading import Event
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.node.history import SqliteHistory
+from quorate.node.history.reader import HistoryReader
+from quorate.scheduling.model.task import Task
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until, wait_until_durable
+from tests.node.history.rows import row
+
+
+def listed_end_seqs(history: SqliteHistory) -> list[int]:
+    return sorted(end_seqs(history.list_ended(TaskFilter(), SeqRange(), 100_000, NO_FLOOR)))
+
+
+@pytest.mark.parametrize("waited", [False, True], ids=["on its way to the disk", "on the disk"])
+async def test_what_is_forgotten_is_found_no_more_at_once_and_soon_gone_from_the_disk(
+    shelf: HistoryHarness, waited: bool
+) -> None:
+    """By id, by key, in lists and for other peers; and it counts as here, so that nobody asks for it again."""
+    history = shelf.open()
+    history.append(1, [row(end, key=f"k{end}") for end in range(1, 10)])
+    if waited:
+        await wait_until_durable(history)
+    history.purge([(2, 3), (9, 9)])
+    assert history.find(row(2).id) is None
+    assert history.find_key("default", "k9") is None
+    assert listed_end_seqs(history) == end_seqs(history.rows_between(0, 99, 1 << 20)) == [1, 4, 5, 6, 7, 8]
+    assert history.last_end() == 9
+    await wait_until_durable(history)
+    await wait_until(lambda: stored_end_seqs(shelf) == [1, 4, 5, 6, 7, 8])
+    history = await shelf.reopen()
+    assert listed_end_seqs(history) == [1, 4, 5, 6, 7, 8]
+    assert history.last_end() == 9
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+async def test_a_list_shows_what_was_there_when_it_began_though_the_file_changes_under_it(
+    shelf: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    """All that waits is written just before it reads the file, or just after: rows come and go, and each is told
+    once or never."""
+    history = shelf.open()
+    history.append(1, [row(end) for end in range(1, 10)])
+    await wait_until_durable(history)
+    is_there, may_go_on = Event(), Event()
+    listed = HistoryReader.query
+
+    def interrupted(*asked: Any) -> list[Task]:
+        page = listed(*asked) if moment == "after" else None
+        is_there.set()
+        assert may_go_on.wait(10)
+        return listed(*asked) if page is None else page
+
+    monkeypatch.setattr(HistoryReader, "query", interrupted)
+    history.append(2, [row(10), row(11)])
+    history.purge([(2, 8)])
+    history.advance(2)
+    listing = asyncio.ensure_future(asyncio.to_thread(listed_end_seqs, history))
+    await asyncio.sleep(0)
+    assert is_there.wait(10)  # the loop stands still: nothing is handed to the writer before
+    await wait_until(lambda: history.readable_index() == 2)
+    may_go_on.set()
+    assert await listing == [1, 9, 10, 11]
+
+
+async def test_forgetting_what_never_came_here_closes_the_gap_it_would_leave(shelf: HistoryHarness) -> None:
+    """A peer that was away hears first what was forgotten, then fetches the rest."""
+    history = shelf.open()
+    history.append(1, [row(1)])
+    history.purge([(2, 4)])
+    assert history.last_end() == 4
+    history.fill([row(5)])
+    assert (history.last_end(), listed_end_seqs(history)) == (5, [1, 5])
+
+
+async def test_a_page_is_full_though_many_of_its_rows_were_just_forgotten(shelf: HistoryHarness) -> None:
+    """Otherwise a list would end before its end."""
+    history = shelf.open()
+    history.append(1, [row(end) for end in range(1, 2001)])
+    await wait_until_durable(history)
+    history.purge([(1001, 1990)])
+    assert end_seqs(history.list_ended(TaskFilter(), SeqRange(), 20, NO_FLOOR)) == [
+        *range(2000, 1990, -1),
+        *range(1000, 990, -1),
+    ]
+    oldest = history.list_ended(TaskFilter(), SeqRange(above=995, order="oldest"), 7, NO_FLOOR)
+    assert [row.seq for row in oldest] == [996, 997, 998, 999, 1000, 1991, 1992]
+
+
+def stored_end_seqs(shelf: HistoryHarness) -> list[int]:
+    with closing(sqlite3.connect(shelf.file)) as connection:
+        return [end for (end,) in connection.execute("SELECT end_seq FROM ended ORDER BY end_seq")]
+
+
+async def test_the_labels_of_what_is_forgotten_or_pruned_go_with_it(shelf: HistoryHarness) -> None:
+    """Otherwise the file would grow for ever."""
+    history = shelf.open()
+    history.append(1, [msgspec.structs.replace(row(end), labels={"team": "red"}) for end in range(1, 10)])
+    await wait_until_durable(history)
+    assert end_seqs(history.list_ended(TaskFilter(labels=(("team", "red"),)), SeqRange(), 2, NO_FLOOR)) == [9, 8]
+    history.purge([(8, 9)])
+    history.prune((3, 0))
+    await wait_until(lambda: stored_end_seqs(shelf) == [4, 5, 6, 7])
+    with closing(sqlite3.connect(shelf.file)) as connection:
+        assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]

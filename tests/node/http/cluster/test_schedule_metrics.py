@@ -1,0 +1,47 @@
+"""What became of occasions: a metric that names every outcome, and an event for those that created no task."""
+
+import msgspec
+from prometheus_client import CollectorRegistry
+
+from quorate.consensus.fsm import ApplyResult
+from quorate.consensus.protocol.events import OccurrenceEvent
+from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.node.http.cluster.event_info import encode_event
+from quorate.node.http.cluster.task_metrics import OccurrenceMetrics
+from tests.consensus.fsm.harness import START_MS
+from tests.consensus.fsm.tasks.test_schedules import EVERY_MS, ScheduleDriver
+
+
+def stamped(changes: list[ApplyResult]) -> list[IndexedEvent]:
+    return [
+        IndexedEvent(index, n, event) for index, change in enumerate(changes) for n, event in enumerate(change.events)
+    ]
+
+
+def test_the_metric_counts_occasions_by_what_became_of_them() -> None:
+    figures, registry = OccurrenceMetrics(), CollectorRegistry()
+    registry.register(figures)
+    fires = ScheduleDriver("skip")
+    fires.fire_next()
+    fires.fire_next()
+    fires.log.done(fires.trigger(forced=True))
+    fires.log.wall_ms = fires.schedule.next_ms + 10 * EVERY_MS
+    next_ms = fires.log.wall_ms + EVERY_MS
+    fires.log.done(msgspec.structs.replace(fires.fire(), fires_ms=0, next_ms=next_ms, missed=11))
+    figures.on_events(stamped(fires.log.changes))
+    (family,) = registry.collect()
+    counted = {s.labels["outcome"]: s.value for s in family.samples if s.name == "quorate_occasions_total"}
+    assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
+
+
+def test_the_stream_tells_an_occasion_by_schedule_time_and_number() -> None:
+    name, told = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
+    assert name == b"occasion"
+    assert msgspec.json.decode(told) == {
+        "kind": "missed",
+        "namespace": "shop",
+        "schedule": "report",
+        "occasion": "2023-11-14T22:13:20.000Z",
+        "count": 3,
+        "at": "2023-11-14T22:13:20.000Z",
+    }

@@ -1,0 +1,138 @@
+"""Named configurations over HTTP."""
+
+from typing import Any
+
+import pytest
+
+from quorate.scheduling.model.task import Retry
+from tests.node.http.conftest import Site
+
+NIGHTLY = {
+    "strategy": "load",
+    "max_parallel": 4,
+    "timeout": 90,
+    "retries": 3,
+    "failure_tolerance": 20,
+    "checkpoint_interval": 30,
+}
+
+
+async def put(site: Site, name: str, body: dict[str, Any], **headers: str) -> tuple[int, Any]:
+    told = {key.replace("_", "-"): value for key, value in headers.items()}
+    async with site.http.put(f"/v1/configs/{name}", json=body, headers=told) as answer:
+        return answer.status, await answer.json(content_type=None)
+
+
+async def test_a_configuration_is_kept_shown_and_deleted(site: Site) -> None:
+    status, told = await put(site, "nightly", NIGHTLY)
+    assert status == 200
+    assert {name: told[name] for name in NIGHTLY} == NIGHTLY
+    assert await site.get("/v1/configs/nightly") == (200, told)
+    assert (await site.get("/v1/configs"))[1] == {"configs": [told]}
+    async with site.http.delete("/v1/configs/nightly") as answer:
+        assert answer.status == 204
+    assert (await site.get("/v1/configs/nightly"))[0] == 404
+
+
+async def test_a_task_that_names_one_follows_it_in_what_it_leaves_open(site: Site) -> None:
+    _, config = await put(site, "nightly", NIGHTLY)
+    status, told = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "nightly", "timeout": 5})
+    assert status == 201, told
+    task = site.peer.machine.tasks[told["id"]]
+    assert (task.timeout_ms, task.retry and task.retry.max) == (5_000, 3)
+    assert told["config"] == f"nightly@{config['version']}"
+    assert task.options is not None
+    assert (task.options.strategy, task.options.config) == ("load", f"nightly@{config['version']}")
+    assert task.options.throttle is not None
+    assert (task.options.throttle.running, task.options.checkpoint_interval_ms) == (4, 30_000)
+
+
+async def test_a_change_holds_for_what_is_submitted_afterwards(site: Site) -> None:
+    await put(site, "c", {"retries": 1})
+    before = (await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "c"}))[1]["id"]
+    await put(site, "c", {"retries": 2})
+    after = (await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "c"}))[1]["id"]
+    tasks = site.peer.machine.tasks
+    assert [tasks[before].retry, tasks[after].retry] == [Retry(max=1), Retry(max=2)]
+
+
+async def test_the_same_key_is_the_same_task_although_its_configuration_has_changed(site: Site) -> None:
+    await put(site, "c", {"retries": 1})
+    body = {"handler": "builtin.noop", "config": "c", "key": "k"}
+    first = (await site.post("/v1/tasks", body))[1]["id"]
+    await put(site, "c", {"retries": 2})
+    status, told = await site.post("/v1/tasks", body)
+    assert (status, told["id"]) == (201, first)
+    assert (await site.post("/v1/tasks", {**body, "config": None}))[0] == 422
+
+
+async def test_a_group_that_names_one_follows_it_with_all_its_members(site: Site) -> None:
+    _, config = await put(site, "nightly", {**NIGHTLY, "mode": "parallel"})
+    body = {"mode": "parallel", "tasks": [{"handler": "builtin.noop"}], "config": "nightly", "max_parallel": 2}
+    status, told = await site.post("/v1/groups", body)
+    assert status == 201, told
+    assert (told["max_parallel"], told["failure_tolerance"]) == (2, 20)
+    assert told["config"] == f"nightly@{config['version']}"
+    (task,) = site.peer.machine.tasks.values()
+    assert task.timeout_ms == 90_000
+    status, told = await site.post("/v1/groups", {**body, "mode": "sequential", "tasks": None, "steps": body["tasks"]})
+    assert (status, told["field"]) == (400, "config")
+
+
+async def test_a_task_that_joins_a_group_later_follows_the_configuration_of_the_group(site: Site) -> None:
+    """As it is then; and as long as it is there."""
+    await put(site, "nightly", NIGHTLY)
+    step = {"handler": "builtin.noop"}
+    body = {"mode": "parallel", "tasks": [step], "config": "nightly", "open": True}
+    path = f"/v1/groups/{(await site.post('/v1/groups', body))[1]['id']}"
+    await put(site, "nightly", {**NIGHTLY, "retries": 1})
+    assert (await site.post(f"{path}/tasks", {"tasks": [step, {**step, "timeout": 5}]}))[0] == 201
+    async with site.http.delete("/v1/configs/nightly") as answer:
+        assert answer.status == 204
+    assert (await site.post(f"{path}/tasks", {"tasks": [step]}))[0] == 201
+    tasks = list(site.peer.machine.tasks.values())
+    asked = [(task.timeout_ms, task.retry and task.retry.max) for task in tasks]
+    assert asked == [(90_000, 3), (90_000, 1), (5_000, 1), (300_000, None)]
+    assert {task.options and task.options.throttle and task.options.throttle.key[:6] for task in tasks} == {"group:"}
+
+
+async def test_an_inactive_or_unknown_one_is_refused_by_name(site: Site) -> None:
+    await put(site, "off", {"active": False})
+    for name in ("off", "nobody"):
+        status, told = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": name})
+        assert (status, told["field"]) == (400, "config")
+        assert name in told["detail"]
+    assert not site.peer.submitted
+
+
+async def test_a_change_may_expect_a_version(site: Site) -> None:
+    _, told = await put(site, "c", {"retries": 1}, If_None_Match="*")
+    assert (await put(site, "c", {"retries": 2}, If_None_Match="*"))[0] == 412
+    assert (await put(site, "c", {"retries": 2}, If_Match=f'"{told["version"]}"'))[0] == 200
+    assert (await put(site, "c", {"retries": 3}, If_Match=f'"{told["version"]}"'))[0] == 412
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "words"),
+    [
+        ("max_parallel", 0, "1 to 100"),
+        ("max_parallel", 101, "1 to 100"),
+        ("timeout", 59, "60 to"),
+        ("retries", -1, "0 to 10"),
+        ("retries", 11, "0 to 10"),
+        ("failure_tolerance", 101, "0 to 100"),
+        ("failure_tolerance", -1, "0 to 100"),
+        ("checkpoint_interval", 0, "1 to"),
+        ("mode", "zigzag", "expected one of map_reduce, parallel, pipelined, saga"),
+        ("strategy", "zigzag", "there are capability, cost"),
+        ("active", "yes", "bool"),
+        ("colour", 1, "no field"),
+    ],
+)
+async def test_what_is_out_of_range_is_refused_with_field_and_range(
+    site: Site, field: str, value: object, words: str
+) -> None:
+    status, told = await put(site, "c", {field: value})
+    assert (status, told["field"]) == (400, field)
+    assert words in told["detail"]
+    assert not site.peer.called

@@ -1,0 +1,251 @@
+"""Kept values and checkpoints over HTTP, through the client and on the command line."""
+
+import asyncio
+from typing import Any
+
+import pytest
+from yarl import URL
+
+from quorate.cli import main
+from quorate.client.aio import AsyncClient
+from quorate.client.sync import Client
+from quorate.consensus.protocol.commands import Finish, SaveCheckpoint, SetResult
+from quorate.errors import ConflictError, NotFoundError, RequestRejectedError
+from quorate.scheduling.model.effects import Checkpoint, CustomEvent, checksum_of
+from quorate.scheduling.model.task import Retry, TaskId
+from tests.node.http.conftest import OpenSite, Site
+
+
+async def put(site: Site, key: str, value: Any, **headers: str) -> tuple[int, Any, str]:
+    told = {name.replace("_", "-"): text for name, text in headers.items()}
+    async with site.http.put(f"/v1/values/{key}", json=value, headers=told) as answer:
+        return answer.status, await answer.json(content_type=None), answer.headers.get("ETag", "")
+
+
+async def test_a_value_is_kept_and_told_back_with_its_version_as_entity_tag(site: Site) -> None:
+    status, told, tag = await put(site, "rate", {"limit": 5})
+    assert (status, told["version"], tag) == (200, 1, '"1"')
+    async with site.http.get("/v1/values/rate") as answer:
+        assert answer.headers["ETag"] == '"1"'
+        told = await answer.json()
+    assert (told["value"], told["key"], told["namespace"], told["task"]) == ({"limit": 5}, "rate", "default", None)
+    assert told["principal"] == "anonymous"
+
+
+async def test_a_name_may_be_percent_encoded_in_a_path(site: Site) -> None:
+    """Many clients encode `:` (RFC 3986, 2.4). What is no text, or none to be shown, is refused as it came."""
+    await put(site, "shop:rate", 5)
+    for path in ("shop%3Arate", "shop%3arate", "%73hop:rate"):
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as answer:
+            assert (answer.status, (await answer.json())["key"]) == (200, "shop:rate")
+    for path in ("a%FF", "a%0D%0AX:1", "a%2"):
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as answer:
+            assert (answer.status, (await answer.json())["field"]) == (400, "key")
+
+
+async def test_if_match_changes_only_the_version_it_names(site: Site) -> None:
+    await put(site, "k", 1)
+    status, told, _ = await put(site, "k", 2, If_Match='"9"')
+    assert (status, told["field"], told["outcome"]) == (412, "If-Match", "refused")
+    assert site.peer.machine.kv.value("default", "k").version == 1  # type: ignore[union-attr]
+    assert (await put(site, "k", 2, If_Match='"1"'))[0] == 200
+    assert (await put(site, "k", 3, If_None_Match="*"))[0] == 412
+    assert (await put(site, "new", 3, If_None_Match="*"))[0] == 200
+
+
+async def test_a_value_is_deleted_whether_or_not_it_was_there_unless_a_version_is_named(site: Site) -> None:
+    await put(site, "k", 1)
+    for _ in range(2):
+        async with site.http.delete("/v1/values/k") as answer:
+            assert answer.status == 204
+    async with site.http.delete("/v1/values/k", headers={"If-Match": '"1"'}) as answer:
+        assert answer.status == 412
+    assert (await site.get("/v1/values/k"))[0] == 404
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "body", "status", "field"),
+    [
+        ("/v1/values/.hidden", {}, b"1", 400, "key"),
+        (f"/v1/values/{'k' * 201}", {}, b"1", 400, "key"),
+        ("/v1/values/k?namespace=no%20spaces", {}, b"1", 400, "namespace"),
+        ("/v1/values/k?nomspace=x", {}, b"1", 400, "nomspace"),
+        ("/v1/values/k", {"If-Match": "*"}, b"1", 400, "If-Match"),
+        ("/v1/values/k", {"If-Match": 'W/"1"'}, b"1", 400, "If-Match"),
+        ("/v1/values/k", {"If-None-Match": '"1"'}, b"1", 400, "If-None-Match"),
+        ("/v1/values/k", {"If-None-Match": "*", "If-Match": '"1"'}, b"1", 400, "If-None-Match"),
+        ("/v1/values/k", {}, b"{", 400, "value"),
+        ("/v1/values/k", {}, b"[" * 80 + b"]" * 80, 400, "value"),
+        ("/v1/values/k", {}, b'"' + b"x" * 262_144 + b'"', 413, "value"),
+    ],
+)
+async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
+    site: Site, path: str, headers: dict[str, str], body: bytes, status: int, field: str
+) -> None:
+    headers = {"Content-Type": "application/json", **headers}
+    async with site.http.put(path, data=body, headers=headers) as answer:
+        told = await answer.json(content_type=None)
+    assert (answer.status, told.get("field")) == (status, field)
+    assert site.peer.called == []
+
+
+async def test_a_list_goes_by_key_page_by_page(site: Site) -> None:
+    for key in ("b.2", "a.1", "b.1", "b.3"):
+        await put(site, key, key)
+    status, first = await site.get("/v1/values?prefix=b.&limit=2")
+    assert (status, [value["key"] for value in first["values"]]) == (200, ["b.1", "b.2"])
+    _, second = await site.get(f"/v1/values?prefix=b.&limit=2&cursor={first['cursor']}")
+    assert ([value["key"] for value in second["values"]], second["cursor"]) == (["b.3"], None)
+    status, told = await site.get("/v1/values?cursor=nonsense")
+    assert (status, told["field"]) == (400, "cursor")
+    status, told = await site.get("/v1/values?prefix=%2F")
+    assert (status, told["field"]) == (400, "prefix")
+
+
+def save(site: Site, task: TaskId, state: bytes) -> None:
+    fence = site.peer.machine.tasks[task].fence
+    site.peer._apply(SaveCheckpoint(task, fence, Checkpoint(state, checksum_of(state))))
+
+
+async def test_checkpoints_are_listed_and_one_is_chosen(site: Site) -> None:
+    task = site.peer.put(retry=Retry(max=3))
+    site.peer.start(task)
+    for state in (b'{"n":1}', b'{"n":2}'):
+        save(site, task, state)
+    status, told = await site.get(f"/v1/tasks/{task}/checkpoints")
+    assert status == 200
+    assert [(one["checkpoint"], one["state"], one["valid"]) for one in told["checkpoints"]] == [
+        (2, {"n": 2}, True),
+        (1, {"n": 1}, True),
+    ]
+    assert told["begins_from"] == 2
+    status, told = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 1})
+    assert (status, told["begins_from"], told["checkpoints"][1]["chosen"]) == (200, 1, True)
+    kinds = [event["kind"] for event in (await site.get(f"/v1/tasks/{task}/events"))[1]["events"]]
+    assert kinds[-1] == "restoring"
+
+
+async def test_an_unknown_checkpoint_is_404_naming_those_there_are(site: Site) -> None:
+    task = site.peer.put()
+    site.peer.start(task)
+    save(site, task, b"1")
+    status, told = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 7})
+    assert (status, told["field"]) == (404, "checkpoint")
+    assert "there are 1" in told["detail"]
+    for body, field in (({}, "checkpoint"), ({"checkpoint": 0}, "checkpoint"), ({"chekpoint": 1}, "chekpoint")):
+        status, told = await site.post(f"/v1/tasks/{task}/restore", body)
+        assert (status, told["field"]) == (400, field)
+
+
+async def test_events_of_a_handler_stand_on_the_timeline_and_in_the_stream_with_their_data(site: Site) -> None:
+    task = site.peer.put()
+    fence = site.peer.start(task)
+    site.peer._apply(Finish(task, fence, (CustomEvent("paid", '{"cents":5}'), CustomEvent("done"), SetResult(b"1"))))
+    _, told = await site.get(f"/v1/tasks/{task}/events")
+    own = [(one["detail"], one.get("data")) for one in told["events"] if one["kind"] == "event"]
+    assert own == [("paid", {"cents": 5}), ("done", None)]
+    assert told["events"][-1]["kind"] == "succeeded"
+    async with site.http.get("/v1/events?after=0.0") as stream:
+        seen = b""
+        while b"succeeded" not in seen:
+            seen += await stream.content.readany()
+    assert b'"kind":"event"' in seen
+    assert b'"detail":"paid","data":{"cents":5}' in seen
+
+
+async def test_both_clients_keep_values_under_the_same_names(site: Site) -> None:
+    async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
+        version = await client.kv.put("rate", [1, 2], expect=0)
+        assert (await client.kv.get("rate")).value == [1, 2]
+        with pytest.raises(ConflictError):
+            await client.kv.put("rate", 3, expect=version + 1)
+        assert [one.key async for one in client.kv.list("ra")] == ["rate"]
+        await client.kv.delete("rate", expect=version)
+        with pytest.raises(NotFoundError):
+            await client.kv.get("rate")
+
+    def sync() -> None:
+        with Client(f"http://127.0.0.1:{site.port}", timeout=5) as client:
+            client.kv.put("a", 1)
+            client.kv.put("b", 2, namespace="shop")
+            assert client.kv.get("b", namespace="shop").value == 2
+            assert [one.key for one in client.kv.list()] == ["a"]
+            with pytest.raises(RequestRejectedError) as refused:
+                client.kv.put("no/slash", 1)
+            assert refused.value.status in (400, 404)
+            client.kv.delete("a")
+            assert list(client.kv.list()) == []
+
+    await asyncio.to_thread(sync)
+
+
+async def test_the_command_line_keeps_values_and_shows_checkpoints(
+    site: Site, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
+    task = site.peer.put()
+    site.peer.start(task)
+    save(site, task, b'{"n":1}')
+
+    async def run(*args: str) -> tuple[int, str]:
+        code = await asyncio.to_thread(main, args)
+        out, error = capsys.readouterr()
+        return code, out + error
+
+    assert (await run("values", "put", "rate", "5"))[0] == 0
+    assert (await run("values", "put", "rate", "6", "--expect", "9"))[0] == 4
+    code, out = await run("values", "get", "rate", "-o", "json")
+    assert (code, '"value":5' in out) == (0, True)
+    assert (await run("values", "get", "nothing"))[0] == 3
+    code, out = await run("values", "list", "ra", "-o", "json")
+    assert (code, out.count('"key"')) == (0, 1)
+    assert (await run("values", "delete", "rate"))[0] == 0
+    code, out = await run("checkpoints", task)
+    assert (code, "CHECKPOINT" in out) == (0, True)
+    assert (await run("restore", task, "1"))[0] == 0
+    code, out = await run("restore", task, "8")
+    assert (code, "there are 1" in out) == (3, True)
+
+
+async def test_without_a_quorum_a_change_is_surely_not_done(open_site: OpenSite) -> None:
+    site = await open_site()
+    site.peer.quorum = False
+    status, told, _ = await put(site, "k", 1, Quorate_Timeout="0.1")
+    assert (status, told["outcome"]) == (503, "refused")
+
+
+async def test_a_change_under_a_key_is_made_once(site: Site) -> None:
+    for _ in range(2):
+        status, told, _ = await put(site, "k", 1, If_None_Match="*", Idempotency_Key="one")
+        assert (status, told["version"]) == (200, 1)
+    status, told, _ = await put(site, "k", 2, Idempotency_Key="one")
+    assert (status, told["field"]) == (422, "Idempotency-Key")
+    for _ in range(2):
+        async with site.http.post("/v1/values/n/count", json={"delta": 5}, headers={"Idempotency-Key": "x"}) as answer:
+            assert (await answer.json())["value"] == 5
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "field"),
+    [
+        ("ttl=-1", 400, "ttl"),
+        ("ttl=nan", 400, "ttl"),
+        ("older=101", 400, "older"),
+        ("session=gone", 404, "session"),
+        ("session=01J.7", 400, "session"),
+    ],
+)
+async def test_how_a_value_is_kept_is_checked(site: Site, query: str, status: int, field: str) -> None:
+    async with site.http.put(f"/v1/values/k?{query}", json=1) as answer:
+        assert (answer.status, (await answer.json())["field"]) == (status, field)
+    assert site.peer.machine.kv.value("default", "k") is None
+
+
+async def test_clients_count_look_back_and_watch(site: Site) -> None:
+    async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
+        assert [await client.kv.increment("n"), await client.kv.increment("n", 4)] == [1, 5]
+        for number in range(4):
+            await client.kv.put("k", number, keep_versions=2)
+        assert [one.value for one in await client.kv.previous_versions("k")] == [2, 1]
+        events = client.events("0.0", primitive="value", name="n")
+        assert [(await anext(events)).data["value"] for _ in range(2)] == [1, 5]

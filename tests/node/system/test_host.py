@@ -1,0 +1,77 @@
+"""What a machine has is what its container may use."""
+
+from pathlib import Path
+
+import pytest
+
+from quorate.node.system.host import HostResources, default_max_threads, detect_resources, measure_usage
+
+GIB = 1024**3
+MEMINFO = "MemTotal:       8388608 kB\nMemAvailable:   6291456 kB\n"
+
+
+def fake_root(root: Path, **files: str) -> Path:
+    """A file system that tells this. `__` in a name stands for `/`."""
+    for name, text in {"proc__meminfo": MEMINFO, **files}.items():
+        path = root / name.replace("__", "/").replace("-", ".")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    return root
+
+
+CGROUP = "sys__fs__cgroup__"
+
+
+def test_without_limits_it_is_the_machine(tmp_path: Path) -> None:
+    assert detect_resources(fake_root(tmp_path)).memory_bytes == 8 * GIB
+
+
+def test_limits_of_a_container_count(tmp_path: Path) -> None:
+    limits = {CGROUP + "cpu-max": "50000 100000\n", CGROUP + "memory-max": f"{2 * GIB}\n"}
+    found = detect_resources(fake_root(tmp_path, **limits))
+    assert found == HostResources(cpus=0.5, memory_bytes=2 * GIB)
+
+
+def test_limits_that_are_none_do_not_count(tmp_path: Path) -> None:
+    limits = {CGROUP + "cpu-max": "max 100000\n", CGROUP + "memory-max": "max\n"}
+    assert detect_resources(fake_root(tmp_path, **limits)) == detect_resources(fake_root(tmp_path / "plain"))
+
+
+def test_older_control_groups_count_too(tmp_path: Path) -> None:
+    limits = {
+        CGROUP + "cpu__cpu-cfs_quota_us": "25000",
+        CGROUP + "cpu__cpu-cfs_period_us": "100000",
+        CGROUP + "memory__memory-limit_in_bytes": str(GIB),
+    }
+    assert detect_resources(fake_root(tmp_path, **limits)) == HostResources(cpus=0.25, memory_bytes=GIB)
+
+
+def test_what_tells_nothing_is_no_error(tmp_path: Path) -> None:
+    found = detect_resources(tmp_path)
+    assert found.cpus >= 1
+    assert found.memory_bytes > 0
+    assert 0 <= measure_usage(found, tmp_path).memory <= 1
+
+
+def test_memory_in_use_is_what_is_not_available(tmp_path: Path) -> None:
+    root = fake_root(tmp_path)
+    assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.25)
+
+
+def test_memory_in_use_in_a_container_is_the_containers(tmp_path: Path) -> None:
+    root = fake_root(tmp_path, **{CGROUP + "memory-max": str(2 * GIB), CGROUP + "memory-current": str(GIB)})
+    assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.5)
+
+
+@pytest.mark.parametrize(
+    ("of", "threads"),
+    [
+        (HostResources(2, 8 * GIB), 16),
+        (HostResources(16, 64 * GIB), 128),
+        (HostResources(16, GIB // 4), 8),
+        (HostResources(0.1, GIB // 64), 2),
+        (HostResources(1_000, 1_000 * GIB), 1_024),
+    ],
+)
+def test_the_bound_of_the_pool_follows_processors_and_memory(of: HostResources, threads: int) -> None:
+    assert default_max_threads(of) == threads

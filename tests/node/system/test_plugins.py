@@ -1,0 +1,88 @@
+"""Plug-ins are found by entry point, and one that cannot be used keeps a peer from starting."""
+
+from importlib.metadata import EntryPoint
+from pathlib import Path
+
+import pytest
+
+from quorate.node.system.plugins import STRATEGIES, PluginError, load, load_entry_points
+
+
+class Method:
+    def ask(self, _one: object) -> None:
+        """Nothing."""
+
+
+def good(_wanted: object, _candidates: object, _weights: object) -> list[str]:
+    return []
+
+
+def another(_wanted: object, _candidates: object, _weights: object) -> list[str]:
+    return []
+
+
+def too_few(_wanted: object) -> list[str]:
+    return []
+
+
+def optional(_wanted: object, *_rest: object, _more: int = 0) -> list[str]:
+    return []
+
+
+NUMBER = 5
+METHOD = Method()
+
+
+def point(name: str, value: str) -> EntryPoint:
+    return EntryPoint(name, f"{__name__}:{value}", STRATEGIES.group)
+
+
+def test_what_can_be_called_so_is_loaded_by_name() -> None:
+    found = load_entry_points(STRATEGIES, [point("zulu", "good"), point("alpha", "optional")])
+    assert list(found.items()) == [("alpha", optional), ("zulu", good)]
+
+
+def test_the_same_offered_twice_by_one_path_is_one() -> None:
+    assert load_entry_points(STRATEGIES, [point("mine", "good"), point("mine", "good")]) == {"mine": good}
+
+
+def test_a_group_may_ask_for_objects_with_a_method() -> None:
+    kind = STRATEGIES._replace(method="ask", parameters=("one",), description="a policy")
+    assert load_entry_points(kind, [point("mine", "METHOD")]) == {"mine": METHOD}
+    with pytest.raises(PluginError, match="an object with the method 'ask'"):
+        load_entry_points(kind, [point("mine", "NUMBER")])
+
+
+@pytest.mark.parametrize(
+    ("points", "words"),
+    [
+        ([point("Mine", "good")], "a name is 1 to 63 of a-z"),
+        ([point("spread", "good")], "which is built in"),
+        ([point("mine", "good"), point("mine", "another")], "uninstall one of them"),
+        ([point("mine", "missing")], "cannot be loaded: AttributeError"),
+        ([EntryPoint("mine", "no.such.module:f", STRATEGIES.group)], "cannot be loaded: ModuleNotFoundError"),
+        ([point("mine", "NUMBER")], "is int; a placement strategy is a function"),
+        ([point("mine", "too_few")], "cannot be called with 3 arguments: the task wanted, the candidates, the weights"),
+        ([point(f"n{n}", "good") for n in range(101)], "expected at most 100"),
+    ],
+)
+def test_what_cannot_be_used_is_refused_with_its_name_and_the_way_out(points: list[EntryPoint], words: str) -> None:
+    with pytest.raises(PluginError, match=words) as refused:
+        load_entry_points(STRATEGIES, points)
+    assert STRATEGIES.group in str(refused.value)
+
+
+@pytest.fixture
+def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A package as an installer leaves it."""
+    (tmp_path / "shop_placement.py").write_text("def nearest(wanted, candidates, weights):\n    return []\n")
+    info = tmp_path / "shop_placement-1.0.dist-info"
+    info.mkdir()
+    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: shop-placement\nVersion: 1.0\n")
+    (info / "entry_points.txt").write_text("[quorate.strategies]\nnearest = shop_placement:nearest\n")
+    monkeypatch.syspath_prepend(str(tmp_path))
+
+
+@pytest.mark.usefixtures("installed")
+def test_an_installed_package_is_found() -> None:
+    assert list(load(STRATEGIES)) == ["nearest"]

@@ -1,0 +1,20 @@
+"""The table of time zones."""
+
+import pytest
+
+from quorate.node.system.zones import load_zone
+from quorate.scheduling.model import hlc
+
+
+def test_a_zone_says_by_how_much_its_clocks_are_ahead() -> None:
+    berlin = load_zone("Europe/Berlin")
+    assert berlin is not None
+    assert berlin(hlc.parse_rfc3339("2026-01-01T00:00:00Z") // 1000) == 3_600
+    assert berlin(hlc.parse_rfc3339("2026-07-01T00:00:00Z") // 1000) == 7_200
+
+
+@pytest.mark.parametrize(
+    "name", ["", "Mars/Olympus", "../../etc/passwd", "/etc/localtime", "Europe", "Europe/", "a\x00b", "zone.tab", "É"]
+)
+def test_a_name_that_is_none_is_not_known_and_opens_no_file(name: str) -> None:
+    assert load_zone(name) is None

@@ -1,0 +1,56 @@
+"""From the start until it serves, a peer says what it waits for."""
+
+from msgspec.structs import replace
+from structlog.testing import capture_logs
+
+from quorate.consensus.status import PeerStatus, ReadinessCheck
+from quorate.node.startup import ISLAND_AFTER_S, LOG_INTERVAL_S, CatchUpProgress, StartupReporter
+from tests.node.http.fake_peer import FakePeer
+
+
+class StartingPeer:
+    """A peer that is not ready yet, on a clock moved by hand."""
+
+    def __init__(self, status: PeerStatus) -> None:
+        self.now = 100.0
+        self.quorum_seen_at: float | None = None
+        self.snapshot_progress: tuple[int, int] | None = None
+        self.status = replace(status, checks={"quorum": ReadinessCheck(False, "leader unknown")})
+        self.reporter = StartupReporter("restarted", lambda: self.status, self.progress, lambda: self.now)
+
+    def progress(self) -> CatchUpProgress:
+        return CatchUpProgress(
+            None if self.quorum_seen_at is None else self.now - self.quorum_seen_at, self.snapshot_progress
+        )
+
+    def logs_after(self, after_s: float) -> list[str]:
+        self.now += after_s
+        with capture_logs() as lines:
+            self.reporter.poll()
+            self.reporter.poll()
+        return [f"{line['event']} {line['state']}" for line in lines]
+
+
+async def test_it_is_told_when_it_changes_and_no_more_once_the_peer_has_served() -> None:
+    peer = StartingPeer(FakePeer().status())
+    assert peer.logs_after(0.0) == ["waiting restarted"]
+    peer.quorum_seen_at = float("-inf")
+    assert peer.logs_after(1.0) == ["catching_up restarted"]
+    assert peer.logs_after(LOG_INTERVAL_S - 0.1) == ["island island"], "it reached nobody since its start"
+    assert peer.logs_after(ISLAND_AFTER_S / 2) == []
+    peer.quorum_seen_at = peer.now
+    assert peer.logs_after(0.1) == ["catching_up restarted"]
+    assert peer.logs_after(LOG_INTERVAL_S / 2) == []
+    peer.status = replace(peer.status, checks={})
+    assert peer.logs_after(1.0) == ["serving restarted"]
+    assert peer.logs_after(100.0) == []
+    assert "served 1" in peer.reporter.check.detail
+
+
+async def test_a_snapshot_on_its_way_is_told_with_how_much_of_it_is_here() -> None:
+    peer = StartingPeer(FakePeer().status())
+    peer.snapshot_progress = (3_000_000, 12_000_000)
+    with capture_logs() as lines:
+        peer.reporter.poll()
+    assert lines[0]["event"] == "catching_up"
+    assert lines[0]["waits_for"] == "a snapshot, 3.0 of 12.0 MB are here"

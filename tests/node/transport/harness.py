@@ -1,0 +1,56 @@
+"""Transports on loopback for tests, and a record of what they told."""
+
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+from quorate.consensus.protocol.messages import Hello
+from quorate.node.transport import PeerTls, Transport, TransportCallbacks, TransportSettings
+from tests.polling import eventually_async
+
+
+class TransportHarness:
+    """One peer as the transport sees it, and a record of all it was told."""
+
+    def __init__(self, peer: str, ports: dict[str, int], tls: PeerTls | None = None, hello_s: float = 0.5) -> None:
+        self.id = peer
+        self.hello = Hello(1, "shop", "", peer, f"disk-{peer}", 1, {}, 0)
+        self.reject_with: str | None = None
+        self.frames: list[tuple[str, bytes]] = []
+        self.events: list[str] = []
+        self.callbacks = TransportCallbacks(
+            hello=lambda: self.hello,
+            on_hello=lambda hello: self.reject_with if hello.peer in ports else f"{hello.peer} is not a member",
+            on_frames=lambda peer, frames: self.frames.extend((peer, frame) for frame in frames),
+            on_connected=lambda peer: self.events.append(f"+{peer}"),
+            on_disconnected=lambda peer: self.events.append(f"-{peer}"),
+        )
+        addresses = {other: ("127.0.0.1", port) for other, port in ports.items()}
+        settings = TransportSettings(
+            me=peer, listen=addresses[peer], handshake_timeout_s=hello_s, connect_timeout_s=0.5, ack_timeout_s=1.0
+        )
+        self.transport = Transport(settings, addresses, self.callbacks, tls, random.Random(1).random)
+
+    def sends_to(self, peer: str) -> bool:
+        return any(link.peer == peer and link.outbound_up for link in self.transport.links())
+
+    def receives_from(self, peer: str) -> bool:
+        return any(link.peer == peer and link.inbound_up for link in self.transport.links())
+
+
+@asynccontextmanager
+async def running(*members: TransportHarness) -> AsyncIterator[None]:
+    for member in members:
+        await member.transport.start()
+    try:
+        yield
+    finally:
+        for member in members:
+            await member.transport.close()
+
+
+async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
+    async def look() -> object:
+        return predicate()
+
+    await eventually_async(look, within_s)

@@ -1,0 +1,27 @@
+"""How many processors the threads of a lane count with."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from quorate.node.workers.autoscale import BUSY_DELAY_FACTOR, GROW_DELAY_S, grow_delay_s
+
+PROGRAM = """
+import os
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+from quorate.node.workers.thread_pool import CORES
+print(CORES)
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="processes cannot be bound to processors here")
+def test_a_lane_counts_with_the_processors_that_its_process_may_use() -> None:
+    run = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
+    assert 0 < float(run.stdout) <= 1.0
+
+
+def test_parts_of_a_processor_are_busy_sooner() -> None:
+    assert grow_delay_s(load_1min=4.0, cores=0.5) == GROW_DELAY_S * BUSY_DELAY_FACTOR
+    assert grow_delay_s(load_1min=0.5, cores=8.0) == GROW_DELAY_S

@@ -1,0 +1,83 @@
+"""Peers under a supervisor, with the commands by which operators reach it.
+
+`ssh HOST`, `sudo` and `systemctl start|stop|restart quorate@ID` do here what they do on machines of their own: a peer
+that ends is started again unless it was stopped.
+"""
+
+import os
+import signal
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.live.processes import ROOT, LiveCluster
+from tests.polling import eventually
+
+_SUPERVISE = """#!/bin/sh
+# One peer, started again whenever it ends, until there is a file that says it is stopped.
+file=cluster.yaml
+[ ! -e "$1/cluster.yaml" ] || file="$1/cluster.yaml"  # one that has joined has its own
+while [ ! -e "$1.stopped" ]; do
+    quorate peer "$file" "$1" >>"$1.log" 2>&1 &
+    echo $! >"$1.pid"
+    wait $!
+    rm -f "$1.pid"
+done
+"""
+_SYSTEMCTL = """#!/bin/sh
+for unit; do :; done  # the last word
+peer="${unit#quorate@}"
+cd "$QUORATE_MACHINES" || exit 1
+stop() { pid=$(cat "$peer.pid" 2>/dev/null) && kill "$pid" && while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; }
+case "$1" in
+    restart) stop ;;
+    kill) kill -9 "$(cat "$peer.pid")" ;;
+    stop) touch "$peer.stopped"; stop ;;
+    start) rm -f "$peer.stopped"; setsid supervise "$peer" >/dev/null 2>&1 </dev/null & ;;
+esac
+"""
+_SHIMS = {
+    "supervise": _SUPERVISE,
+    "systemctl": _SYSTEMCTL,
+    "ssh": '#!/bin/sh\nshift\nexec "$@"\n',
+    "sudo": '#!/bin/sh\nexec "$@"\n',
+}
+
+
+class SupervisedCluster(LiveCluster):
+    """As `LiveCluster`, each peer under its supervisor."""
+
+    def __init__(self, folder: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
+        super().__init__(folder, peers, more, name)
+        self._bin = folder / "bin"
+        self._bin.mkdir()
+        for shim, text in _SHIMS.items():
+            path = self._bin / shim
+            path.write_text(text)
+            path.chmod(0o755)
+
+    def environment(self, more: Mapping[str, str]) -> dict[str, str]:
+        path = f"{self._bin}:{ROOT / '.venv' / 'bin'}:{os.environ['PATH']}"
+        return {**super().environment(more), "PATH": path, "QUORATE_MACHINES": str(self.directory)}
+
+    def systemctl(self, verb: str, *peers: str) -> None:
+        for peer in peers:
+            command = [str(self._bin / "systemctl"), verb, f"quorate@{peer}"]
+            subprocess.run(command, env=self.environment({}), check=False, timeout=60)
+
+    def boot(self) -> None:
+        """All of them, until they are ready."""
+        self.systemctl("start", *self.ids)
+        for peer in self.ids:
+            eventually(lambda peer=peer: self.is_ready(peer), 90.0, f"peer {peer} is ready")  # type: ignore[misc]  # mypy: default of a lambda
+
+    def shut_down(self) -> None:
+        """Whatever became of them."""
+        for peer in {*self.ids, *(file.stem for file in self.directory.glob("*.pid"))}:
+            (self.directory / f"{peer}.stopped").touch()
+        for file in self.directory.glob("*.pid"):
+            try:
+                os.kill(int(file.read_text()), signal.SIGKILL)
+            except (ValueError, OSError):
+                continue
+        eventually(lambda: not list(self.directory.glob("*.pid")), 30.0, "every supervisor has ended")

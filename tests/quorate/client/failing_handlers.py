@@ -1,0 +1,72 @@
+"""Handlers that fail in every way there is, for `test_failing.py`; importable, so that child processes find them."""
+
+import errno
+
+import quorate
+
+
+class Refused(ConnectionError):
+    """An error with ancestors that rules may name."""
+
+
+@quorate.task("f.raises", retry=quorate.Retry(max=2, schedule=(0.01,), on=("ConnectionError",)))
+def raises(kind: str) -> int:
+    if kind == "derived":
+        raise Refused("connection lost")
+    if kind == "errno":
+        raise OSError(errno.ENOENT, "no such thing")
+    raise ValueError(kind)
+
+
+def raise_on_first_attempt(what: str) -> str:
+    """The first attempt says it, the next one succeeds."""
+    if quorate.current().attempt > 1:
+        return "done"
+    if what == "fail":
+        raise quorate.Fail("no use", code=42)
+    if what == "snooze":
+        raise quorate.Snooze(0.01, "later")
+    raise quorate.RetryAfter(0.01, "slow down", code=429)
+
+
+@quorate.task("f.thread", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)))
+def in_thread(what: str) -> str:
+    return raise_on_first_attempt(what)
+
+
+@quorate.task("f.async", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)))
+async def in_loop(what: str) -> str:
+    return raise_on_first_attempt(what)
+
+
+@quorate.task("f.process", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)), isolation="process")
+def in_process(what: str) -> str:
+    return raise_on_first_attempt(what)
+
+
+@quorate.task("f.cleanup")
+def cleanup(fails: int = 0) -> dict[str, object]:
+    """A failure handler that fails so many times itself."""
+    context = quorate.current()
+    assert context.failure is not None
+    if context.attempt <= fails + 1:
+        raise quorate.RetryAfter(0.01, "not now")
+    return {"phase": context.phase, "of": context.failure.type, "fence": context.fence}
+
+
+@quorate.task("f.stubborn")
+def stubborn() -> None:
+    raise quorate.Fail("cannot be handled either")
+
+
+@quorate.task("f.declares", retry=quorate.Retry(preset="online"), timeout=7, queue="own", priority=3)
+def declares(a: int, b: int = 0) -> int:
+    return a + b
+
+
+@quorate.task("f.breaks", breaker=quorate.Breaker(failures=2, open_ms=60_000))
+def breaks() -> None:
+    raise RuntimeError("always")
+
+
+HANDLERS = (raises, in_thread, in_loop, in_process, cleanup, stubborn, declares, breaks)

@@ -1,0 +1,161 @@
+"""One action on many tasks, from Python and from the command line."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from typing import Any
+
+import click.testing
+import msgspec
+import pytest
+
+from quorate.cli.app import main
+from quorate.cli.app import quorate as command
+from quorate.cli.common.errors import ExitCode
+from quorate.client.aio import AsyncClient
+from quorate.client.protocol.filters import build_query
+from quorate.client.resources.bulk import Bulk
+from quorate.errors import RequestRejectedError
+from quorate.node.http.tasks import bulk
+from quorate.scheduling.model.task import State
+from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
+
+ADDRESS = "http://127.0.0.1:{}"
+
+
+@pytest.fixture
+async def client(site: Site) -> AsyncIterator[AsyncClient]:  # noqa: F811  # the fixture
+    async with AsyncClient(ADDRESS.format(site.port), timeout=5) as made:
+        yield made
+
+
+async def test_the_client_reports_what_became_of_all(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    """Done, refused and unknown are counted; what was not done is named."""
+    needed = site.peer.put(labels={"team": "red"})
+    site.peer.put(after=(needed,), held=True)
+    site.peer.succeed(needed)
+    free = site.peer.put(labels={"team": "red"})
+    site.peer.succeed(free)
+    assert (await client.bulk.preview("forget", labels={"team": "red"})).matched == 2
+    report = await client.bulk.purge(labels={"team": "red"}, ended_after=datetime(2001, 1, 1, tzinfo=UTC))
+    assert (report.matched, report.done, report.refused, report.unknown) == (2, 1, 1, 0)
+    assert [(line.id, line.outcome) for line in report.problems] == [(needed, "refused")]
+    assert (report.cursor, report.stopped) == (None, "")
+
+
+async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    task = site.peer.put()
+    assert (await client.bulk.priority(7, ids=[task])).done == 1
+    assert site.peer.machine.tasks[task].priority == 7
+    site.peer.fail(task)
+    assert (await client.bulk.retry(state=State.FAILED)).done == 1
+    assert (await client.bulk.cancel("enough", queue="default")).done == 1
+    assert (await client.bulk.purge(all=True)).done == 1
+    assert site.peer.find(task) is None
+    assert {name for name in vars(Bulk) if not name.startswith("_")} == {
+        "preview",
+        "cancel",
+        "retry",
+        "priority",
+        "forget",
+    }
+
+
+async def test_a_report_says_where_to_go_on(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    for _ in range(4):
+        site.peer.put()
+    first = await client.bulk.cancel(all=True, limit=3)
+    assert (first.done, first.stopped) == (3, "limit")
+    assert first.cursor is not None
+    second = await client.bulk.cancel(all=True, cursor=first.cursor)
+    assert (second.done, second.cursor) == (1, None)
+
+
+async def test_an_answer_that_broke_off_is_gone_on_with(
+    site: Site,  # noqa: F811
+    client: AsyncClient,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Nothing is lost and nothing done twice."""
+    monkeypatch.setattr(bulk, "BATCH_SIZE", 3)
+    tasks = [site.peer.put() for _ in range(10)]
+    batch, batches = bulk._BulkStream._run_batch, 0
+
+    async def breaking(stream: Any) -> Any:
+        nonlocal batches
+        batches += 1
+        lines = await batch(stream)
+        if batches == 2:
+            stream._call.request.transport.abort()
+        return lines
+
+    monkeypatch.setattr(bulk._BulkStream, "_run_batch", breaking)
+    report = await client.bulk.cancel(all=True)
+    assert batches > 2
+    assert not site.peer.machine.tasks
+    # The second batch was done, and nobody heard of it; it does not live any more when the client goes on.
+    assert (report.done, report.refused, report.unknown) == (len(tasks) - 3, 0, 0)
+
+
+async def test_an_empty_filter_is_refused_by_name(client: AsyncClient) -> None:
+    with pytest.raises(RequestRejectedError, match="all: true"):
+        await client.bulk.cancel()
+
+
+def test_filters_of_a_list_become_a_query() -> None:
+    at = datetime(2026, 11, 20, 18, tzinfo=UTC)
+    query = build_query({"labels": {"a": "1", "b": "2"}, "ended_before": at, "queue": ""})
+    assert query == {"label": "a=1,b=2", "ended_before": "2026-11-20T18:00:00+00:00"}
+
+
+# --- the command ------------------------------------------------------------------------------------------------------
+
+
+async def run(site: Site, *words: str, typed: str = "") -> click.testing.Result:  # noqa: F811
+    words = ("--endpoints", ADDRESS.format(site.port), *words)
+    return await asyncio.to_thread(click.testing.CliRunner().invoke, command, words, typed)
+
+
+async def test_the_command_wants_to_hear_the_number(site: Site) -> None:  # noqa: F811
+    """Or that so many were confirmed before."""
+    for _ in range(3):
+        site.peer.put(queue="slow")
+    for words, typed in (([], "2\n"), (["--yes", "2"], "")):
+        refused = await run(site, "bulk", "cancel", "--queue", "slow", *words, typed=typed)
+        assert refused.exit_code == 1, refused.output
+        assert len(site.peer.machine.tasks) == 3
+    counted = await run(site, "bulk", "cancel", "--queue", "slow", "--submitted-before", "1s", "--dry-run")
+    assert "0 tasks match" in counted.output or "3 tasks match" in counted.output, counted.output
+    done = await run(site, "bulk", "cancel", "--queue", "slow", typed="3\n")
+    assert (done.exit_code, "3 matched: 3 done" in done.output) == (0, True), done.output
+
+
+async def test_the_command_says_by_its_exit_code_that_some_were_refused(
+    site: Site,  # noqa: F811
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    needed = site.peer.put()
+    site.peer.put(after=(needed,), held=True)
+    site.peer.succeed(needed)
+    words = ("--endpoints", ADDRESS.format(site.port), "bulk", "forget", "--all", "--yes", "1")
+    assert await asyncio.to_thread(main, words) == ExitCode.CONFLICT
+    assert needed in capsys.readouterr().out
+
+
+async def test_lists_take_the_same_options(site: Site) -> None:  # noqa: F811
+    red = site.peer.put(labels={"team": "red"})
+    site.peer.put(labels={"team": "blue"})
+    told = await run(site, "-o", "json", "list", "--label", "team=red")
+    assert [task["id"] for task in msgspec.json.decode(told.output)] == [red]
+    bad = await run(site, "list", "--ended-after", "tomorrow")
+    assert bad.exit_code != 0
+
+
+async def test_why_is_told_in_sentences_with_what_each_peer_lacks(site: Site) -> None:  # noqa: F811
+    task = site.peer.put(handler="shop.gone")
+    told = await run(site, "why", task)
+    assert told.exit_code == 0, told.output
+    head, sentences, *table = told.output.splitlines()
+    assert head == f"{task}  ready (no_suitable_peer)"
+    assert sentences.startswith("No live peer has the handler 'shop.gone'; start a peer that has it.")
+    assert any("no_handler" in line for line in table)

@@ -1,0 +1,64 @@
+"""Calls that wait long, many at once, and the moment in which somebody has had enough."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+import pytest
+
+from quorate.client.aio import AsyncClient
+from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.client.transport import http
+
+ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Type: application/json\r\n\r\n{}"
+PATIENCE_S = 0.2
+
+
+@pytest.fixture
+def heard() -> asyncio.Event:
+    """The peer has a request that it will not answer."""
+    return asyncio.Event()
+
+
+@pytest.fixture
+async def client(heard: asyncio.Event) -> AsyncIterator[AsyncClient]:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+            while head := await reader.readuntil(b"\r\n\r\n"):
+                if head.startswith(b"GET /now"):
+                    writer.write(ANSWER)
+                else:
+                    heard.set()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        async with AsyncClient([f"127.0.0.1:{port}"], timeout=10) as client:
+            yield client
+
+
+async def test_who_is_cancelled_as_his_time_is_over_stays_cancelled(client: AsyncClient, heard: asyncio.Event) -> None:
+    """Otherwise he would ask again, and a program with a life sign to give would never end."""
+    loop = asyncio.get_running_loop()
+    asking = asyncio.create_task(
+        client._core.transport.send(ClientRequest("GET", "/never", Effect.READ, peer_timeout_s=PATIENCE_S))
+    )
+    await heard.wait()
+    loop.call_later(1.5 * PATIENCE_S, asking.cancel)
+    over_at = loop.time() + 2 * PATIENCE_S
+    while loop.time() < over_at:
+        """Nothing else runs: both fall due in the same turn of the loop."""
+    done, _ = await asyncio.wait([asking], timeout=5 * PATIENCE_S)
+    assert done, "it asks again"
+    assert asking.cancelled()
+
+
+async def test_many_who_wait_keep_nobody_from_asking(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http, "MAX_CONNECTIONS", 2)
+    ask = client._core.transport.send
+    waits = [asyncio.create_task(ask(ClientRequest("GET", "/never", Effect.READ, wait_s=60))) for _ in range(5)]
+    await asyncio.sleep(0)
+    answer = await asyncio.wait_for(ask(ClientRequest("GET", "/now", Effect.READ)), 5)
+    assert answer.status == 200
+    for wait in waits:
+        wait.cancel()
+    await asyncio.gather(*waits, return_exceptions=True)

@@ -1,0 +1,38 @@
+"""A recurring task's handler knows which occasion it runs for, whoever runs it and however late."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import quorate
+from quorate.consensus.protocol.commands import SetSchedule
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.testing import Cluster
+
+
+def test_every_attempt_of_an_occasion_is_told_the_same_time_though_its_peer_dies(cluster: Cluster) -> None:
+    @quorate.task("t.report")
+    def report() -> None:
+        context = quorate.current()
+        cluster.effect("begun", schedule=context.schedule, occasion=context.occurrence)
+        context.sleep(3)
+
+    cluster.register(report)
+    cluster.submit("builtin.noop").result()
+    peer = cluster._world.running(cluster.leader)
+    assert peer is not None
+    every_ms = 60_000
+    first_ms = (cluster._world.hosts[cluster.leader].clock.wall_ms() // every_ms + 1) * every_ms
+    asked = ScheduleSpec("every 60s", "UTC", NewTask(TaskId(""), "t.report", b"{}"), 0, "allow", "all", 3_600_000)
+    outcomes: list[Any] = []
+    peer.propose(
+        SetSchedule("default", "beat", asked, first_ms), peer.now() + 10.0, lambda *told: outcomes.append(told)
+    )
+    cluster._world.wake(cluster.leader)
+    cluster.when("begun", lambda effect: cluster.kill(effect.peer))
+    cluster.run_until(lambda: len(cluster.effects("begun")) >= 2, timeout=120)
+    assert outcomes
+    first, second = cluster.effects("begun")[:2]
+    assert first.peer != second.peer
+    expected = {"schedule": "default/beat", "occasion": datetime.fromtimestamp(first_ms / 1000, UTC)}
+    assert first.data == second.data == expected

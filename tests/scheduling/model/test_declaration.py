@@ -1,0 +1,50 @@
+"""Arguments against a declared signature, beside Python's own binding."""
+
+import inspect
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.scheduling.model.declaration import declare, find_mismatch
+from quorate.scheduling.model.handler import Handler
+
+
+def plain(a: int, b: int = 0) -> None: ...
+def keywords(*, a: int, b: int = 0) -> None: ...
+def positions(a: int, /, b: int) -> None: ...
+def many(a: int, *rest: int) -> None: ...
+def anything(**named: int) -> None: ...
+def nothing() -> None: ...
+
+
+FUNCTIONS = st.sampled_from((plain, keywords, positions, many, anything, nothing))
+ARGUMENTS = st.one_of(
+    st.lists(st.integers(), max_size=4), st.dictionaries(st.sampled_from("abc"), st.integers(), max_size=3)
+)
+
+
+def binds(function: Any, args: Any) -> bool:
+    try:
+        inspect.signature(function).bind(
+            *([] if isinstance(args, dict) else args), **(args if isinstance(args, dict) else {})
+        )
+    except TypeError:
+        return False
+    return True
+
+
+@given(function=FUNCTIONS, args=ARGUMENTS)
+def test_what_a_declaration_refuses_is_what_python_would_refuse(function: Any, args: Any) -> None:
+    signature = declare(Handler("h", function)).signature
+    assert signature is not None
+    found = find_mismatch(signature, args)
+    assert (found is None) == binds(function, args), found
+
+
+def test_a_signature_beyond_the_bounds_is_left_out_and_refuses_nothing() -> None:
+    def wide(*_positions: int) -> None: ...
+
+    kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
+    wide.__signature__ = inspect.Signature([inspect.Parameter(f"p{n}", kind) for n in range(100)])  # type: ignore[attr-defined]
+    assert declare(Handler("h", wide)).signature is None

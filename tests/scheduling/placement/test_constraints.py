@@ -1,0 +1,143 @@
+"""Which peers a task may run on, and how people write that down."""
+
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.scheduling.model.options import Constraint
+from quorate.scheduling.placement.constraints import (
+    InvalidConstraintError,
+    dump_constraints,
+    parse_constraints,
+    parse_expressions,
+    satisfies_all,
+    unmet_constraints,
+)
+
+
+class Peer(msgspec.Struct, frozen=True):
+    region: str = ""
+    capabilities: tuple[str, ...] = ()
+    labels: dict[str, str] = {}
+
+
+TEXTS = st.sampled_from(["", "a", "b", "9", "10", "-2", "2.5", "2.50", "1e3"])
+VALUES = TEXTS.filter(bool)
+ABOUT = st.sampled_from(["region", "peer", "capability", "label:a", "label:size"])
+PEERS = st.builds(
+    Peer,
+    TEXTS,
+    st.lists(VALUES, max_size=3).map(tuple),
+    st.dictionaries(st.sampled_from(["a", "size"]), TEXTS),
+)
+CONSTRAINTS = st.one_of(
+    st.builds(
+        Constraint, ABOUT, st.sampled_from(["in", "not in"]), st.lists(VALUES, min_size=1, max_size=3).map(tuple)
+    ),
+    st.builds(
+        Constraint, ABOUT, st.sampled_from(["=", "!=", "<", "<=", ">", ">="]), VALUES.map(lambda value: (value,))
+    ),
+)
+
+
+def naive(peer: str, place: Peer, one: Constraint) -> bool:
+    """Spelt out case by case."""
+    has = {"region": [place.region] if place.region else [], "peer": [peer], "capability": list(place.capabilities)}
+    has |= {f"label:{name}": [value] for name, value in place.labels.items()}
+    values = has.get(one.attribute, [])
+    match one.operator:
+        case "=" | "in":
+            return bool(set(values) & set(one.values))
+        case "!=" | "not in":
+            return not set(values) & set(one.values)
+    if len(values) != 1 or "e" in values[0] + one.values[0]:
+        return False
+    try:
+        left, right = Decimal(values[0]), Decimal(one.values[0])
+    except ArithmeticError:
+        return False
+    return {"<": left < right, "<=": left <= right, ">": left > right, ">=": left >= right}[one.operator]
+
+
+@given(st.sampled_from(["a", "b"]), PEERS, st.lists(CONSTRAINTS, max_size=4))
+def test_a_peer_meets_what_a_naive_reading_says_it_meets(peer: str, place: Peer, constraints: list[Constraint]) -> None:
+    assert satisfies_all(peer, place, constraints) is all(naive(peer, place, one) for one in constraints)
+    assert unmet_constraints(peer, place, constraints) == tuple(
+        one for one in constraints if not naive(peer, place, one)
+    )
+
+
+def test_sizes_are_numbers_and_not_texts() -> None:
+    assert satisfies_all("p", Peer(labels={"disk": "100"}), parse_constraints({"label:disk": {">=": 20}}))
+    assert not satisfies_all("p", Peer(labels={"disk": "many"}), parse_constraints({"label:disk": {">=": 20}}))
+
+
+READABLE = {
+    "region": st.one_of(VALUES, st.lists(VALUES, min_size=1), st.fixed_dictionaries({"!=": VALUES})),
+    "capability": st.one_of(
+        VALUES,
+        st.lists(VALUES, min_size=1),
+        st.fixed_dictionaries({"=": st.lists(VALUES, min_size=1), "not in": st.lists(VALUES, min_size=1)}),
+    ),
+    "label:size": st.one_of(VALUES, st.fixed_dictionaries({">=": st.integers(0, 9), "<": st.just("10.5")})),
+}
+
+
+@given(st.fixed_dictionaries({}, optional=READABLE))
+def test_what_is_told_back_asks_for_the_same(form: dict[str, Any]) -> None:
+    constraints = parse_constraints(form)
+    assert parse_constraints(dump_constraints(constraints)) == constraints
+
+
+def test_a_list_means_all_capabilities_and_one_of_anything_else() -> None:
+    assert parse_constraints({"capability": ["a", "b"], "region": ["x", "y"]}) == (
+        Constraint("capability", "=", ("a",)),
+        Constraint("capability", "=", ("b",)),
+        Constraint("region", "in", ("x", "y")),
+    )
+
+
+@pytest.mark.parametrize(
+    ("form", "field", "words"),
+    [
+        ({"zone": "a"}, "zone", "region, peer, capability or label:NAME"),
+        ({"region": 5}, "region", "a text, a list of texts, or an object"),
+        ({"region": []}, "region", "expected 1 to 64"),
+        ({"region": {}}, "region", "no operator"),
+        ({"region": {"~": "a"}}, "region.~", "expected one of"),
+        ({"region": {"in": "a"}}, "region.in", "a list of texts"),
+        ({"region": {">": 5}}, "region.>", "only labels"),
+        ({"label:size": {">": "much"}}, "label:size.>", "a number"),
+        ({"label:size": {">": True}}, "label:size.>", "a number"),
+        ({"peer": "a\n"}, "peer", "without control characters"),
+        ({"peer": {"in": [str(n) for n in range(65)]}}, "peer.in", "expected 1 to 64"),
+        ({"capability": [str(n) for n in range(33)]}, "", "expected at most 32"),
+    ],
+)
+def test_a_form_that_means_nothing_is_refused_by_name(form: dict[str, Any], field: str, words: str) -> None:
+    with pytest.raises(InvalidConstraintError) as refused:
+        parse_constraints(form)
+    assert refused.value.field == field
+    assert words in refused.value.message
+
+
+def test_words_of_a_command_line_say_the_same() -> None:
+    words = ["region=eu-west|eu-north", "capability=disk", "capability=gpu", "zone!=c", "label:size>=10"]
+    assert parse_constraints(parse_expressions(words)) == parse_constraints(
+        {
+            "region": ["eu-west", "eu-north"],
+            "capability": ["disk", "gpu"],
+            "label:zone": {"!=": "c"},
+            "label:size": {">=": 10},
+        }
+    )
+
+
+@pytest.mark.parametrize("words", [["region"], ["=a"], ["region="], ["zone=a", "zone=b"]])
+def test_words_that_say_nothing_are_refused(words: list[str]) -> None:
+    with pytest.raises(InvalidConstraintError):
+        parse_constraints(parse_expressions(words))

@@ -1,0 +1,59 @@
+"""Amounts of resources: exact thousandths, memory in bytes."""
+
+from fractions import Fraction
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.scheduling.placement.resources import (
+    InvalidAmountError,
+    fits,
+    free_resources,
+    parse_amount,
+    shortfall,
+    to_units,
+)
+
+AMOUNTS = st.dictionaries(st.sampled_from("abc"), st.integers(0, 5))
+
+
+@given(st.integers(0, 10**9))
+def test_an_amount_told_back_is_the_amount(exact: int) -> None:
+    assert parse_amount("cpu", to_units(exact)) == exact
+
+
+@pytest.mark.parametrize(
+    ("name", "amount", "exact"),
+    [("cpu", 1.5, 1_500), ("cpu", "0.25", 250), ("gpu", 0, 0), ("memory", "2GiB", 2 * 1024**3 * 1000)],
+)
+def test_numbers_and_sizes_are_read_exactly(name: str, amount: object, exact: int) -> None:
+    assert parse_amount(name, amount) == exact
+
+
+@pytest.mark.parametrize(
+    ("name", "amount"),
+    [
+        ("cpu", -1),
+        ("cpu", 0.0005),
+        ("cpu", "2GiB"),
+        ("cpu", True),
+        ("cpu", None),
+        ("cpu", "much"),
+        ("memory", "9999TiB"),
+    ],
+)
+def test_what_is_no_amount_is_refused(name: str, amount: object) -> None:
+    with pytest.raises(InvalidAmountError):
+        parse_amount(name, amount)
+
+
+@given(AMOUNTS, AMOUNTS, AMOUNTS)
+def test_what_fits_is_what_lacks_nothing(requires: dict[str, int], total: dict[str, int], held: dict[str, int]) -> None:
+    free = free_resources(total, held)
+    lacking = {
+        name: Fraction(amount) - (total.get(name, 0) - held.get(name, 0) if name in total else 0)
+        for name, amount in requires.items()
+    }
+    assert shortfall(requires, free) == {name: lack for name, lack in sorted(lacking.items()) if lack > 0}
+    assert fits(requires, free) is not any(lack > 0 for lack in lacking.values())

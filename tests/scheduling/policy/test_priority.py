@@ -1,0 +1,109 @@
+"""Head starts: what raises them, and that they are bounded."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from quorate.scheduling.policy.priority import (
+    DEADLINE_HORIZON_MS,
+    DEFAULT_PRIORITY_POLICY,
+    MAX_CHAIN_BOOST_MS,
+    MAX_OFFSET_MS,
+    MAX_OVERTAKE_MS,
+    PRIORITY_STEP_MS,
+    PriorityInputs,
+    evaluate_policy,
+    latest_start_ms,
+)
+
+NOW_MS = 1_700_000_000_000
+TIMES = st.integers(0, 1 << 46)
+INPUTS = st.builds(
+    PriorityInputs,
+    st.just("h"),
+    st.just("default"),
+    st.just("default"),
+    st.integers(-100, 100),
+    st.just(NOW_MS),
+    TIMES,
+    TIMES,
+    TIMES,
+    TIMES,
+    st.integers(0, 1 << 30),
+)
+
+
+def inputs(**more: int) -> PriorityInputs:
+    return PriorityInputs("h", "default", "default", more.pop("priority", 0), NOW_MS, **more)
+
+
+@given(INPUTS, INPUTS)
+def test_no_task_is_overtaken_by_what_came_later_than_the_stated_bound(
+    one: PriorityInputs, other: PriorityInputs
+) -> None:
+    assert (
+        abs(DEFAULT_PRIORITY_POLICY.head_start_ms(one) - DEFAULT_PRIORITY_POLICY.head_start_ms(other))
+        <= MAX_OVERTAKE_MS
+    )
+
+
+@given(INPUTS)
+def test_a_higher_priority_is_a_greater_head_start(one: PriorityInputs) -> None:
+    if one.priority < 100:
+        higher = replace(one, priority=one.priority + 1)
+        assert (
+            DEFAULT_PRIORITY_POLICY.head_start_ms(higher) - DEFAULT_PRIORITY_POLICY.head_start_ms(one)
+            == PRIORITY_STEP_MS
+        )
+
+
+@given(st.integers(1, 1 << 40), st.integers(1, 1 << 40), st.integers(0, 1 << 30))
+def test_of_two_deadlines_the_nearer_never_goes_behind(first: int, second: int, run_ms: int) -> None:
+    near, far = sorted((NOW_MS + first, NOW_MS + second))
+    starts = [
+        DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(deadline_ms=deadline, run_ms=run_ms)) for deadline in (near, far)
+    ]
+    assert starts[0] >= starts[1] >= 0
+
+
+@pytest.mark.parametrize(
+    ("more", "expected_ms"),
+    [
+        ({}, 0),
+        ({"priority": 3}, 3 * PRIORITY_STEP_MS),
+        ({"deadline_ms": NOW_MS + 2 * DEADLINE_HORIZON_MS}, 0),
+        ({"deadline_ms": NOW_MS + DEADLINE_HORIZON_MS, "run_ms": 5_000}, 5_000),
+        ({"deadline_ms": NOW_MS - 1}, DEADLINE_HORIZON_MS),
+        ({"latest_ms": NOW_MS + DEADLINE_HORIZON_MS - 7_000}, 7_000),
+        ({"tail_ms": 40_000}, 40_000),
+        ({"tail_ms": 10 * MAX_CHAIN_BOOST_MS}, MAX_CHAIN_BOOST_MS),
+        ({"failures": 2}, -2_000),
+        ({"failures": 1_000_000}, -30_000),
+    ],
+)
+def test_each_fact_counts_as_the_guide_says(more: dict[str, int], expected_ms: int) -> None:
+    assert DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(**more)) == expected_ms
+
+
+def test_the_earlier_of_two_latest_starts_counts() -> None:
+    assert latest_start_ms(0, 0, 9) == 0
+    assert latest_start_ms(100, 0, 9) == 91
+    assert latest_start_ms(0, 50, 9) == 50
+    assert latest_start_ms(100, 50, 9) == 50
+
+
+class FixedPolicy:
+    def __init__(self, answer: object) -> None:
+        self.answer = answer
+
+    def head_start_ms(self, _facts: PriorityInputs) -> int:
+        return self.answer  # type: ignore[return-value]  # what a policy written without types may return
+
+
+def test_what_a_policy_of_ones_own_decides_is_kept_within_bounds() -> None:
+    assert evaluate_policy(FixedPolicy(17), inputs()) == 17
+    assert evaluate_policy(FixedPolicy(1 << 60), inputs()) == MAX_OFFSET_MS
+    assert evaluate_policy(FixedPolicy(-(1 << 60)), inputs()) == -MAX_OFFSET_MS
+    with pytest.raises(TypeError, match=r"returned 'soon', expected whole ms"):
+        evaluate_policy(FixedPolicy("soon"), inputs())

@@ -1,0 +1,109 @@
+"""What follows a failed attempt by rule, beside the sentences of the guide."""
+
+import msgspec
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import Retry, TaskError
+from quorate.scheduling.policy.recovery import DefaultRecovery, FailureContext, classify
+from quorate.scheduling.policy.retry import FAILURE_HANDLER_RETRY, PERMANENT_ERRORS
+
+CASE = FailureContext(
+    failure="handler_error",
+    task=ulid.make(1, 1),
+    handler="h",
+    namespace="default",
+    attempt=1,
+    failures=1,
+    error=TaskError("E", "it broke"),
+    kinds=("E", "Exception"),
+    retry_override="",
+    delay_ms=0,
+    retry=None,
+    has_failure_handler=False,
+    in_failure_handler=False,
+    dependents=0,
+    ran_ms=5,
+)
+
+
+@given(
+    failures=st.integers(1, 40),
+    most=st.none() | st.integers(0, 3),
+    on=st.sampled_from(((), ("E",), ("Other",), ("Exception",))),
+    said=st.sampled_from(("", "fail", "retry")),
+    handler=st.booleans(),
+    handling=st.booleans(),
+    kind=st.sampled_from(("E", "Fail", "BadArguments")),
+)
+def test_retries_while_there_are_some_then_the_failure_handler_then_failed(
+    failures: int,
+    most: int | None,
+    on: tuple[str, ...],
+    said: str,
+    handler: bool,
+    handling: bool,
+    kind: str,
+) -> None:
+    case = msgspec.structs.replace(
+        CASE,
+        failures=failures,
+        error=TaskError(kind, ""),
+        kinds=(kind, "Exception"),
+        retry_override=said,
+        retry=None if most is None else Retry(max=most, on=on, schedule=(1,)),
+        has_failure_handler=handler,
+        in_failure_handler=handling,
+    )
+    if said == "fail":
+        again = False
+    elif handling:
+        again = failures <= FAILURE_HANDLER_RETRY.max and kind not in PERMANENT_ERRORS
+    else:
+        named = said == "retry" or not on or kind in on or "Exception" in on
+        again = most is not None and failures <= most and named
+    expected = "retry" if again else "failure_handler" if handler and not handling else "fail"
+    assert DefaultRecovery().decide(case).action == expected
+
+
+@given(
+    failures=st.integers(1, 20),
+    schedule=st.lists(st.integers(0, 900), max_size=4).map(tuple),
+    asked_ms=st.none() | st.integers(0, 60_000),
+    handling=st.booleans(),
+)
+def test_a_plan_waits_as_the_table_says_or_twice_as_long_each_time(
+    failures: int, schedule: tuple[int, ...], asked_ms: int | None, handling: bool
+) -> None:
+    """The naive reckoning of the guide: what the handler asked for; else the next row, the last one again and again;
+    else 1 to 2 s, 2 to 4 s ... up to 300. A failure handler has no table."""
+    case = msgspec.structs.replace(
+        CASE,
+        failures=failures,
+        retry_override="" if asked_ms is None else "retry",
+        delay_ms=asked_ms or 0,
+        retry=Retry(max=20, schedule=schedule),
+        has_failure_handler=handling,
+        in_failure_handler=handling,
+    )
+    decision = DefaultRecovery().decide(case)
+    assert decision.action == "retry"
+    if asked_ms is not None:
+        assert decision.delay_ms == asked_ms
+    elif schedule and not handling:
+        table = [*schedule, *[schedule[-1]] * 20]
+        assert decision.delay_ms == table[failures - 1] * 1_000
+    else:
+        longest_s = 1
+        for _ in range(failures):
+            longest_s = min(300, longest_s * 2)
+        assert longest_s * 500 <= decision.delay_ms <= longest_s * 1_000
+
+
+def test_failures_have_types() -> None:
+    assert classify(TaskError("TimeoutError", ""), ()) == "timeout"
+    assert classify(TaskError("ReadTimeout", ""), ("ReadTimeout", "TimeoutError", "OSError")) == "timeout"
+    assert classify(TaskError("MemoryError", ""), ("MemoryError", "Exception")) == "resources"
+    assert classify(TaskError("OSError", "", "ENOSPC"), ("OSError", "Exception")) == "resources"
+    assert classify(TaskError("ValueError", "", "ENOSPC"), ("ValueError",)) == "handler_error"
