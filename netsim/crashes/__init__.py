@@ -1,7 +1,6 @@
-"""Crash states and damage on the files a peer really writes.
+"""Crash-consistency and corruption tests on the real on-disk formats.
 
-Law: whatever a crash leaves of un-synced operations, what was flushed is there after it; whatever damage does to
-flushed bytes is noticed, or touches nothing that counts.
+Invariants: flushed data survives any crash. Corruption of flushed data is either detected or harmless.
 """
 
 from quorate.netsim.crashes.campaign import CrashReport, campaign

@@ -1,11 +1,11 @@
-"""Many crash states, flipped bits and truncations on one peer of three, and what became of them.
+"""Run many crash, bit-flip and truncation trials on the files of one peer in a three-peer cluster.
 
-Laws:
-- Each draw has a stream of its own, named by its number: the failure text is enough to repeat it.
-- Every crash state keeps what was flushed, is never refused, and opens into the cluster's own state.
-- All damage is one of: refused by name; without effect on anything promised; noticed and made good by what else is in
-  the folder.
-- A part of both goes back into the running cluster, and everybody becomes equal again.
+Invariants:
+- Each trial has its own named random stream, so the failure message is enough to reproduce it.
+- After a crash, the peer starts, keeps all flushed data and restores a state that the cluster really had.
+- Corruption either causes a specific startup error, affects no acknowledged data, or is detected and recovered from
+  other files.
+- Some trials also restart the peer in the running cluster, and all replicas must converge.
 """
 
 from collections.abc import Callable
@@ -33,11 +33,11 @@ from quorate.netsim.world.clock import SeededEntropy
 STATES_PER_RECORDING = 1_000
 FAULTS_PER_RECORDING = 10
 OFFLINE_TRIALS_PER_CLUSTER_TRIAL = 50
-"""For so many damaged folders one more is given to a peer of the running cluster."""
+"""Number of offline corruption trials for each trial in the running cluster."""
 KILL_PROBABILITY = 0.2
-"""Share of the crash states of a killed process, without a loss of power."""
+"""Probability that a crash is a process kill rather than a power loss."""
 CLEAN_STOP_PROBABILITY = 0.5
-"""Share of the damage done after everything was flushed."""
+"""Probability that corruption is applied after a complete flush rather than after a crash."""
 
 
 _Trial = Callable[[SeededEntropy], None]
@@ -45,68 +45,74 @@ _Corruptor = Callable[[dict[str, bytes], SeededEntropy], CorruptedFiles]
 
 
 class CorruptionCounts(msgspec.Struct):
-    """How often damage of one kind ended in which way."""
+    """Outcome counts for one kind of corruption."""
 
     refused: int = 0
     without_effect: int = 0
     made_good: int = 0
-    """Noticed, and what else is in the folder stands for it."""
+    """Trials in which the peer detected the corruption and recovered from its other files."""
     repaired: int = 0
-    """Damage done to a peer of a running cluster, which became equal again."""
+    """Trials in a running cluster after which the replicas converged."""
 
 
 class CrashReport(msgspec.Struct):
+    """Outcome counts for a whole campaign."""
+
     states: int = 0
     of_kills: int = 0
     with_open_promises: int = 0
-    """Something of the batch in flight was there."""
+    """Crash states in which part of the unflushed batch survived."""
     starts: int = 0
-    """In running clusters, each after a crash of its own, measured the same way and caught up."""
+    """Verified restarts after a crash in a running cluster."""
     flips: CorruptionCounts = msgspec.field(default_factory=CorruptionCounts)
     truncations: CorruptionCounts = msgspec.field(default_factory=CorruptionCounts)
 
     def lines(self) -> list[str]:
-        told = [
+        lines = [
             f"crash states {self.states} (kills {self.of_kills}), unflushed found in {self.with_open_promises}, lost 0",
             f"crashes in running clusters {self.starts}, each start found what was flushed, all replicas equal",
         ]
-        for name, damage in (("flipped bits", self.flips), ("truncations", self.truncations)):
-            total = damage.refused + damage.without_effect + damage.made_good
-            told.append(
-                f"{name} {total}: refused by name {damage.refused}, without effect {damage.without_effect}, "
-                f"noticed and made good {damage.made_good}, unnoticed 0; "
-                f"{damage.repaired} more in running clusters, all repaired"
+        for name, counts in (("flipped bits", self.flips), ("truncations", self.truncations)):
+            total = counts.refused + counts.without_effect + counts.made_good
+            lines.append(
+                f"{name} {total}: refused by name {counts.refused}, without effect {counts.without_effect}, "
+                f"noticed and made good {counts.made_good}, unnoticed 0; "
+                f"{counts.repaired} more in running clusters, all repaired"
             )
-        return told
+        return lines
 
 
 def campaign(states: int, flips: int, truncations: int, seed: int) -> CrashReport:
-    """Raises Violation at the first that breaks a law, with what repeats it."""
-    table = CrashReport()
+    """Run the given numbers of crash, bit-flip and truncation trials.
+
+    Raises:
+        Violation: A trial broke an invariant. The message identifies the trial.
+    """
+    report = CrashReport()
     recordings = max(1, -(-states // STATES_PER_RECORDING))
     for number in range(recordings):
-        recording = DiskRecorder(seed * 1_000 + number)
-        recording.run(FAULTS_PER_RECORDING)
-        _TrialRunner(recording, table, seed * 1_000 + number).run(
-            *(_share_of(whole, number, recordings) for whole in (states, flips, truncations))
+        recorder = DiskRecorder(seed * 1_000 + number)
+        recorder.run(FAULTS_PER_RECORDING)
+        _TrialRunner(recorder, report, seed * 1_000 + number).run(
+            *(_share_of(total, number, recordings) for total in (states, flips, truncations))
         )
-        table.starts += recording.starts
-    return table
+        report.starts += recorder.starts
+    return report
 
 
-def _share_of(whole: int, number: int, parts: int) -> int:
-    return whole * (number + 1) // parts - whole * number // parts
+def _share_of(total: int, number: int, parts: int) -> int:
+    return total * (number + 1) // parts - total * number // parts
 
 
 class _TrialRunner:
-    """What is drawn from one recording."""
+    """Runs trials on the disk batches of one recording."""
 
-    def __init__(self, recording: DiskRecorder, table: CrashReport, seed: int) -> None:
-        self._recording = recording
-        self._report = table
+    def __init__(self, recorder: DiskRecorder, report: CrashReport, seed: int) -> None:
+        self._recording = recorder
+        self._report = report
         self._seed = seed
-        self._batches = recording.recorded_batches()
-        self._multi_op_batches = [(peer, moment) for peer, moment in self._batches if len(moment.ops) > 1]
+        self._batches = recorder.recorded_batches()
+        self._multi_op_batches = [(peer, batch) for peer, batch in self._batches if len(batch.ops) > 1]
 
     def run(self, states: int, flips: int, truncations: int) -> None:
         for number in range(states):
@@ -120,117 +126,117 @@ class _TrialRunner:
         for number in range(truncations // OFFLINE_TRIALS_PER_CLUSTER_TRIAL):
             self._run_trial(f"truncation {number} in the cluster", self._truncation_in_cluster)
 
-    def _run_trial(self, name: str, draw: _Trial) -> None:
+    def _run_trial(self, name: str, trial: _Trial) -> None:
         try:
-            draw(SeededEntropy(f"{self._seed} {name}"))
+            trial(SeededEntropy(f"{self._seed} {name}"))
         except (Violation, *RECOVERY_ERRORS) as error:
             raise Violation(CHECK, f"recording {self._seed}, {name}: {error}") from error
 
-    def _pick_batch(self, chance: SeededEntropy) -> tuple[PeerId, RecordedBatch]:
-        """Most batches are one write; the others (starts, rotations, snapshots, removals) are drawn as often."""
-        moments = self._multi_op_batches if chance.with_probability(0.5) else self._batches
-        return moments[chance.below(len(moments))]
+    def _pick_batch(self, rng: SeededEntropy) -> tuple[PeerId, RecordedBatch]:
+        """Pick a batch. Multi-operation batches (startup, rotation, snapshots) are rare, so they get extra weight."""
+        batches = self._multi_op_batches if rng.with_probability(0.5) else self._batches
+        return batches[rng.below(len(batches))]
 
     # --- crash states
 
-    def _crash_trial(self, chance: SeededEntropy) -> None:
-        peer, moment = self._pick_batch(chance)
-        files, by_kill = _files_after_crash(moment, chance)
-        number = self._verify_recovery(peer, moment, files)
+    def _crash_trial(self, rng: SeededEntropy) -> None:
+        peer, batch = self._pick_batch(rng)
+        files, by_kill = _files_after_crash(batch, rng)
+        number = self._verify_recovery(peer, batch, files)
         self._report.states += 1
         self._report.of_kills += by_kill
         self._report.with_open_promises += number > 0
 
-    def _verify_recovery(self, peer: PeerId, moment: RecordedBatch, files: dict[str, bytes]) -> int:
+    def _verify_recovery(self, peer: PeerId, batch: RecordedBatch, files: dict[str, bytes]) -> int:
         settings = self._recording.world.settings_of(peer)
-        found = recover_state(files, settings)
-        number = count_surviving_records(found, moment.log, moment.unacked_records, moment.directory.durable())
+        recovered = recover_state(files, settings)
+        number = count_surviving_records(recovered, batch.log, batch.unacked_records, batch.directory.durable())
         if number is None:
-            raise Violation(CHECK, f"{peer} does not find what it has flushed: {_describe(found)}")
-        verify_startup(files, settings, found, self._recording.hashes)
+            raise Violation(CHECK, f"{peer} does not find what it has flushed: {_describe(recovered)}")
+        verify_startup(files, settings, recovered, self._recording.hashes)
         return number
 
-    # --- damage
+    # --- corruption
 
-    def _bit_flip_trial(self, chance: SeededEntropy) -> None:
-        self._corruption_trial(chance, self._report.flips, flip_bit)
+    def _bit_flip_trial(self, rng: SeededEntropy) -> None:
+        self._corruption_trial(rng, self._report.flips, flip_bit)
 
-    def _truncation_trial(self, chance: SeededEntropy) -> None:
-        self._corruption_trial(chance, self._report.truncations, truncate)
+    def _truncation_trial(self, rng: SeededEntropy) -> None:
+        self._corruption_trial(rng, self._report.truncations, truncate)
 
-    def _corruption_trial(self, chance: SeededEntropy, counts: CorruptionCounts, strike: _Corruptor) -> None:
-        peer, moment = self._pick_batch(chance)
+    def _corruption_trial(self, rng: SeededEntropy, counts: CorruptionCounts, corrupt: _Corruptor) -> None:
+        peer, batch = self._pick_batch(rng)
         files = (
-            _files_after_clean_stop(moment)
-            if chance.with_probability(CLEAN_STOP_PROBABILITY)
-            else _files_after_crash(moment, chance)[0]
+            _files_after_clean_stop(batch)
+            if rng.with_probability(CLEAN_STOP_PROBABILITY)
+            else _files_after_crash(batch, rng)[0]
         )
         if not any(files.values()):
-            files = _files_after_clean_stop(moment)
-        damaged = strike(files, chance)
+            files = _files_after_clean_stop(batch)
+        corrupted = corrupt(files, rng)
         settings = self._recording.world.settings_of(peer)
         before = recover_state(files, settings)
         try:
-            after = recover_state(damaged.files, settings)
-            _, _, recovery = open_peer(damaged.files, settings)
+            after = recover_state(corrupted.files, settings)
+            _, _, recovery = open_peer(corrupted.files, settings)
         except RECOVERY_ERRORS:
             counts.refused += 1
             return
         if after == before:
             counts.without_effect += 1
-            verify_startup(damaged.files, settings, after, self._recording.hashes)
+            verify_startup(corrupted.files, settings, after, self._recording.hashes)
         elif after.has_same_log(before):
             if after.snapshot == before.snapshot:
-                counts.without_effect += 1  # older entries that the snapshot covers are gone, as after compaction
+                counts.without_effect += 1  # Only entries covered by the snapshot were lost, as in compaction.
             elif recovery.warning:
                 counts.made_good += 1
             else:
-                raise Violation(CHECK, f"{damaged.description}: made good, and nobody is told")
-            verify_startup(damaged.files, settings, after, self._recording.hashes)
+                raise Violation(CHECK, f"{corrupted.description}: made good, and nobody is told")
+            verify_startup(corrupted.files, settings, after, self._recording.hashes)
         else:
-            self._check_missing_records(damaged, moment, after, counts)
+            self._check_missing_records(corrupted, batch, after, counts)
 
     def _check_missing_records(
-        self, damaged: CorruptedFiles, moment: RecordedBatch, after: RecoveredState, counts: CorruptionCounts
+        self, corrupted: CorruptedFiles, batch: RecordedBatch, after: RecoveredState, counts: CorruptionCounts
     ) -> None:
-        """Fewer promises than before the damage are found."""
-        if count_surviving_wal_records(after, moment.log, moment.unacked_records) is not None:
-            counts.without_effect += 1  # nobody was told of what is missing
+        """Check a trial in which corruption caused recovery to find fewer records."""
+        if count_surviving_wal_records(after, batch.log, batch.unacked_records) is not None:
+            counts.without_effect += 1  # The missing records were never acknowledged.
             return
-        raise Violation(CHECK, f"{damaged.description}: unnoticed, found {_describe(after)}")
+        raise Violation(CHECK, f"{corrupted.description}: unnoticed, found {_describe(after)}")
 
-    # --- back into the cluster
+    # --- trials in the running cluster
 
-    def _flip_in_cluster(self, chance: SeededEntropy) -> None:
-        self._restart_with_corruption(chance, self._report.flips, flip_bit)
+    def _flip_in_cluster(self, rng: SeededEntropy) -> None:
+        self._restart_with_corruption(rng, self._report.flips, flip_bit)
 
-    def _truncation_in_cluster(self, chance: SeededEntropy) -> None:
-        self._restart_with_corruption(chance, self._report.truncations, truncate)
+    def _truncation_in_cluster(self, rng: SeededEntropy) -> None:
+        self._restart_with_corruption(rng, self._report.truncations, truncate)
 
-    def _restart_with_corruption(self, chance: SeededEntropy, counts: CorruptionCounts, strike: _Corruptor) -> None:
-        recording = self._recording
-        peer = recording.world.ids[chance.below(len(recording.world.ids))]
-        damaged = strike(recording.flushed_files(peer), chance)
-        recording.restart_with_files(peer, damaged.files)
+    def _restart_with_corruption(self, rng: SeededEntropy, counts: CorruptionCounts, corrupt: _Corruptor) -> None:
+        recorder = self._recording
+        peer = recorder.world.ids[rng.below(len(recorder.world.ids))]
+        corrupted = corrupt(recorder.flushed_files(peer), rng)
+        recorder.restart_with_files(peer, corrupted.files)
         counts.repaired += 1
 
 
-def _files_after_crash(moment: RecordedBatch, chance: SeededEntropy) -> tuple[dict[str, bytes], bool]:
-    folder = moment.directory.copy()
-    crash(folder, moment.ops, chance)
-    if chance.with_probability(KILL_PROBABILITY):
-        return folder.visible(), True
-    keep, keep_names = pick_survival_rates(chance)
-    return folder.lose_power(chance, keep, keep_names), False
+def _files_after_crash(batch: RecordedBatch, rng: SeededEntropy) -> tuple[dict[str, bytes], bool]:
+    directory = batch.directory.copy()
+    crash(directory, batch.ops, rng)
+    if rng.with_probability(KILL_PROBABILITY):
+        return directory.visible(), True
+    keep, keep_names = pick_survival_rates(rng)
+    return directory.lose_power(rng, keep, keep_names), False
 
 
-def _files_after_clean_stop(moment: RecordedBatch) -> dict[str, bytes]:
-    folder: CrashDirectory = moment.directory.copy()
-    folder.execute(moment.ops)
-    folder.finish_batch()
-    return folder.visible()
+def _files_after_clean_stop(batch: RecordedBatch) -> dict[str, bytes]:
+    directory: CrashDirectory = batch.directory.copy()
+    directory.execute(batch.ops)
+    directory.finish_batch()
+    return directory.visible()
 
 
-def _describe(found: RecoveredState) -> str:
-    last = found.entries[-1][1] if found.entries else found.base[0]
-    return f"term {found.term}, vote {found.vote}, entries {found.base[0] + 1} to {last}, snapshot {found.snapshot[0]}"
+def _describe(recovered: RecoveredState) -> str:
+    last = recovered.entries[-1][1] if recovered.entries else recovered.base[0]
+    return f"term {recovered.term}, vote {recovered.vote}, entries {recovered.base[0] + 1} to {last}, snapshot {recovered.snapshot[0]}"

@@ -1,13 +1,13 @@
-"""A folder between the page cache and the disk: what a crash may leave of it.
+"""A model of a directory's page cache and disk, used to generate possible states after a crash.
 
-Laws:
-- A sector (512 bytes) of an un-synced write reaches the disk whole or not at all, in any order; of a sector written
-  several times any version may stand there, the older ones included.
-- Making, renaming and removing a name is durable after the folder's own sync, which a sync and a rename bring with
-  them; before, any choice of them may have happened.
-- A killed process loses nothing it had written; what it had not synced stays at risk until somebody syncs it.
+Invariants:
+- Each 512-byte sector of an unsynced write reaches the disk atomically, in any order. If a sector was written several
+  times, any version may survive.
+- Creating, renaming or removing a file is durable only after a directory sync, which `Sync` and `Rename` include.
+  Before that, any subset of the changes may survive.
+- Killing a process loses no written data, but unsynced data stays at risk until it is synced.
 
-Folders are values to their users: `copy` costs three small dictionaries, the bytes are shared.
+`copy` is cheap, because copies share the file contents.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,13 @@ class UniformSource(Protocol):
 
 
 class Inode(msgspec.Struct, frozen=True):
-    """`data`: as the cache shows it; `durable`: as it was last synced; `pending`: writes since, in order."""
+    """The contents of one file.
+
+    Attributes:
+        data: Contents in the page cache.
+        durable: Contents at the last sync.
+        pending: Writes since the last sync, in order, as (offset, data).
+    """
 
     data: bytes = b""
     durable: bytes = b""
@@ -39,34 +45,34 @@ class Inode(msgspec.Struct, frozen=True):
     def synced(self) -> "Inode":
         return Inode(self.data, self.data)
 
-    def after_power_loss(self, chance: UniformSource, keep: float) -> bytes:
-        """Its bytes after a power loss; `keep`: the share of un-synced sectors that reached the disk."""
+    def after_power_loss(self, rng: UniformSource, keep: float) -> bytes:
+        """Return the contents after a power loss in which each unsynced sector survives with probability `keep`."""
         if not self.pending:
             return self.data
-        length = self._surviving_length(chance, keep)
+        length = self._surviving_length(rng, keep)
         image = bytearray(self.durable.ljust(length, b"\0"))
         for sector, versions in self._sector_versions().items():
             at = sector * SECTOR
             if at >= length:
                 continue
-            if chance.random() < keep:
+            if rng.random() < keep:
                 image[at : at + SECTOR] = versions[-1]
             else:
-                version = int(chance.random() * len(versions))
+                version = int(rng.random() * len(versions))
                 if version:
                     image[at : at + SECTOR] = versions[version - 1]
         return bytes(image[:length])
 
-    def _surviving_length(self, chance: UniformSource, keep: float) -> int:
-        """A file that grew may have any length between."""
+    def _surviving_length(self, rng: UniformSource, keep: float) -> int:
+        """Pick a length between the synced length and the cached length."""
         low, high = len(self.durable), len(self.data)
-        if high <= low or chance.random() < keep:
+        if high <= low or rng.random() < keep:
             return max(low, high)
-        grown = int(chance.random() * (high - low + 1))
-        return low + grown - grown % (SECTOR if chance.random() < 0.5 else 1)
+        grown = int(rng.random() * (high - low + 1))
+        return low + grown - grown % (SECTOR if rng.random() < 0.5 else 1)
 
     def _sector_versions(self) -> dict[int, list[bytes]]:
-        """What stood in each sector after each un-synced write to it."""
+        """Return the contents of each sector after each unsynced write to it."""
         image = bytearray(self.durable.ljust(len(self.data), b"\0"))
         versions: dict[int, list[bytes]] = {}
         for offset, data in self.pending:
@@ -77,52 +83,54 @@ class Inode(msgspec.Struct, frozen=True):
 
 
 class DirectoryChange(NamedTuple):
-    """A change of the folder that is not synced. `number`: of the file that gets the name; 0: it goes."""
+    """An unsynced change that links `name` to `inode`, or removes `name` if `inode` is 0."""
 
     name: str
     inode: int
     old_name: str = ""
-    """The name it had before (a rename)."""
+    """The previous name, if the change is a rename."""
 
 
 class CrashDirectory:
+    """A directory that tracks which writes and name changes are durable."""
+
     def __init__(self) -> None:
         self._inodes: dict[int, Inode] = {}
         self._cache: dict[str, int] = {}
         self._disk: dict[str, int] = {}
         self._unsynced_changes: tuple[DirectoryChange, ...] = ()
         self._dirty: frozenset[int] = frozenset()
-        """Files this process has written to and not synced."""
+        """Inodes that the current process has written but not synced."""
         self._has_dirty_names = False
-        """This process has changed names that are not synced."""
+        """Whether the current process has made unsynced directory changes."""
         self._next_inode = 1
 
     @classmethod
     def from_files(cls, files: dict[str, bytes]) -> "CrashDirectory":
-        """All of it durable."""
-        folder = cls()
+        """Create a directory in which all the given files are durable."""
+        directory = cls()
         for name, data in files.items():
-            folder._inodes[folder._next_inode] = Inode(data, data)
-            folder._cache[name] = folder._next_inode
-            folder._next_inode += 1
-        folder._disk = dict(folder._cache)
-        return folder
+            directory._inodes[directory._next_inode] = Inode(data, data)
+            directory._cache[name] = directory._next_inode
+            directory._next_inode += 1
+        directory._disk = dict(directory._cache)
+        return directory
 
     def copy(self) -> "CrashDirectory":
-        twin = CrashDirectory()
-        twin._inodes, twin._cache, twin._disk = dict(self._inodes), dict(self._cache), dict(self._disk)
-        twin._unsynced_changes, twin._dirty, twin._next_inode = self._unsynced_changes, self._dirty, self._next_inode
-        twin._has_dirty_names = self._has_dirty_names
-        return twin
+        clone = CrashDirectory()
+        clone._inodes, clone._cache, clone._disk = dict(self._inodes), dict(self._cache), dict(self._disk)
+        clone._unsynced_changes, clone._dirty, clone._next_inode = self._unsynced_changes, self._dirty, self._next_inode
+        clone._has_dirty_names = self._has_dirty_names
+        return clone
 
-    # --- looking
+    # --- queries
 
     def visible(self) -> dict[str, bytes]:
-        """What a process sees that opens the folder now."""
+        """Return the files as a process would read them now."""
         return {name: self._inodes[number].data for name, number in sorted(self._cache.items())}
 
     def durable(self) -> dict[str, bytes]:
-        """What surely survives: every name that is durable, with its synced bytes."""
+        """Return the files and contents that are guaranteed to survive a power loss."""
         return {name: self._inodes[number].durable for name, number in sorted(self._disk.items())}
 
     def read(self, name: str) -> bytes:
@@ -133,19 +141,17 @@ class CrashDirectory:
     def names(self) -> list[str]:
         return sorted(self._cache)
 
-    # --- what a process does
+    # --- operations
 
     def execute(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:
             self._execute_one(op)
 
-    def execute_partially(self, op: DiskOp, share: float) -> None:
-        """Part of one operation: of a write the first sectors (a kernel copies page by page into its cache); of a
-        rename the new name, without the folder's sync.
-        """
+    def execute_partially(self, op: DiskOp, fraction: float) -> None:
+        """Execute part of an operation: the first sectors of a write, or a rename without the directory sync."""
         match op:
             case Write(name, offset, data):
-                cut = (offset + int(len(data) * share)) // SECTOR * SECTOR
+                cut = (offset + int(len(data) * fraction)) // SECTOR * SECTOR
                 if cut > offset:
                     self._execute_one(Write(name, offset, data[: cut - offset]))
             case Rename(old, new):
@@ -154,7 +160,7 @@ class CrashDirectory:
                 return
 
     def finish_batch(self) -> None:
-        """Everything this process did is durable; what an earlier one left un-synced in other files is not."""
+        """Sync the current process's changes. Files left dirty by an earlier process stay unsynced."""
         for number in self._dirty & self._inodes.keys():
             self._inodes[number] = self._inodes[number].synced()
         self._dirty = frozenset()
@@ -162,23 +168,23 @@ class CrashDirectory:
             self._sync_names()
 
     def reopen(self) -> None:
-        """The process was killed; the next one knows nothing of what is not synced."""
+        """Start a new process after a kill. It does not know which files are dirty."""
         self._dirty = frozenset()
         self._has_dirty_names = False
 
-    def lose_power(self, chance: UniformSource, keep: float, keep_names: float) -> dict[str, bytes]:
-        """A folder as it may be found afterwards."""
+    def lose_power(self, rng: UniformSource, keep: float, keep_names: float) -> dict[str, bytes]:
+        """Return one possible set of files after a power loss."""
         names = dict(self._disk)
-        for naming in self._unsynced_changes:
-            if chance.random() >= keep_names:
+        for change in self._unsynced_changes:
+            if rng.random() >= keep_names:
                 continue
-            names.pop(naming.old_name, None)
-            names.pop(naming.name, None)
-            if naming.inode:
-                names[naming.name] = naming.inode
-        return {name: self._inodes[number].after_power_loss(chance, keep) for name, number in sorted(names.items())}
+            names.pop(change.old_name, None)
+            names.pop(change.name, None)
+            if change.inode:
+                names[change.name] = change.inode
+        return {name: self._inodes[number].after_power_loss(rng, keep) for name, number in sorted(names.items())}
 
-    # --- inside
+    # --- internals
 
     def _execute_one(self, op: DiskOp) -> None:
         match op:
@@ -208,14 +214,14 @@ class CrashDirectory:
         return number
 
     def _rename(self, old: str, new: str) -> None:
-        """A name never points at bytes that are not there yet."""
+        """Sync and then rename a file, so that the new name never refers to unwritten data."""
         number = self._cache.pop(old)
         self._sync(number)
         self._cache[new] = number
         self._record_change(DirectoryChange(new, number, old))
 
-    def _record_change(self, naming: DirectoryChange) -> None:
-        self._unsynced_changes += (naming,)
+    def _record_change(self, change: DirectoryChange) -> None:
+        self._unsynced_changes += (change,)
         self._has_dirty_names = True
 
     def _sync(self, number: int) -> None:
@@ -224,7 +230,7 @@ class CrashDirectory:
 
     def _sync_names(self) -> None:
         self._disk = dict(self._cache)
-        kept = set(self._disk.values())
+        linked = set(self._disk.values())
         self._unsynced_changes = ()
         self._has_dirty_names = False
-        self._inodes = {number: inode for number, inode in self._inodes.items() if number in kept}
+        self._inodes = {number: inode for number, inode in self._inodes.items() if number in linked}

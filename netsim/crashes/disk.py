@@ -1,6 +1,6 @@
-"""A simulated disk that remembers every batch it was given, with the folder as it stood before.
+"""A simulated disk that records every batch together with the directory state before it.
 
-Law: what a crash leaves here follows the rules of `Folder`; the peer on it lives on what it finds.
+Crashes follow the rules of `CrashDirectory`, and the peer restarts from whatever survives.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,33 +14,38 @@ from quorate.netsim.world.disk import CallLater, SimDisk
 
 
 class RecordedBatch:
-    """A batch about to be executed: the folder, the log whose flush is acknowledged, and what was promised since."""
+    """A batch of disk operations, with the directory and the acknowledged log as they were before it."""
 
     def __init__(
-        self, folder: CrashDirectory, ops: Sequence[DiskOp], log: WalModel, open_promises: tuple[WrittenRecord, ...]
+        self,
+        directory: CrashDirectory,
+        ops: Sequence[DiskOp],
+        log: WalModel,
+        unacked_records: tuple[WrittenRecord, ...],
     ) -> None:
-        self.directory = folder
+        self.directory = directory
         self.ops = ops
         self.log = log
-        self.unacked_records = open_promises
-        """Not acknowledged: what a killed process had written, then what `ops` write."""
+        self.unacked_records = unacked_records
+        """Unacknowledged records: those left by a killed process, followed by those that `ops` writes."""
 
 
 OpenHook = Callable[["CrashDisk"], tuple[WrittenRecord, ...]]
 
 
 class CrashDisk(SimDisk):
-    """In place of a machine's disk. `examining` looks at the folder when a process opens it, and says which of the open
-    promises are there.
+    """A recording replacement for a host's disk.
+
+    `on_open` inspects the directory at process start and returns the unacknowledged records that survived.
     """
 
-    def __init__(self, schedule: CallLater, entropy: SeededEntropy, examining: "OpenHook") -> None:
+    def __init__(self, schedule: CallLater, entropy: SeededEntropy, on_open: "OpenHook") -> None:
         super().__init__(schedule, entropy)
-        self.on_open = examining
+        self.on_open = on_open
         self.directory = CrashDirectory()
         self.recorded_batches: list[RecordedBatch] = []
         self.log = WalModel()
-        """What is acknowledged."""
+        """The log as of the last acknowledged flush."""
         self.unacked_records: tuple[WrittenRecord, ...] = ()
         self._crash_rng = entropy
         self._after = schedule
@@ -49,7 +54,7 @@ class CrashDisk(SimDisk):
         self._old_segments: frozenset[int] = frozenset()
 
     def attach(self, *callbacks: object) -> None:
-        super().attach(*callbacks)  # type: ignore[arg-type]  # as they are, to whom they belong
+        super().attach(*callbacks)  # type: ignore[arg-type]
         self._crash_epoch += 1
         self._batches.clear()
         numbers = (segment_number(name) for name in self.directory.names())
@@ -58,7 +63,7 @@ class CrashDisk(SimDisk):
 
     @property
     def busy(self) -> bool:
-        """A batch is not flushed yet."""
+        """Whether a batch is waiting to be flushed."""
         return bool(self._batches)
 
     # --- ports.Disk
@@ -86,14 +91,14 @@ class CrashDisk(SimDisk):
         low, high = self.flush_s
         self._after(low + (high - low) * self._crash_rng.random(), self._complete, self._crash_epoch)
 
-    def _complete(self, life: int) -> None:
-        if life != self._crash_epoch or not self._batches:
+    def _complete(self, epoch: int) -> None:
+        if epoch != self._crash_epoch or not self._batches:
             return
         ticket, ops = self._batches.pop(0)
         self.directory.execute(ops)
         self.directory.finish_batch()
-        for promise in self.unacked_records:
-            self.log.apply(promise)
+        for record in self.unacked_records:
+            self.log.apply(record)
         self.unacked_records = ()
         if self._batches:
             self._begin()
@@ -120,19 +125,19 @@ class CrashDisk(SimDisk):
         self.wipes += 1
 
     def replace_files(self, files: dict[str, bytes]) -> None:
-        """These files, all durable, instead of what is there."""
+        """Replace the contents of the directory with these files, all durable."""
         self.directory = CrashDirectory.from_files(files)
 
 
-def crash(folder: CrashDirectory, ops: Sequence[DiskOp], chance: SeededEntropy) -> None:
-    """A process dies while it executes `ops`: some of them happened, and perhaps a part of the next."""
-    done = chance.below(len(ops) + 1)
-    folder.execute(ops[:done])
+def crash(directory: CrashDirectory, ops: Sequence[DiskOp], rng: SeededEntropy) -> None:
+    """Simulate a crash during `ops`: execute a random prefix and part of the next operation."""
+    done = rng.below(len(ops) + 1)
+    directory.execute(ops[:done])
     if done < len(ops):
-        folder.execute_partially(ops[done], chance.random())
+        directory.execute_partially(ops[done], rng.random())
 
 
-def pick_survival_rates(chance: SeededEntropy) -> tuple[float, float]:
-    """How much of un-synced sectors and of un-synced names a power loss leaves: all, nothing, or something between."""
+def pick_survival_rates(rng: SeededEntropy) -> tuple[float, float]:
+    """Pick the fractions of unsynced sectors and unsynced directory changes that survive a power loss."""
     levels = (0.0, 0.1, 0.5, 0.9, 1.0)
-    return levels[chance.below(len(levels))], levels[chance.below(len(levels))]
+    return levels[rng.below(len(levels))], levels[rng.below(len(levels))]

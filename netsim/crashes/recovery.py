@@ -1,10 +1,9 @@
-"""Opening a folder as a peer does at its start, and measuring what comes out against what was promised.
+"""Recover a data directory as a starting peer does, and compare the result with the acknowledged log.
 
-Laws:
-- Of what a crash leaves, recovery makes the acknowledged log and some of the promises not yet acknowledged, in order,
-  and nothing else; it never refuses.
-- A peer opens on it, its state is the one the cluster had at that index, and what it cleans up changes nothing that
-  was recovered.
+Invariants:
+- Recovery after a crash always succeeds. It yields exactly the acknowledged log plus a prefix of the unacknowledged
+  records.
+- The recovered state equals the cluster's state at that index, and startup cleanup does not change it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,7 +30,7 @@ Files = Mapping[str, bytes]
 
 
 class StaticDisk:
-    """`ports.Disk` on given files; keeps what is to be written."""
+    """A `Disk` that serves fixed files and records writes without executing them."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -48,7 +47,7 @@ class StaticDisk:
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         return self.read(name)[offset : offset + size]
 
-    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:  # noqa: ARG002 - nobody waits for it
+    def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:  # noqa: ARG002
         self.submitted += ops
 
     def free_bytes(self) -> int:
@@ -56,7 +55,7 @@ class StaticDisk:
 
 
 class RecoveredState(msgspec.Struct, frozen=True):
-    """What recovery made of a folder. `incarnation` 0: the folder is empty to it."""
+    """The result of recovering a data directory. `incarnation` is 0 if the directory counts as empty."""
 
     incarnation: int = 0
     identity: tuple[object, ...] = ()
@@ -65,12 +64,12 @@ class RecoveredState(msgspec.Struct, frozen=True):
     base: tuple[int, int] = (1, 0)
     entries: list[Entry] = []
     snapshot: tuple[int, int] = (0, 0)
-    """Index and term."""
+    """Index and term of the snapshot."""
     log_reset: bool = False
-    """The log begins after the snapshot: what the journal holds does not continue it."""
+    """Whether the log restarts after the snapshot, because the WAL does not continue from it."""
 
     def has_same_log(self, other: "RecoveredState") -> bool:
-        """Equal but for how far older entries reach back, and the number of the life."""
+        """Compare identity, term, vote and entries, ignoring compacted entries and the incarnation."""
         if (self.identity, self.term, self.vote) != (other.identity, other.term, other.vote):
             return False
         low = max(self.base[0], other.base[0])
@@ -78,125 +77,133 @@ class RecoveredState(msgspec.Struct, frozen=True):
 
 
 def recover_state(files: Files, settings: PeerSettings) -> RecoveredState:
-    """Raises one of `REFUSALS`."""
+    """Run recovery on the files. Raises one of `RECOVERY_ERRORS` if they are invalid."""
     disk = StaticDisk(files)
     identity = read_identity(disk, settings.cluster, settings.me)
     if identity is None:
         return RecoveredState()
-    folder = read_data_dir(disk, identity, fresh=False)
-    snapshot = (folder.snapshot.index, folder.snapshot.term) if folder.snapshot else (0, 0)
-    log = folder.log
-    who = (identity.disk, identity.founding, sorted(identity.disks.items()), identity.role, identity.config_index)
+    directory = read_data_dir(disk, identity, fresh=False)
+    snapshot = (directory.snapshot.index, directory.snapshot.term) if directory.snapshot else (0, 0)
+    log = directory.log
+    identity_fields = (
+        identity.disk,
+        identity.founding,
+        sorted(identity.disks.items()),
+        identity.role,
+        identity.config_index,
+    )
     return RecoveredState(
         identity.incarnation,
-        who,
+        identity_fields,
         log.tail.term,
         log.tail.vote,
         (log.base_index, log.base_term),
         log.entries,
         snapshot,
-        folder.reset,
+        directory.reset,
     )
 
 
 def count_surviving_records(
-    found: RecoveredState, log: WalModel, promises: Sequence[WrittenRecord], durable: Files
+    recovered: RecoveredState, log: WalModel, records: Sequence[WrittenRecord], durable: Files
 ) -> int | None:
-    """How many of the open promises are there; None: something acknowledged is not, or something else is."""
-    if not found.incarnation:
-        nothing = not (log.entries or log.term or "identity" in durable)
-        return 0 if nothing else None
-    if found.snapshot[0] < max((snapshot_index(name) or 0 for name in durable), default=0):
+    """Return how many unacknowledged records survived, or None if the recovered state is wrong."""
+    if not recovered.incarnation:
+        is_empty = not (log.entries or log.term or "identity" in durable)
+        return 0 if is_empty else None
+    if recovered.snapshot[0] < max((snapshot_index(name) or 0 for name in durable), default=0):
         return None
-    return count_surviving_wal_records(found, log, promises)
+    return count_surviving_wal_records(recovered, log, records)
 
 
-def count_surviving_wal_records(found: RecoveredState, log: WalModel, promises: Sequence[WrittenRecord]) -> int | None:
-    """The same for the journal alone, whichever snapshot stands for the entries before it."""
-    told = log.copy()
-    for number in range(len(promises) + 1):
-        if _matches(found, told):
+def count_surviving_wal_records(
+    recovered: RecoveredState, log: WalModel, records: Sequence[WrittenRecord]
+) -> int | None:
+    """Like `count_surviving_records`, but check only the WAL and not the snapshot index."""
+    expected = log.copy()
+    for number in range(len(records) + 1):
+        if _matches(recovered, expected):
             return number
-        if number < len(promises):
-            told.apply(promises[number])
+        if number < len(records):
+            expected.apply(records[number])
     return None
 
 
-def _matches(found: RecoveredState, told: WalModel) -> bool:
-    if (found.term, found.vote) != (told.term, told.vote):
+def _matches(recovered: RecoveredState, expected: WalModel) -> bool:
+    if (recovered.term, recovered.vote) != (expected.term, expected.vote):
         return False
-    if found.log_reset:
-        return told.term_at(found.snapshot[0]) != found.snapshot[1]
-    last = found.entries[-1][1] if found.entries else found.base[0]
-    if last != max(told.last_index, found.base[0]) or told.base[0] > found.base[0]:
+    if recovered.log_reset:
+        return expected.term_at(recovered.snapshot[0]) != recovered.snapshot[1]
+    last = recovered.entries[-1][1] if recovered.entries else recovered.base[0]
+    if last != max(expected.last_index, recovered.base[0]) or expected.base[0] > recovered.base[0]:
         return False
-    if told.last_index >= found.base[0] and told.term_at(found.base[0]) != found.base[1]:
+    if expected.last_index >= recovered.base[0] and expected.term_at(recovered.base[0]) != recovered.base[1]:
         return False
-    return told.entries_after(found.base[0]) == found.entries
+    return expected.entries_after(recovered.base[0]) == recovered.entries
 
 
 class _NullPorts:
-    """`ports.Network` and `ports.Work` of a peer that is only opened."""
+    """No-op network and worker ports for a peer that is opened but never run."""
 
-    def send(self, to: str, frame: bytes) -> bool:  # noqa: ARG002 - nobody hears it
+    def send(self, to: str, frame: bytes) -> bool:  # noqa: ARG002
         return False
 
-    def set_peers(self, peers: Mapping[str, str]) -> None:
-        """Nobody is there."""
+    def set_peers(self, peers: Mapping[str, str]) -> None: ...
 
     def start(self, attempt: Attempt) -> None:
         raise AssertionError(f"{attempt.task} was started by a peer that was only opened")
 
-    def cancel(self, task: TaskId, fence: int) -> None:
-        """Nothing runs."""
+    def cancel(self, task: TaskId, fence: int) -> None: ...
 
     def slots_for(self, _handler: str) -> int:
         return 0
 
-    def notify_lease_lost(self) -> None:
-        """Nothing runs."""
+    def notify_lease_lost(self) -> None: ...
 
 
 def open_peer(files: Files, settings: PeerSettings) -> tuple[Peer, StaticDisk, StartupRecovery]:
-    """Raises one of `REFUSALS`."""
+    """Open a peer on the files. Raises one of `RECOVERY_ERRORS` if they are invalid."""
     disk = StaticDisk(files)
-    silence = _NullPorts()
+    null_ports = _NullPorts()
     ports = Ports(
         clock=VirtualClock(TimeSource()),
         entropy=SeededEntropy("opening"),
-        network=silence,
+        network=null_ports,
         disk=disk,
-        work=silence,
+        work=null_ports,
         history=SimHistory(lambda *_later: None),
     )
     peer = Peer(settings, ports)
     return peer, disk, peer.open()
 
 
-def verify_startup(files: Files, settings: PeerSettings, found: RecoveredState, hashes: Mapping[int, bytes]) -> None:
-    """Open a peer, look at its state, carry out its first batch, and recover again. `hashes`: the cluster's state
-    hashes by index. Raises one of `REFUSALS`, Violation.
+def verify_startup(
+    files: Files, settings: PeerSettings, recovered: RecoveredState, hashes: Mapping[int, bytes]
+) -> None:
+    """Open a peer, check its state, execute its first disk batch and check recovery again.
+
+    `hashes` maps log indexes to the cluster's state hashes. Raises `Violation` or one of `RECOVERY_ERRORS`.
     """
     peer, disk, recovery = open_peer(files, settings)
     index = peer.machine.index
     if index and index in hashes and hashes[index] != peer.machine.state_hash:
         raise Violation(CHECK, f"the state restored at index {index} is not the one the cluster had")
-    if found.incarnation and recovery.incarnation != found.incarnation + 1:
-        raise Violation(CHECK, f"incarnation {recovery.incarnation} follows {found.incarnation}")
-    folder = CrashDirectory.from_files(dict(files))
+    if recovered.incarnation and recovery.incarnation != recovered.incarnation + 1:
+        raise Violation(CHECK, f"incarnation {recovery.incarnation} follows {recovered.incarnation}")
+    directory = CrashDirectory.from_files(dict(files))
     ops = disk.submitted
-    named = next(place + 1 for place, op in enumerate(ops) if isinstance(op, Rename))
-    for part in (ops[:named], ops[named:]):  # killed after its first rename, or not at all
-        folder.execute(part)
-        again = _recover_again(folder, settings)
+    after_rename = next(position + 1 for position, op in enumerate(ops) if isinstance(op, Rename))
+    for part in (ops[:after_rename], ops[after_rename:]):  # Also check a kill right after the first rename.
+        directory.execute(part)
+        again = _recover_again(directory, settings)
         if again.incarnation != recovery.incarnation:
             raise Violation(CHECK, f"incarnation {recovery.incarnation} was written, {again.incarnation} is read")
-        if found.incarnation and not found.log_reset and not again.has_same_log(found):
+        if recovered.incarnation and not recovered.log_reset and not again.has_same_log(recovered):
             raise Violation(CHECK, "its first batch changed what was recovered")
 
 
-def _recover_again(folder: CrashDirectory, settings: PeerSettings) -> RecoveredState:
+def _recover_again(directory: CrashDirectory, settings: PeerSettings) -> RecoveredState:
     try:
-        return recover_state(folder.visible(), settings)
-    except RECOVERY_ERRORS as refusal:
-        raise Violation(CHECK, f"after its first batch, or the start of it, it is refused: {refusal}") from refusal
+        return recover_state(directory.visible(), settings)
+    except RECOVERY_ERRORS as error:
+        raise Violation(CHECK, f"after its first batch, or the start of it, it is refused: {error}") from error

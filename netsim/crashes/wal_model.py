@@ -1,7 +1,7 @@
-"""What a peer has promised by its journal, told from the bytes it wrote.
+"""A reference model of the write-ahead log, built from the bytes that a peer writes.
 
-Law: records are taken in the order in which they were written, each once; how they are spread over files, what was
-torn and what was repeated plays no part. What recovery makes of the files is measured against this.
+The model applies each record once, in write order, and ignores segment boundaries, torn writes and rewrites. Real
+recovery is compared against it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,14 +24,14 @@ from quorate.consensus.storage.wal_recovery import Entry
 
 
 class WrittenRecord(msgspec.Struct, frozen=True):
-    """One record: its kind and payload, as the journal's format has them."""
+    """The kind and payload of one WAL record."""
 
     kind: int
     payload: bytes
 
 
 def records_written_by(ops: Sequence[DiskOp], old_segments: frozenset[int]) -> Iterator[WrittenRecord]:
-    """The records `ops` write. Segments of an earlier life get only repetitions."""
+    """Yield the WAL records that `ops` writes. Writes to `old_segments` only repeat records and are skipped."""
     for op in ops:
         number = segment_number(op.name) if isinstance(op, Write) else None
         if number is not None and number not in old_segments and isinstance(op, Write):
@@ -50,7 +50,10 @@ def _records(write: Write, number: int) -> Iterator[WrittenRecord]:
 
 
 class WalModel:
-    """Term, vote and entries after some promises. `base`: index and term of the entry before the first one."""
+    """The term, vote and entries implied by a sequence of records.
+
+    `base` is the index and term before the first entry.
+    """
 
     def __init__(self) -> None:
         self.base = (1, 0)
@@ -59,21 +62,21 @@ class WalModel:
         self.vote: str | None = None
 
     def copy(self) -> "WalModel":
-        twin = WalModel()
-        twin.base, twin.entries, twin.term, twin.vote = self.base, list(self.entries), self.term, self.vote
-        return twin
+        clone = WalModel()
+        clone.base, clone.entries, clone.term, clone.vote = self.base, list(self.entries), self.term, self.vote
+        return clone
 
-    def apply(self, promise: WrittenRecord) -> None:
-        payload = promise.payload
-        if promise.kind == ENTRY:
+    def apply(self, record: WrittenRecord) -> None:
+        payload = record.payload
+        if record.kind == ENTRY:
             index, term = INDEX_TERM.unpack_from(payload)
             self.entries.append((payload[INDEX_TERM.size :], index, term))
-        elif promise.kind == TRUNCATE:
+        elif record.kind == TRUNCATE:
             index, term = INDEX_TERM.unpack_from(payload)
             del self.entries[max(index - self.base[0] - 1, 0) :]
             if index <= self.base[0]:
                 self.base = (index - 1, term)
-        elif promise.kind == RESET:
+        elif record.kind == RESET:
             self.base = INDEX_TERM.unpack_from(payload)
             self.entries = []
         else:
@@ -85,11 +88,11 @@ class WalModel:
         return self.entries[-1][1] if self.entries else self.base[0]
 
     def term_at(self, index: int) -> int | None:
-        """None: it does not hold that entry, nor is it the base."""
-        place = index - self.base[0]
-        if place == 0:
+        """Return the term at `index`, or None if it is neither the base nor a stored entry."""
+        position = index - self.base[0]
+        if position == 0:
             return self.base[1]
-        return self.entries[place - 1][2] if 0 < place <= len(self.entries) else None
+        return self.entries[position - 1][2] if 0 < position <= len(self.entries) else None
 
     def entries_after(self, index: int) -> list[Entry]:
         return self.entries[index - self.base[0] :]

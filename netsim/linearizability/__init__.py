@@ -1,14 +1,14 @@
-"""Whether what clients were told could have come from one sequential object: a linearizability checker.
+"""A linearizability checker for histories of concurrent operations.
 
-Law: `linearizable` and `not linearizable` are proofs; what could not be proved within the budget is `unknown`, and that
-is no success.
+The verdicts `linearizable` and `not linearizable` are proven. If the search budget runs out, the verdict is `unknown`,
+which must not be treated as success.
 
-    history = History(REGISTER)
-    history.note(1, "invoke", "write", 5)
-    history.note(1, "ok", "write", 5)
-    verdict = check(history.operations(), REGISTER, Budget())
+    history = OperationHistory(REGISTER)
+    history.record(1, "invoke", "write", 5)
+    history.record(1, "ok", "write", 5)
+    verdict = check(history.operations(), REGISTER, SearchBudget())
 
-Models: `MODELS`, by name; or a `Model` of one's own.
+`MODELS` holds the built-in models by name. Create a `SequentialModel` to check another kind of object.
 """
 
 from quorate.netsim.linearizability.budget import SearchBudget

@@ -1,23 +1,25 @@
-"""How much a check may cost.
+"""Step and time limits for a linearizability check.
 
-Law: who runs out says so; a verdict that would have needed more is `unknown`, never a guess.
+Invariant: a check that exceeds its budget reports `unknown` and never guesses.
 """
 
 import time
 
 MAX_STEPS = 4_000_000
-"""Arrangements that are remembered: some 500 MB."""
+"""Maximum number of cached search configurations, about 500 MB."""
 STEPS_PER_CLOCK_CHECK = 256
-"""Steps between two looks at the clock."""
 
 
 class BudgetExhaustedError(Exception):
-    """The budget is spent."""
+    """The search used up its steps or its time."""
 
 
 class SearchBudget:
-    """`steps`: arrangements tried. `seconds`: of real time from now on; None: no limit, so that a verdict is the same
-    on every machine.
+    """Limits the work of a check.
+
+    Args:
+        steps: Maximum number of search configurations to visit.
+        seconds: Wall-clock limit, counted from now. The default, None, keeps the verdict independent of machine speed.
     """
 
     def __init__(self, steps: int = MAX_STEPS, seconds: float | None = None) -> None:
@@ -26,7 +28,7 @@ class SearchBudget:
         self._deadline = None if seconds is None else time.monotonic() + seconds
 
     def grant(self) -> int:
-        """So many steps, at least one. Raises Exhausted."""
+        """Reserve a batch of at least one step and return its size. Raises `BudgetExhaustedError` if none is left."""
         if self._remaining <= 0 or (self._deadline is not None and time.monotonic() >= self._deadline):
             raise BudgetExhaustedError
         granted = min(self._remaining, STEPS_PER_CLOCK_CHECK)
@@ -34,14 +36,14 @@ class SearchBudget:
         return granted
 
     def renewed(self) -> "SearchBudget":
-        """As much as this one had, from now on."""
+        """Return a fresh budget with the same limits."""
         return SearchBudget(self._steps, self._seconds)
 
     def sub_budget(self, steps: int) -> "SearchBudget":
-        """At most so many steps, until the same moment; what it spends is not taken from this one."""
-        lent = SearchBudget(min(steps, self._remaining))
-        lent._deadline = self._deadline
-        return lent
+        """Return a budget of at most `steps` with the same deadline. Its steps are not charged to this budget."""
+        child = SearchBudget(min(steps, self._remaining))
+        child._deadline = self._deadline
+        return child
 
     def has_remaining(self) -> bool:
         return self._remaining > 0 and (self._deadline is None or time.monotonic() < self._deadline)

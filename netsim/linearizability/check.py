@@ -1,8 +1,8 @@
-"""Whether a history could have come from one sequential object for each key.
+"""Check a history for linearizability, one key at a time.
 
-Law: a history is linearizable if the part of it that speaks of each key is (Herlihy and Wing 1990, theorem 1; Horn and
-Kroening 2015), so keys are judged one by one, the short ones first. One key without an order decides; a key for which
-the budget ran out makes the verdict `unknown`, which is no success.
+A history is linearizable if and only if the subhistory of each key is (Herlihy and Wing 1990, theorem 1; Horn and
+Kroening 2015). Short subhistories are checked first. One failing key makes the verdict `not linearizable`. Otherwise, a
+key that exhausts the budget makes it `unknown`.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,15 @@ Result = Literal["linearizable", "not linearizable", "unknown"]
 
 
 class LinearizabilityVerdict(msgspec.Struct, frozen=True):
-    """`keys`: how many there are. `key`: the one that decided. `part`: what of it cannot be ordered."""
+    """The result of a linearizability check.
+
+    Attributes:
+        result: `linearizable`, `not linearizable` or `unknown`.
+        operations: Number of operations checked.
+        keys: Number of distinct keys.
+        key: The key that failed or exhausted the budget.
+        counterexample: Operations on that key that cannot be linearized.
+    """
 
     result: Result
     operations: int
@@ -29,22 +37,31 @@ class LinearizabilityVerdict(msgspec.Struct, frozen=True):
 
 
 def check(history: Iterable[HistoryOperation], model: SequentialModel, budget: SearchBudget) -> LinearizabilityVerdict:
-    """`history`: e.g. `History.operations()`."""
-    parts: dict[Value, list[HistoryOperation]] = {}
+    """Check whether a history is linearizable.
+
+    Args:
+        history: The operations, usually from `OperationHistory.operations()`.
+        model: The sequential specification of the object behind each key.
+        budget: Limits on the search.
+
+    Returns:
+        The verdict, with a minimized counterexample if the history is not linearizable.
+    """
+    by_key: dict[Value, list[HistoryOperation]] = {}
     for operation in history:
-        parts.setdefault(operation.key, []).append(operation)
-    count = sum(map(len, parts.values()))
+        by_key.setdefault(operation.key, []).append(operation)
+    count = sum(map(len, by_key.values()))
     unknown: list[Value] = []
-    for key, operations in sorted(parts.items(), key=lambda item: len(item[1])):
+    for key, operations in sorted(by_key.items(), key=lambda item: len(item[1])):
         try:
-            judged = check_key(operations, model, model.initial, budget)
+            key_verdict = check_key(operations, model, model.initial, budget)
         except BudgetExhaustedError:
             unknown.append(key)
             continue
-        if judged.has_order:
+        if key_verdict.has_order:
             continue
-        part = minimize(operations, judged.stuck, model, budget.renewed())
-        return LinearizabilityVerdict("not linearizable", count, len(parts), key, part)
+        counterexample = minimize(operations, key_verdict.stuck, model, budget.renewed())
+        return LinearizabilityVerdict("not linearizable", count, len(by_key), key, counterexample)
     if unknown:
-        return LinearizabilityVerdict("unknown", count, len(parts), unknown[0])
-    return LinearizabilityVerdict("linearizable", count, len(parts))
+        return LinearizabilityVerdict("unknown", count, len(by_key), unknown[0])
+    return LinearizabilityVerdict("linearizable", count, len(by_key))

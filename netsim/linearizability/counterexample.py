@@ -1,14 +1,12 @@
-"""The shortest part of a history that no order explains.
+"""Shrink a non-linearizable history to a minimal counterexample.
 
-Law: whatever is taken away is taken away such that a linearizable history would stay linearizable; so what remains
-without an order proves that the whole has none. Three ways:
+Invariant: every reduction preserves linearizability, so a non-linearizable remainder proves that the full history is
+not linearizable. There are three reductions:
+- Drop everything after the first return that cannot be linearized. Operations in flight at that point become open.
+- Drop a prefix and start from the model's wildcard state, if it has one. Operations in flight become open.
+- Remove the sets that `SequentialModel.removal_set` allows, in ever smaller chunks (Zeller's ddmin).
 
-- the end: nothing after the answer that could not be placed; what was under way then may have happened or not;
-- the beginning, where the model has a state that stands for every state: nothing before some moment, whatever the
-  object was then; what was under way then may have happened or not;
-- from the midst: whatever `Model.leaving` lets go, in halves, quarters and so on (Zeller's ddmin), at last one by one.
-
-In the end nothing of it can be left out (with what rests on it) without the rest having an order.
+The result is minimal: removing any further such set makes it linearizable.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,27 +22,31 @@ from quorate.netsim.linearizability.search import SearchResult, search
 TRIAL_STEPS = 200_000
 FIRST_WINDOW = 16
 MAX_CHEAP_SEARCH_OPERATIONS = 200
-"""Operations of which a search costs little."""
+"""Histories up to this length are cheap enough to search repeatedly."""
 
 
 class Counterexample(msgspec.Struct, frozen=True):
-    """`operations`: in order of call; one that is open here but not in the history was under way at an edge of it.
-    `order`: what can be placed before `stuck` cannot; `state`: of the object after that. `stuck` is None where it took
-    too long to find.
+    """A subhistory that is not linearizable.
+
+    Attributes:
+        operations: The operations in call order. Those that cross an edge of the subhistory are marked as open.
+        order: The longest valid order before `stuck`.
+        state: Description of the object's state after `order`.
+        stuck: The first operation that cannot be linearized, or None if the budget ran out.
     """
 
     operations: tuple[HistoryOperation, ...]
     from_any_state: bool
-    """Whether it has no order whatever state the object was in before it; else, from the initial state."""
+    """Whether the subhistory fails from every start state, not only from the initial state."""
     is_minimal: bool
-    """False: the budget ran out before."""
+    """False if the budget ran out during minimization."""
     order: tuple[HistoryOperation, ...] = ()
     state: str = ""
     stuck: HistoryOperation | None = None
 
 
 class KeyVerdict(NamedTuple):
-    """`stuck`: the operation that could not be placed, where it was a search that said so."""
+    """The verdict for one key. If a search failed, `stuck` is the operation that it could not place."""
 
     has_order: bool
     stuck: HistoryOperation | None = None
@@ -53,21 +55,21 @@ class KeyVerdict(NamedTuple):
 def check_key(
     operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
 ) -> KeyVerdict:
-    """Of one key, from a state on. Raises Exhausted."""
-    needed = sort_by_call(model.prune(operations))
-    decided = model.decide(needed, start)
+    """Check the operations of one key from the state `start`. May raise `BudgetExhaustedError`."""
+    pruned = sort_by_call(model.prune(operations))
+    decided = model.decide(pruned, start)
     if decided is not None:
         return KeyVerdict(decided)
-    if _is_valid_in_call_order(needed, model, start):
+    if _is_valid_in_call_order(pruned, model, start):
         return KeyVerdict(has_order=True)
-    searched = search(needed, model.faster_model(needed) or model, start, budget)
-    return KeyVerdict(searched.order is not None, None if searched.stuck_at is None else needed[searched.stuck_at])
+    search_result = search(pruned, model.faster_model(pruned) or model, start, budget)
+    return KeyVerdict(
+        search_result.order is not None, None if search_result.stuck_at is None else pruned[search_result.stuck_at]
+    )
 
 
 def _is_valid_in_call_order(operations: Sequence[HistoryOperation], model: SequentialModel, state: ModelState) -> bool:
-    """Whether the order of their calls does, if the open ones never happened. Mostly it does, and costs one step each;
-    no operation stands in it before one that was over when it began.
-    """
+    """Try the completed operations in call order. This order respects real time and is usually valid."""
     for operation in operations:
         if not operation.is_open:
             state = model.step(state, operation)
@@ -81,13 +83,13 @@ def sort_by_call(operations: Sequence[HistoryOperation]) -> list[HistoryOperatio
 
 
 def until(operations: Sequence[HistoryOperation], end: int) -> list[HistoryOperation]:
-    """What was called before a position; what was answered only after it may have happened or not."""
-    return [_as_open(each) if each.ret > end else each for each in operations if each.call < end]
+    """Return the operations called before `end`, marking those that return after it as open."""
+    return [_as_open(op) if op.ret > end else op for op in operations if op.call < end]
 
 
 def since(operations: Sequence[HistoryOperation], begin: int) -> list[HistoryOperation]:
-    """What was answered after a position; what was called before it may have happened or not."""
-    return [_as_open(each) if each.call < begin else each for each in operations if each.ret >= begin]
+    """Return the operations that return at or after `begin`, marking those called before it as open."""
+    return [_as_open(op) if op.call < begin else op for op in operations if op.ret >= begin]
 
 
 def _as_open(operation: HistoryOperation) -> HistoryOperation:
@@ -97,17 +99,17 @@ def _as_open(operation: HistoryOperation) -> HistoryOperation:
 def minimize(
     operations: Sequence[HistoryOperation], stuck: HistoryOperation | None, model: SequentialModel, budget: SearchBudget
 ) -> Counterexample:
-    """`operations`: of one key, without an order. `stuck`: as judged."""
-    shortening = _Minimizer(operations if stuck is None else until(operations, stuck.ret), model, budget)
+    """Minimize the non-linearizable history of one key. `stuck` comes from `check_key`."""
+    minimizer = _Minimizer(operations if stuck is None else until(operations, stuck.ret), model, budget)
     try:
-        shortening.run()
+        minimizer.run()
     except BudgetExhaustedError:
-        return shortening.build(is_minimal=False)
-    return shortening.build(is_minimal=True)
+        return minimizer.build(is_minimal=False)
+    return minimizer.build(is_minimal=True)
 
 
 class _Minimizer:
-    """Each way leaves `operations` without an order, from `start` on."""
+    """Applies reductions while keeping `operations` non-linearizable from `start`."""
 
     def __init__(self, operations: Sequence[HistoryOperation], model: SequentialModel, budget: SearchBudget) -> None:
         self._model = model
@@ -116,7 +118,7 @@ class _Minimizer:
         self.operations = sort_by_call(model.prune(operations))
 
     def run(self) -> None:
-        """Raises Exhausted."""
+        """Reduce until nothing changes. May raise `BudgetExhaustedError`."""
         self._bisect_suffix()
         before = len(self.operations) + 1
         while len(self.operations) < before:
@@ -127,26 +129,28 @@ class _Minimizer:
 
     def build(self, *, is_minimal: bool) -> Counterexample:
         model, operations = self._model, tuple(self.operations)
-        from_anywhere = self.start != model.initial
+        from_any_state = self.start != model.initial
         try:
             stuck_at = self._search(operations).stuck_at
             assert stuck_at is not None
             stuck = operations[stuck_at]
-            before = [each for each in until(operations, stuck.ret) if each.call != stuck.call]
+            before = [op for op in until(operations, stuck.ret) if op.call != stuck.call]
             order = self._search(before).order or []
         except BudgetExhaustedError:
-            return Counterexample(operations, from_anywhere, is_minimal)
+            return Counterexample(operations, from_any_state, is_minimal)
         state = self.start
         for n in order:
             state = model.step(state, before[n])
-        is_any = from_anywhere and not order
-        words = "may be in any state" if is_any else model.describe(state)
-        return Counterexample(operations, from_anywhere, is_minimal, tuple(before[n] for n in order), words, stuck)
+        is_any = from_any_state and not order
+        description = "may be in any state" if is_any else model.describe(state)
+        return Counterexample(
+            operations, from_any_state, is_minimal, tuple(before[n] for n in order), description, stuck
+        )
 
-    # --- three ways
+    # --- reductions
 
     def _trim_suffix(self) -> None:
-        """Where the search says how far it came."""
+        """Drop everything after the operation at which the search fails."""
         if len(self.operations) > MAX_CHEAP_SEARCH_OPERATIONS:
             return
         try:
@@ -157,32 +161,34 @@ class _Minimizer:
         self._keep(until(self.operations, self.operations[stuck_at].ret))
 
     def _bisect_suffix(self) -> None:
-        """Where there was no search to say how far it came. Only for registers: of a queue, what was being taken at the
-        end would be a matter of search again."""
+        """Find the shortest failing prefix by bisection, for histories that are decided without a search.
+
+        This applies only to registers. Cutting a queue history creates open dequeues, which need a search.
+        """
         if self._model.wildcard_state is None or self._model.decide(self.operations, self.start) is None:
             return
-        answers = sorted(each.ret for each in self.operations if not each.is_open)
-        self._keep(until(self.operations, answers[self._bisect(answers, self._prefix_fails)]))
+        returns = sorted(op.ret for op in self.operations if not op.is_open)
+        self._keep(until(self.operations, returns[self._bisect(returns, self._prefix_fails)]))
 
     def _prefix_fails(self, end: int) -> bool:
         return self._fails(until(self.operations, end), self.start)
 
     def _trim_prefix(self) -> None:
-        """By windows that grow from the end, so that the big ones are looked at only if they have to be."""
-        anywhere = self._model.wildcard_state
-        if anywhere is None:
+        """Find the shortest failing suffix, doubling the window so that short suffixes are tried first."""
+        wildcard = self._model.wildcard_state
+        if wildcard is None:
             return
-        calls = [each.call for each in self.operations]
+        calls = [op.call for op in self.operations]
         width = FIRST_WINDOW
-        while not self._fails(since(self.operations, calls[-min(width, len(calls))]), anywhere):
+        while not self._fails(since(self.operations, calls[-min(width, len(calls))]), wildcard):
             if width >= len(calls):
                 return
             width *= 2
         calls = calls[-min(width, len(calls)) :]
-        # The latest beginning is the first one from behind that is early enough.
+        # Bisect backwards to find the latest start that still fails.
         calls.reverse()
-        latest = calls[self._bisect(calls, lambda begin: self._fails(since(self.operations, begin), anywhere))]
-        self.start = anywhere
+        latest = calls[self._bisect(calls, lambda begin: self._fails(since(self.operations, begin), wildcard))]
+        self.start = wildcard
         self._keep(since(self.operations, latest))
 
     def _trim_middle(self) -> None:
@@ -192,14 +198,14 @@ class _Minimizer:
             size = size if has_shrunk and size == 1 else size // 2
 
     def _remove_chunks(self, size: int) -> bool:
-        """Goes backwards: what came late is rested on by less."""
+        """Try to remove each chunk, last first, because fewer operations depend on late ones."""
         has_shrunk = False
         end = len(self.operations)
         while end > 0:
-            chosen = {each.call for each in self.operations[max(0, end - size) : end]}
-            gone = self._model.removal_set(chosen, self.operations)
-            rest = [each for each in self.operations if each.call not in gone]
-            if gone and self._fails(rest, self.start):
+            chosen = {op.call for op in self.operations[max(0, end - size) : end]}
+            removed = self._model.removal_set(chosen, self.operations)
+            rest = [op for op in self.operations if op.call not in removed]
+            if removed and self._fails(rest, self.start):
                 self._keep(rest)
                 has_shrunk = True
             end = min(end - size, len(self.operations))
@@ -210,16 +216,16 @@ class _Minimizer:
     def _keep(self, operations: Sequence[HistoryOperation]) -> None:
         self.operations = sort_by_call(self._model.prune(operations))
 
-    def _bisect(self, positions: Sequence[int], has_none: Callable[[int], bool]) -> int:
-        """Index of the first that has none; the last is known to, and so have all behind the first."""
+    def _bisect(self, positions: Sequence[int], fails: Callable[[int], bool]) -> int:
+        """Return the index of the first failing position. All later positions must fail, including the last."""
         low, high = 0, len(positions) - 1
         while low < high:
             middle = (low + high) // 2
-            low, high = (low, middle) if has_none(positions[middle]) else (middle + 1, high)
+            low, high = (low, middle) if fails(positions[middle]) else (middle + 1, high)
         return low
 
     def _fails(self, operations: Sequence[HistoryOperation], start: ModelState) -> bool:
-        """What takes too long to tell does not count. Raises Exhausted when all of the time is gone."""
+        """Return whether the operations provably fail. An expensive trial counts as not failing."""
         if not self._budget.has_remaining():
             raise BudgetExhaustedError
         try:

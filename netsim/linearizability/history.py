@@ -1,8 +1,8 @@
-"""A history: who asked what and was told what, in the order in which it was seen.
+"""Build a history of operations from Jepsen-style events.
 
-Law: `invoke` begins an operation of a process, and the next `ok`, `fail` or `info` of that process ends it: `ok` it was
-done, `fail` it was surely not done, `info` nobody knows. What never ends counts as `info`. A process has one operation
-under way at a time. Each event has a position that rises; nothing is known of time but that order.
+`invoke` starts an operation. The next event of the same process completes it: `ok` (it took effect), `fail` (it did
+not) or `info` (unknown). An operation that never completes counts as `info`. A process has at most one operation in
+flight. Only the order of events matters, not their times.
 """
 
 from typing import Literal, NamedTuple
@@ -24,7 +24,7 @@ EventType = Literal["invoke", "ok", "fail", "info"]
 
 
 class MalformedHistoryError(ValueError):
-    """Not a history of this model. `field`: of the event at `position`; the text says what was got and expected."""
+    """An event is invalid for the model. `position` and `field` locate the error, and `text` describes it."""
 
     def __init__(self, position: int, field: str, text: str) -> None:
         super().__init__(f"event {position}: {field}: {text}")
@@ -41,7 +41,7 @@ class _HistoryEvent(NamedTuple):
 
 
 class OperationHistory:
-    """Of one model. Events are told with `note`; `operations()` may be asked at any time."""
+    """Collects events for one model and pairs them into operations."""
 
     def __init__(self, model: SequentialModel) -> None:
         self._model = model
@@ -50,16 +50,28 @@ class OperationHistory:
         self._calls = 0
         self._position = 0
 
-    def record(  # an event has so many parts
+    def record(
         self,
         process: int | str,
-        type: EventType,  # noqa: A002  # as it is called in every such history
+        type: EventType,  # noqa: A002  # The field name used by Jepsen.
         f: str,
         value: Json = None,
         key: Json = None,
         position: int = 0,
     ) -> None:
-        """`position`: of the event, above all before; 0: the next. Raises Malformed, and then nothing was noted."""
+        """Append an event to the history.
+
+        Args:
+            process: ID of the client process.
+            type: `invoke`, `ok`, `fail` or `info`.
+            f: Operation name.
+            value: The argument for `invoke`, or the result for `ok`.
+            key: The object that the operation acts on.
+            position: A number greater than all earlier positions. Defaults to the next integer.
+
+        Raises:
+            MalformedHistoryError: The event is invalid. The history is unchanged.
+        """
         position = position or self._position + 1
         if type == "invoke":
             self._invoke(process, _HistoryEvent(f, normalize_value(key), normalize_value(value), position))
@@ -68,25 +80,29 @@ class OperationHistory:
         self._position = position
 
     def operations(self) -> list[HistoryOperation]:
-        """In order of call, without those that surely did not happen."""
-        still = [
-            HistoryOperation(process, begun.f, begun.key, begun.value, UNKNOWN, begun.position, NEVER)
-            for process, begun in self._in_flight.items()
+        """Return the operations in call order, excluding those that definitely failed."""
+        in_flight = [
+            HistoryOperation(
+                process, invocation.f, invocation.key, invocation.value, UNKNOWN, invocation.position, NEVER
+            )
+            for process, invocation in self._in_flight.items()
         ]
-        return sorted(self._completed + still, key=lambda operation: operation.call)
+        return sorted(self._completed + in_flight, key=lambda operation: operation.call)
 
     def _invoke(self, process: int | str, event: _HistoryEvent) -> None:
-        forms = self._model.signatures
-        if forms and event.f not in forms:
-            raise MalformedHistoryError(event.position, "f", f"got {event.f!r}, expected one of {', '.join(forms)}")
-        wrong = forms[event.f].argument(event.value) if forms else None
-        if wrong is not None:
-            raise MalformedHistoryError(event.position, "value", f"of an invoked {event.f}: {wrong}")
+        signatures = self._model.signatures
+        if signatures and event.f not in signatures:
+            raise MalformedHistoryError(
+                event.position, "f", f"got {event.f!r}, expected one of {', '.join(signatures)}"
+            )
+        error = signatures[event.f].argument(event.value) if signatures else None
+        if error is not None:
+            raise MalformedHistoryError(event.position, "value", f"of an invoked {event.f}: {error}")
         other = self._in_flight.get(process)
         if other is not None:
-            what = f"{process!r} began a {other.f} at {other.position} and has not been answered"
+            message = f"{process!r} began a {other.f} at {other.position} and has not been answered"
             raise MalformedHistoryError(
-                event.position, "process", f"{what}; one that does two things at once is two processes"
+                event.position, "process", f"{message}; one that does two things at once is two processes"
             )
         if self._calls == MAX_OPERATIONS:
             raise MalformedHistoryError(
@@ -95,33 +111,44 @@ class OperationHistory:
         self._calls += 1
         self._in_flight[process] = event
 
-    def _complete(self, process: int | str, type: EventType, event: _HistoryEvent) -> None:  # noqa: A002  # as above
-        begun = self._in_flight.get(process)
-        if begun is None:
-            what = f"got {type!r} of process {process!r}, which has nothing under way; expected its invoke before"
-            raise MalformedHistoryError(event.position, "type", what)
-        if event.f != begun.f:
-            what = f"got {event.f!r}, expected {begun.f!r}, as invoked at {begun.position}"
-            raise MalformedHistoryError(event.position, "f", what)
-        if event.key not in (None, begun.key):
+    def _complete(self, process: int | str, type: EventType, event: _HistoryEvent) -> None:  # noqa: A002
+        invocation = self._in_flight.get(process)
+        if invocation is None:
+            message = f"got {type!r} of process {process!r}, which has nothing under way; expected its invoke before"
+            raise MalformedHistoryError(event.position, "type", message)
+        if event.f != invocation.f:
+            message = f"got {event.f!r}, expected {invocation.f!r}, as invoked at {invocation.position}"
+            raise MalformedHistoryError(event.position, "f", message)
+        if event.key not in (None, invocation.key):
             raise MalformedHistoryError(
-                event.position, "key", f"is not the one invoked at {begun.position}; expected the same or null"
+                event.position, "key", f"is not the one invoked at {invocation.position}; expected the same or null"
             )
         if type == "ok":
-            operation = self._build_ok_operation(process, begun, event)
+            operation = self._build_ok_operation(process, invocation, event)
         elif type == "info":
-            operation = HistoryOperation(process, begun.f, begun.key, begun.value, UNKNOWN, begun.position, NEVER)
+            operation = HistoryOperation(
+                process, invocation.f, invocation.key, invocation.value, UNKNOWN, invocation.position, NEVER
+            )
         else:
             operation = None
         del self._in_flight[process]
         if operation is not None:
             self._completed.append(operation)
 
-    def _build_ok_operation(self, process: int | str, begun: _HistoryEvent, event: _HistoryEvent) -> HistoryOperation:
-        forms = self._model.signatures
-        wrong = forms[begun.f].result(event.value) if forms else None
-        if wrong is None and forms and forms[begun.f].echoes_argument and event.value not in (None, begun.value):
-            wrong = f"got {format_value(event.value)}, expected {format_value(begun.value)}, as invoked at {begun.position}, or null"
-        if wrong is not None:
-            raise MalformedHistoryError(event.position, "value", f"of a {begun.f} told ok: {wrong}")
-        return HistoryOperation(process, begun.f, begun.key, begun.value, event.value, begun.position, event.position)
+    def _build_ok_operation(
+        self, process: int | str, invocation: _HistoryEvent, event: _HistoryEvent
+    ) -> HistoryOperation:
+        signatures = self._model.signatures
+        error = signatures[invocation.f].result(event.value) if signatures else None
+        if (
+            error is None
+            and signatures
+            and signatures[invocation.f].echoes_argument
+            and event.value not in (None, invocation.value)
+        ):
+            error = f"got {format_value(event.value)}, expected {format_value(invocation.value)}, as invoked at {invocation.position}, or null"
+        if error is not None:
+            raise MalformedHistoryError(event.position, "value", f"of a {invocation.f} told ok: {error}")
+        return HistoryOperation(
+            process, invocation.f, invocation.key, invocation.value, event.value, invocation.position, event.position
+        )

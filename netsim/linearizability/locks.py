@@ -1,7 +1,7 @@
-"""A lock that one process holds at a time.
+"""Sequential model of a non-reentrant lock with fencing tokens.
 
-Law: `acquire` and `release` are given null; the holder is the process. `acquire` may be told a fence, a whole number:
-fences rise from grant to grant. A process that holds the lock cannot acquire it again, and only the holder releases.
+`acquire` and `release` take null, and the calling process is the holder. `acquire` may return an integer fencing token,
+which must increase with every grant. Only the holder can release the lock.
 """
 
 from collections.abc import Collection, Sequence
@@ -16,14 +16,14 @@ NO_FENCE = -1
 
 
 class LockModelState(NamedTuple):
-    """`fence`: the highest given out and told; NO_FENCE: none yet."""
+    """The current holder and the highest fencing token returned so far, or NO_FENCE."""
 
     holder: int | str | None
     fence: int
 
 
 class AnyLockState(NamedTuple):
-    """Free or held, by whomever, under whatever fence."""
+    """A wildcard that matches any holder and any fencing token."""
 
     holder: str
 
@@ -33,40 +33,39 @@ ANY_STATE = AnyLockState("anybody")
 
 
 def step(state: LockModelState | AnyLockState, operation: HistoryOperation) -> ModelState:
-    by, fence = (operation.process, NO_FENCE) if state is ANY_STATE else state  # type: ignore[misc]  # then it is Held
+    holder, fence = (operation.process, NO_FENCE) if state is ANY_STATE else state  # type: ignore[misc]
     if operation.f == RELEASE:
-        return LockModelState(None, fence) if by == operation.process else IMPOSSIBLE
-    if by is not None and state is not ANY_STATE:
+        return LockModelState(None, fence) if holder == operation.process else IMPOSSIBLE
+    if holder is not None and state is not ANY_STATE:
         return IMPOSSIBLE
-    told = operation.result
-    if not isinstance(told, int):
+    result = operation.result
+    if not isinstance(result, int):
         return LockModelState(operation.process, fence)
-    return LockModelState(operation.process, told) if told > fence else IMPOSSIBLE
+    return LockModelState(operation.process, result) if result > fence else IMPOSSIBLE
 
 
-def removal_set(chosen: Collection[int], among: Sequence[HistoryOperation]) -> set[int]:
-    """What a process acquired and what it released leave together; an open one may have been either's partner, and
-    stays."""
-    gone: set[int] = set()
+def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
+    """Remove each acquire together with its release. Open operations stay, because their partner is unknown."""
+    removed: set[int] = set()
     last: dict[int | str, HistoryOperation] = {}
-    for operation in among:
+    for operation in operations:
         if operation.is_open:
             continue
         if operation.call in chosen:
-            gone.add(operation.call)
+            removed.add(operation.call)
         acquired = last.get(operation.process)
         last[operation.process] = operation
         if acquired is None or acquired.f == RELEASE or operation.f == ACQUIRE:
             continue
         pair = {acquired.call, operation.call}
-        if pair & gone:
-            gone |= pair
-    return gone
+        if pair & removed:
+            removed |= pair
+    return removed
 
 
 def describe(state: LockModelState) -> str:
-    is_held = "is free" if state.holder is None else f"is held by process {state.holder}"
-    return is_held if state.fence == NO_FENCE else f"{is_held}, the last fence is {state.fence}"
+    status = "is free" if state.holder is None else f"is held by process {state.holder}"
+    return status if state.fence == NO_FENCE else f"{status}, the last fence is {state.fence}"
 
 
 LOCK = SequentialModel(

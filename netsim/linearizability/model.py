@@ -1,8 +1,7 @@
-"""What a sequential object does: the yardstick a concurrent history is held against.
+"""The sequential specification that a concurrent history is checked against.
 
-Law: a model is pure. `step` gives the state after an operation that happened alone, or IMPOSSIBLE when the object could
-not have answered so in that state. All the rest only makes the checker faster or its words shorter: a model of
-`name`, `initial` and `step` alone gets the same verdicts.
+Invariant: a model is pure, and `initial` and `step` alone determine the verdict. The optional hooks only speed up the
+search or shorten the counterexample.
 """
 
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
@@ -23,16 +22,16 @@ class StepFailure(Enum):
 IMPOSSIBLE = StepFailure.IMPOSSIBLE
 
 ValueValidator = Callable[[Value], str | None]
-"""None if a value has the form, else what was expected instead."""
+"""Returns None for a valid value, and an error message otherwise."""
 
 
 class OperationSignature(msgspec.Struct, frozen=True):
-    """What an operation of one name may be given and told."""
+    """Validators for the argument and the result of one operation."""
 
     argument: ValueValidator
     result: ValueValidator
     echoes_argument: bool = False
-    """What it is told is what it was given, or null."""
+    """Whether the result must equal the argument or be null."""
 
 
 def _never(_operation: HistoryOperation) -> bool:
@@ -55,35 +54,38 @@ def _no_faster_model(_operations: Sequence[HistoryOperation]) -> None:
     return None
 
 
-def _remove_nothing(_chosen: Collection[int], _among: Sequence[HistoryOperation]) -> set[int]:
+def _remove_nothing(_chosen: Collection[int], _operations: Sequence[HistoryOperation]) -> set[int]:
     return set()
 
 
 class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
+    """A state machine that specifies how an object behaves without concurrency."""
+
     name: str
     initial: ModelState
     step: Callable[[Any, HistoryOperation], ModelState]
-    """(state, operation) -> state after it, or IMPOSSIBLE. An operation whose `told` is UNKNOWN may have been told
-    anything."""
+    """Maps (state, operation) to the next state, or to IMPOSSIBLE. An UNKNOWN result matches any result."""
     signatures: Mapping[str, OperationSignature] = {}
-    """By name of operation; empty: any name, any value."""
+    """Signatures by operation name. If empty, every name and value is accepted."""
     is_read_only: Callable[[HistoryOperation], bool] = _never
-    """Whether it changes no state ever. In every state but `anywhere`, `step` gives such an operation the very object
-    it was handed."""
+    """Whether an operation never changes the state.
+
+    If such an operation is possible, `step` must return the same state object, except in `wildcard_state`.
+    """
     equivalence_key: Callable[[HistoryOperation], Hashable] = _no_equivalence
-    """The same for two operations that the model cannot tell from each other; the one due first is then tried first,
-    and only that one. None: like no other."""
+    """Returns equal keys for interchangeable operations, or None. The search tries only the one that returns first."""
     prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]] = _keep_all
-    """Without the open ones that cannot help: with them and without them the verdict is the same."""
+    """Drops open operations that cannot affect the verdict."""
     decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = _undecided
-    """A faster way to the verdict on what is `needed`, where there is one; None: search for it."""
+    """Decides a pruned history without a search, or returns None if a search is needed."""
     faster_model: Callable[[Sequence[HistoryOperation]], "SequentialModel | None"] = _no_faster_model
-    """Another model that gives the same verdicts on such operations from `initial` and is searched faster."""
+    """Returns an equivalent model that is faster to search for these operations, or None."""
     wildcard_state: ModelState | None = None
-    """A state that stands for every state, from which a window in the midst of a history may be judged; None: there is
-    none, and histories are judged from their beginning only."""
+    """A state that matches every state. It lets a counterexample start in the middle of a history."""
     removal_set: Callable[[Collection[int], Sequence[HistoryOperation]], set[int]] = _remove_nothing
-    """Which operations, by `call`, leave a history when those chosen are to leave it: with all that rests on them, and
-    without those that have to stay. What is left of a linearizable history is linearizable."""
+    """Given the call positions of operations to remove, returns the positions that can be removed together.
+
+    Removing the returned set from a linearizable history must leave it linearizable.
+    """
     describe: Callable[[Any], str] = str
-    """A state in words, after "the object ..."."""
+    """Describes a state as the end of the sentence "The object ..."."""

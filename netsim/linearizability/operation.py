@@ -1,8 +1,7 @@
-"""An operation of a client: what it asked, what it was told, and between which two moments it was under way.
+"""One client operation in a history: its argument, its result and its call and return positions.
 
-Law: positions are the order in which calls and answers were seen; `a.ret < b.call` means that a was over before b
-began, and nothing else is known about their order. Values are compared as JSON, so `1`, `true` and `"1"` are three
-things.
+`a.ret < b.call` means that a returned before b was called. Nothing else is known about their order. Values are compared
+as JSON, so `1`, `true` and `"1"` all differ.
 """
 
 from enum import Enum
@@ -10,14 +9,14 @@ from enum import Enum
 import msgspec
 
 NEVER = 1 << 60
-"""The position of an answer that never came."""
+"""The return position of an operation that never returned."""
 
 Json = None | bool | int | float | str | list["Json"] | tuple["Json", ...] | dict[str, "Json"]
-"""What JSON says, a list also as a tuple."""
+"""A decoded JSON value. Arrays may be lists or tuples."""
 
 
 class UnknownValue(Enum):
-    """What an operation gives of which nobody knows what it gave."""
+    """The result of an operation whose outcome is unknown."""
 
     UNKNOWN = "?"
 
@@ -25,11 +24,11 @@ class UnknownValue(Enum):
 UNKNOWN = UnknownValue.UNKNOWN
 
 Value = None | int | str | bytes | tuple["Value", ...] | UnknownValue
-"""null, whole number, text; a JSON list as a tuple; any other JSON as its encoding."""
+"""A hashable JSON value. Arrays are tuples; objects, booleans and fractions are encoded as bytes."""
 
 
 class HistoryOperation(msgspec.Struct, frozen=True, gc=False):
-    """`given`: with the call. `told`: with the answer; UNKNOWN without one."""
+    """A call and its result. The operation is open, with result UNKNOWN, if no result was received."""
 
     process: int | str
     f: str
@@ -38,21 +37,21 @@ class HistoryOperation(msgspec.Struct, frozen=True, gc=False):
     result: Value
     call: int
     ret: int
-    """NEVER: it may have taken effect at any time after the call, or not at all."""
+    """The return position. NEVER means that the operation may take effect at any time after the call, or never."""
 
     @property
     def is_open(self) -> bool:
         return self.ret == NEVER
 
     def __str__(self) -> str:
-        words = [self.f] if self.argument is None else [self.f, format_value(self.argument)]
+        parts = [self.f] if self.argument is None else [self.f, format_value(self.argument)]
         if self.result not in (UNKNOWN, self.argument):
-            words += ["->", format_value(self.result)]
-        return " ".join(words)
+            parts += ["->", format_value(self.result)]
+        return " ".join(parts)
 
 
 def normalize_value(json: Json) -> Value:
-    """As it is compared. Equal JSON gives equal values, and different JSON different ones."""
+    """Convert JSON to a hashable value that preserves JSON equality."""
     if json is None or isinstance(json, str) or (isinstance(json, int) and not isinstance(json, bool)):
         return json
     if isinstance(json, list | tuple):
@@ -63,16 +62,16 @@ def normalize_value(json: Json) -> Value:
 
 
 def _normalize_numbers(json: Json) -> Json:
-    """1.0 is 1, however deep it lies."""
+    """Recursively convert integral floats such as 1.0 to integers."""
     if isinstance(json, dict):
-        return {name: _normalize_numbers(part) for name, part in json.items()}
+        return {name: _normalize_numbers(item) for name, item in json.items()}
     if isinstance(json, list | tuple):
-        return [_normalize_numbers(part) for part in json]
+        return [_normalize_numbers(item) for item in json]
     return int(json) if isinstance(json, float) and json.is_integer() else json
 
 
 def format_value(value: Value) -> str:
-    """As JSON."""
+    """Format a value as JSON, or as `?` if it is unknown."""
     if value is UNKNOWN:
         return "?"
     if isinstance(value, bytes):

@@ -1,8 +1,8 @@
-"""Histories as files: one JSON object a line, `{process, type, f, value, key, time}`.
+"""Parse a history file with one JSON event per line: `{process, type, f, value, key, time}`.
 
-Law: strict. Whatever is not understood is refused with its line and field; a line too long is not read to its end.
-`process`, `type` and `f` have to be there; `value` and `key` are null without; `time` is any number that never goes
-back, and says nothing but that: the order of events is the order of lines. Empty lines are skipped.
+`process`, `type` and `f` are required. `value` and `key` default to null. Line order defines event order; `time` is
+optional and must not decrease. Blank lines are skipped. Anything else is rejected with its line and field, and an
+oversized line is not read to its end.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ TYPES = ("invoke", "ok", "fail", "info")
 
 
 def read_history(file: BinaryIO, model: SequentialModel) -> list[HistoryOperation]:
-    """Positions are numbers of lines, from 1. Raises Malformed with such."""
+    """Read a history, using 1-based line numbers as positions. Raises `MalformedHistoryError` on invalid input."""
     history = OperationHistory(model)
     time: float | None = None
     for number, line in _lines(file):

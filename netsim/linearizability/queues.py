@@ -1,9 +1,9 @@
-"""A queue: first in, first out.
+"""Sequential model of a FIFO queue.
 
-Law: `enqueue` is given a value, never null; `dequeue` is told the value it took, or null when it found nothing.
+`enqueue` takes a non-null value. `dequeue` returns the removed value, or null if the queue is empty.
 
-An open enqueue whose value nobody took can be left out (with the open dequeue that may have taken it); an open dequeue
-cannot: what it took is gone.
+An open enqueue can be pruned if no dequeue returned its value. An open dequeue cannot, because it may have removed a
+value.
 """
 
 from bisect import bisect
@@ -20,12 +20,12 @@ ENQUEUE, DEQUEUE = "enqueue", "dequeue"
 def step(state: tuple[Value, ...], operation: HistoryOperation) -> ModelState:
     if operation.f == ENQUEUE:
         return (*state, operation.argument)
-    told = operation.result
-    if told is None:
+    result = operation.result
+    if result is None:
         return IMPOSSIBLE if state else state
     if not state:
-        return state if told is UNKNOWN else IMPOSSIBLE
-    return state[1:] if told is UNKNOWN or state[0] == told else IMPOSSIBLE
+        return state if result is UNKNOWN else IMPOSSIBLE
+    return state[1:] if result is UNKNOWN or state[0] == result else IMPOSSIBLE
 
 
 def is_read_only(operation: HistoryOperation) -> bool:
@@ -37,17 +37,17 @@ def equivalence_key(operation: HistoryOperation) -> Hashable:
 
 
 def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    taken = {operation.result for operation in operations if operation.f == DEQUEUE}
+    dequeued = {operation.result for operation in operations if operation.f == DEQUEUE}
     return [
         operation
         for operation in operations
         if not operation.is_open
-        or (operation.argument in taken if operation.f == ENQUEUE else operation.result is not None)
+        or (operation.argument in dequeued if operation.f == ENQUEUE else operation.result is not None)
     ]
 
 
 def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | None:
-    """`fifo.decide`, from the empty queue."""
+    """Apply `unique_queues.decide` if the queue starts empty."""
     if start != ():
         return None
     enqueues = [operation for operation in operations if operation.f == ENQUEUE]
@@ -58,19 +58,18 @@ def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | 
     return unique_queues.decide(enqueues, [operation for operation in dequeues if not operation.is_open], unknown)
 
 
-def removal_set(chosen: Collection[int], among: Sequence[HistoryOperation]) -> set[int]:
-    """A value leaves with who took it; where a value came twice nobody can say who took which, and it stays. What took
-    an unknown value stays."""
+def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
+    """Remove an enqueue together with its dequeue. Duplicate values and unknown dequeues stay."""
     by_value: dict[Value, list[HistoryOperation]] = {}
-    for operation in among:
+    for operation in operations:
         by_value.setdefault(_value(operation), []).append(operation)
-    gone: set[int] = set()
+    removed: set[int] = set()
     for value, same in by_value.items():
         if value is None:
-            gone.update(look.call for look in same if look.call in chosen)
+            removed.update(empty_dequeue.call for empty_dequeue in same if empty_dequeue.call in chosen)
         elif value is not UNKNOWN and _is_unambiguous(same) and any(operation.call in chosen for operation in same):
-            gone.update(operation.call for operation in same)
-    return gone
+            removed.update(operation.call for operation in same)
+    return removed
 
 
 def _value(operation: HistoryOperation) -> Value:
@@ -81,11 +80,11 @@ def _is_unambiguous(same: Sequence[HistoryOperation]) -> bool:
     return len(same) == 1 or (len(same) == 2 and same[0].f != same[1].f)
 
 
-# --- the same queue, whose order is decided late
+# --- an equivalent model that orders concurrent enqueues lazily
 
 
 class EnqueuedValue(NamedTuple):
-    """A value in the queue, and when it was put in."""
+    """A queued value with the call and return positions of its enqueue."""
 
     call: int
     ret: int
@@ -93,30 +92,31 @@ class EnqueuedValue(NamedTuple):
 
 
 def step_lazily(state: tuple[EnqueuedValue, ...], operation: HistoryOperation) -> ModelState:
-    """Values put in at the same time have no order until one of them is taken; so the state does not tell apart the
-    many orders of which none was ever seen. `state`: in order of call.
+    """Apply an operation, leaving concurrently enqueued values unordered until one is dequeued.
 
-    Two values that are both still there may change places if they were being put in at the same time: nobody found the
-    queue empty in between, and who took something took what was before both. Of equal values that may be taken, the one
-    whose putting in was over first is: what it leaves behind holds up less.
+    This merges states that no operation has distinguished. `state` is sorted by call position.
+
+    Two queued values can swap places if their enqueues overlapped: the queue was not empty in between, and any dequeue
+    removed a value ahead of both. Among equal candidates, the one whose enqueue returned first is removed, because that
+    constrains the others least.
     """
     if operation.f == ENQUEUE:
-        put = EnqueuedValue(operation.call, operation.ret, operation.argument)
-        at = bisect(state, put)
-        return (*state[:at], put, *state[at:])
-    told = operation.result
-    if told is None:
+        item = EnqueuedValue(operation.call, operation.ret, operation.argument)
+        at = bisect(state, item)
+        return (*state[:at], item, *state[at:])
+    result = operation.result
+    if result is None:
         return IMPOSSIBLE if state else state
-    first_over = min((put.ret for put in state), default=NEVER)
-    equal = [put for put in state if put.call < first_over and put.value == told]
+    first_return = min((item.ret for item in state), default=NEVER)
+    equal = [item for item in state if item.call < first_return and item.value == result]
     if not equal:
         return IMPOSSIBLE
-    taken = min(equal, key=lambda put: put.ret)
-    return tuple(put for put in state if put is not taken)
+    dequeued = min(equal, key=lambda item: item.ret)
+    return tuple(item for item in state if item is not dequeued)
 
 
 def faster_model(operations: Sequence[HistoryOperation]) -> SequentialModel | None:
-    """None where something unknown was taken, which may be any of several."""
+    """Return the lazy model, or None if any dequeue has an unknown result."""
     if any(operation.f == DEQUEUE and operation.result is UNKNOWN for operation in operations):
         return None
     return _LAZY_QUEUE

@@ -1,10 +1,10 @@
-"""One value that is read, written, and (`cas-register`) compared and set.
+"""Sequential models of a read/write register and a compare-and-set register.
 
-Law: `read` is told the value; `write` is given the new one; `cas` is given `[old, new]` and, answered `ok`, has found
-the old and put in the new (one that did not is a `fail`). The value before everything is null.
+`read` returns the value, which is initially null. `write` takes the new value. `cas` takes `[old, new]`; a CAS whose
+comparison did not match is recorded as `fail`.
 
-An open read tells nothing. An open write or cas whose value nobody was told of can be left out: taking it out of an
-order disturbs nobody, for whoever came between it and the next write would have seen it.
+Open reads can be pruned. So can an open write or CAS whose value was never observed, because any operation ordered
+between it and the next write would have observed it.
 """
 
 from collections.abc import Collection, Hashable, Sequence
@@ -16,16 +16,16 @@ from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, 
 
 READ, WRITE, CAS = "read", "write", "cas"
 ANY_VALUE: bytes = b"any value"
-"""No JSON is encoded so."""
+"""The wildcard state. It is not valid JSON, so it cannot collide with a real value."""
 
 
 def step(state: Any, operation: HistoryOperation) -> ModelState:
     f = operation.f
     if f == READ:
-        told = operation.result
-        if told is UNKNOWN or told == state:
-            return state  # type: ignore[no-any-return]  # whatever the model's own states are
-        return told if state is ANY_VALUE else IMPOSSIBLE
+        result = operation.result
+        if result is UNKNOWN or result == state:
+            return state  # type: ignore[no-any-return]
+        return result if state is ANY_VALUE else IMPOSSIBLE
     if f == WRITE:
         return operation.argument
     old, new = _pair(operation)
@@ -33,7 +33,7 @@ def step(state: Any, operation: HistoryOperation) -> ModelState:
 
 
 def _pair(operation: HistoryOperation) -> tuple[Value, Value]:
-    return cast("tuple[Value, Value]", operation.argument)  # its form has been looked at
+    return cast("tuple[Value, Value]", operation.argument)  # Validated when the event was recorded.
 
 
 def is_read_only(operation: HistoryOperation) -> bool:
@@ -45,56 +45,56 @@ def equivalence_key(operation: HistoryOperation) -> Hashable:
 
 
 def value_written(operation: HistoryOperation) -> Value:
-    """The value that a write or cas leaves there; UNKNOWN: it leaves what there was."""
+    """Return the value that a write or CAS stores, or UNKNOWN for a read."""
     if operation.f == READ:
         return UNKNOWN
     return _pair(operation)[1] if operation.f == CAS else operation.argument
 
 
 def value_observed(operation: HistoryOperation) -> Value:
-    """The value that a read or cas shows to have stood there; UNKNOWN: it shows none."""
+    """Return the value that a read or CAS observed, or UNKNOWN for a write."""
     if operation.f == READ:
         return operation.result
     return _pair(operation)[0] if operation.f == CAS else UNKNOWN
 
 
 def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    """Without open operations whose value was told to nobody, and found by none that is needed itself."""
+    """Drop open operations whose value is not observed by any remaining operation."""
     kept = [operation for operation in operations if not operation.is_open]
-    open_ones = [operation for operation in operations if operation.is_open and operation.f != READ]
+    open_writes = [operation for operation in operations if operation.is_open and operation.f != READ]
     seen = {value_observed(operation) for operation in kept}
-    while useful := [operation for operation in open_ones if value_written(operation) in seen]:
+    while useful := [operation for operation in open_writes if value_written(operation) in seen]:
         kept += useful
         seen_before = frozenset(seen)
         seen.update(map(value_observed, useful))
-        open_ones = [operation for operation in open_ones if value_written(operation) not in seen_before]
+        open_writes = [operation for operation in open_writes if value_written(operation) not in seen_before]
     return kept
 
 
 def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | None:
-    """`chains.decide`, where it is known what was there first: any value might be that of a later write again."""
+    """Apply `unique_registers.decide`. The start value must be known, as a wildcard could equal a later write."""
     if start is ANY_VALUE:
         return None
     steps = [(operation, value_written(operation), value_observed(operation)) for operation in operations]
     return unique_registers.decide(steps, cast(Value, start))
 
 
-def removal_set(chosen: Collection[int], among: Sequence[HistoryOperation]) -> set[int]:
-    """A read leaves alone; a value that was seen leaves with all who put it in or saw it."""
-    by_put: dict[Value, list[HistoryOperation]] = {}
-    by_seen: dict[Value, list[HistoryOperation]] = {}
-    for operation in among:
-        by_put.setdefault(value_written(operation), []).append(operation)
-        by_seen.setdefault(value_observed(operation), []).append(operation)
-    gone = set(chosen)
-    doubtful = {value_written(operation) for operation in among if operation.call in gone} - {UNKNOWN}
-    while doubtful:
-        value = doubtful.pop()
-        seers = [operation for operation in by_seen.get(value, []) if operation.call not in gone]
-        if seers:
-            gone.update(operation.call for operation in (*seers, *by_put[value]))
-            doubtful |= {value_written(operation) for operation in seers} - {UNKNOWN}
-    return gone
+def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
+    """Remove a read on its own, and a write together with all writers and observers of its value."""
+    writers: dict[Value, list[HistoryOperation]] = {}
+    readers: dict[Value, list[HistoryOperation]] = {}
+    for operation in operations:
+        writers.setdefault(value_written(operation), []).append(operation)
+        readers.setdefault(value_observed(operation), []).append(operation)
+    removed = set(chosen)
+    affected_values = {value_written(operation) for operation in operations if operation.call in removed} - {UNKNOWN}
+    while affected_values:
+        value = affected_values.pop()
+        observers = [operation for operation in readers.get(value, []) if operation.call not in removed]
+        if observers:
+            removed.update(operation.call for operation in (*observers, *writers[value]))
+            affected_values |= {value_written(operation) for operation in observers} - {UNKNOWN}
+    return removed
 
 
 def describe(state: Any) -> str:
@@ -106,12 +106,12 @@ _WRITE_SIGNATURE = OperationSignature(argument=validators.anything, result=valid
 _CAS_SIGNATURE = OperationSignature(argument=validators.old_and_new, result=validators.anything, echoes_argument=True)
 
 
-def _model(name: str, forms_of: dict[str, OperationSignature]) -> SequentialModel:
+def _model(name: str, signatures: dict[str, OperationSignature]) -> SequentialModel:
     return SequentialModel(
         name=name,
         initial=None,
         step=step,
-        signatures=forms_of,
+        signatures=signatures,
         is_read_only=is_read_only,
         equivalence_key=equivalence_key,
         prune=prune,

@@ -1,19 +1,16 @@
-"""The search for an order: Wing and Gong (1993) with the memory of Lowe (2017).
+"""Search for a linearization, using Wing and Gong's algorithm (1993) with Lowe's memoization (2017).
 
-Law: an order explains a history if the model can take its operations in that order, and no operation stands before one
-that was over when it began. The search is complete: without an order found and without the budget spent there is none.
+A linearization is an order that the model accepts and that respects real time. The search is complete: if it ends
+within its budget without finding one, none exists.
 
-Theory of operation. Operations that were answered have to be placed, in the order of their answers: the first one not
-placed is the deadline, and only what was called before its answer may be placed now. Everything answered before the
-deadline is placed, so what is placed beyond it is a few of those under way: a bit each, in a slot that an operation
-shares with those never under way together with it. The arrangement (deadline, bits, state) says everything about what
-can follow; one that was seen does not come back (Lowe's cache). Calls are kept in linked lists, from which the placed
-are lifted and to which they return in reverse order, by Knuth's dancing links. Open operations (which may never have
-happened) have slots of their own for ever and are tried last.
+Every completed operation must be placed. The unplaced operation that returns first is the deadline, and only operations
+called before that return are candidates. Everything that returned earlier is already placed, so the other placed
+operations fit in a small bit set, in which non-overlapping operations share a bit. The configuration (deadline, bits,
+state) determines the rest of the search, so each one is visited only once. Candidates are kept in linked lists and
+restored on backtracking with Knuth's dancing links. Open operations keep their bit permanently and are tried last.
 
-Of operations under way that are alike, only the one due first is tried. An observation that fits the present state is
-placed at once and without an alternative: if an order exists that has it later, it may as well be moved here, since it
-changes nothing.
+Two rules prune the search. Of several equivalent concurrent operations, only the one that returns first is tried. A
+read-only operation that matches the current state is placed immediately, since moving it earlier changes no state.
 """
 
 import heapq
@@ -25,19 +22,23 @@ from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, Sequent
 from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
 
 CHANGES, OPEN, OBSERVATIONS = range(3)
-"""The lists of calls, in the order in which they are tried."""
+"""The candidate lists, in the order in which the search tries them."""
 
 
 class SearchResult(NamedTuple):
-    """`order`: indexes of operations, None if there is none. `stuck_at`: the operation whose answer no arrangement
-    ever got past; what had been answered before it can be ordered."""
+    """The result of a search.
+
+    Attributes:
+        order: Operation indexes in linearization order, or None if no linearization exists.
+        stuck_at: Index of the first operation whose return the search could not get past.
+    """
 
     order: list[int] | None
     stuck_at: int | None
 
 
 class _BacktrackFrame(NamedTuple):
-    """How to go back."""
+    """The data needed to undo one placement."""
 
     operation: int
     lane: int
@@ -48,7 +49,7 @@ class _BacktrackFrame(NamedTuple):
 
 
 def assign_slots(operations: Sequence[HistoryOperation]) -> list[int]:
-    """A bit for each (in order of call): never shared by two that are under way together."""
+    """Assign a bit to each operation so that overlapping operations never share one. Expects call order."""
     bits = [0] * len(operations)
     free: list[int] = []
     busy: list[tuple[int, int]] = []
@@ -65,11 +66,11 @@ def assign_slots(operations: Sequence[HistoryOperation]) -> list[int]:
     return bits
 
 
-# One function on purpose: it is the inner loop of everything, and a call costs as much as a step.
+# This hot loop is one function on purpose: a Python call costs as much as a search step.
 def search(  # noqa: C901, PLR0912, PLR0915
     operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
 ) -> SearchResult:
-    """`operations` in order of call. Raises Exhausted."""
+    """Search for a linearization of operations sorted by call. May raise `BudgetExhaustedError`."""
     count = len(operations)
     due = sorted((n for n in range(count) if operations[n].ret != NEVER), key=lambda n: operations[n].ret)
     last = len(due)
@@ -78,22 +79,22 @@ def search(  # noqa: C901, PLR0912, PLR0915
     calls = [operation.call for operation in operations] + [NEVER] * 3
     ends = [operations[n].ret for n in due] + [NEVER]
     rank = _ranks(due, count)
-    twins = _earlier_equivalents(operations, model)
+    equivalents = _earlier_equivalents(operations, model)
     heads = (count + CHANGES, count + OPEN, count + OBSERVATIONS)
     after, before = _build_linked_lists(operations, model, heads)
     numbers: dict[ModelState, int] = {}
     seen: set[int] = set()
-    trail: list[_BacktrackFrame] = []
+    stack: list[_BacktrackFrame] = []
     step = model.step
     any_state = model.wildcard_state
 
     state, placed, deadline, deepest = start, 0, 0, 0
-    operation, new = -1, start  # placed at the beginning: nothing
+    operation, new = -1, start  # Nothing is placed yet.
     result: ModelState = start
-    lane, candidate = CHANGES, after[heads[CHANGES]]
+    call_list, candidate = CHANGES, after[heads[CHANGES]]
     granted = budget.grant()
     while True:
-        # --- the arrangement after `operation`
+        # Compute the configuration after `operation`.
         now, next_deadline = placed, deadline
         if operation >= 0:
             now |= bits[operation]
@@ -112,45 +113,45 @@ def search(  # noqa: C901, PLR0912, PLR0915
             observed.append(seen_call)
             now |= bits[seen_call]
             seen_call = after[seen_call]
-        arrangement = (numbers.setdefault(new, len(numbers)) * (last + 1) + next_deadline) << width | now
-        if arrangement not in seen:
-            seen.add(arrangement)
+        configuration = (numbers.setdefault(new, len(numbers)) * (last + 1) + next_deadline) << width | now
+        if configuration not in seen:
+            seen.add(configuration)
             granted -= 1
             if not granted:
                 granted = budget.grant()
-            for lifted in (operation, *observed) if operation >= 0 else observed:
-                after[before[lifted]] = after[lifted]
-                before[after[lifted]] = before[lifted]
-            trail.append(_BacktrackFrame(operation, lane, state, placed, deadline, observed))
+            for node in (operation, *observed) if operation >= 0 else observed:
+                after[before[node]] = after[node]
+                before[after[node]] = before[node]
+            stack.append(_BacktrackFrame(operation, call_list, state, placed, deadline, observed))
             state, placed, deadline = new, now, next_deadline
             deepest = max(deepest, deadline)
             if deadline == last:
-                return SearchResult([n for row in trail for n in (row.operation, *row.observed) if n >= 0], None)
-            lane, candidate = CHANGES, after[heads[CHANGES]]
+                return SearchResult([n for row in stack for n in (row.operation, *row.observed) if n >= 0], None)
+            call_list, candidate = CHANGES, after[heads[CHANGES]]
         else:
             candidate = after[operation]
 
-        # --- the next operation that can be placed, or back
+        # Find the next candidate, or backtrack.
         while True:
             end = ends[deadline]
             while calls[candidate] < end:
                 result = step(state, operations[candidate])
                 if result is not IMPOSSIBLE:
-                    for twin in twins[candidate]:
-                        if calls[twin] < end and rank[twin] >= deadline and not placed & bits[twin]:
+                    for equivalent in equivalents[candidate]:
+                        if calls[equivalent] < end and rank[equivalent] >= deadline and not placed & bits[equivalent]:
                             break
                     else:
                         break
                 candidate = after[candidate]
             else:
-                if lane == CHANGES or (lane == OPEN and any_state is not None and state == any_state):
-                    lane += 1
-                    candidate = after[heads[lane]]
+                if call_list == CHANGES or (call_list == OPEN and any_state is not None and state == any_state):
+                    call_list += 1
+                    candidate = after[heads[call_list]]
                     continue
-                operation, lane, state, placed, deadline, observed = trail.pop()
-                for lifted in (*reversed(observed), operation) if operation >= 0 else reversed(observed):
-                    after[before[lifted]] = lifted
-                    before[after[lifted]] = lifted
+                operation, call_list, state, placed, deadline, observed = stack.pop()
+                for node in (*reversed(observed), operation) if operation >= 0 else reversed(observed):
+                    after[before[node]] = node
+                    before[after[node]] = node
                 if operation < 0:
                     return SearchResult(None, due[deepest])
                 candidate = after[operation]
@@ -162,20 +163,20 @@ def search(  # noqa: C901, PLR0912, PLR0915
 def _build_linked_lists(
     operations: Sequence[HistoryOperation], model: SequentialModel, heads: tuple[int, int, int]
 ) -> tuple[list[int], list[int]]:
-    """`after` and `before` of three rings in order of call, each through its head."""
+    """Return the next and previous pointers of the three circular candidate lists, each in call order."""
     after, before = [0] * (len(operations) + 3), [0] * (len(operations) + 3)
     tails = list(heads)
     for n, operation in enumerate(operations):
-        lane = OBSERVATIONS if model.is_read_only(operation) else OPEN if operation.is_open else CHANGES
-        after[tails[lane]], before[n] = n, tails[lane]
-        tails[lane] = n
+        call_list = OBSERVATIONS if model.is_read_only(operation) else OPEN if operation.is_open else CHANGES
+        after[tails[call_list]], before[n] = n, tails[call_list]
+        tails[call_list] = n
     for head, tail in zip(heads, tails, strict=True):
         after[tail], before[head] = head, tail
     return after, before
 
 
 def _ranks(due: Sequence[int], count: int) -> list[int]:
-    """In order of answers; what is never due comes last."""
+    """Rank operations by return position, with open operations last."""
     ranks = [len(due)] * count
     for rank, operation in enumerate(due):
         ranks[operation] = rank
@@ -183,11 +184,12 @@ def _ranks(due: Sequence[int], count: int) -> list[int]:
 
 
 def _earlier_equivalents(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
-    """For each, those alike that may be under way with it and are due before it: while one of them is not placed, there
-    is no need to try this one, for the two could change places. Of open ones only the last is named: it has to wait for
-    the one before it in turn.
+    """For each operation, list the equivalent overlapping operations that return earlier.
+
+    The search skips an operation while one of these is unplaced, because the two are interchangeable. An open operation
+    lists only the previous equivalent open one, so they form a chain.
     """
-    twins: list[list[int]] = [[] for _ in operations]
+    equivalents: list[list[int]] = [[] for _ in operations]
     recent: dict[Hashable, list[int]] = {}
     last_open: dict[Hashable, int] = {}
     for n, operation in enumerate(operations):
@@ -196,12 +198,12 @@ def _earlier_equivalents(operations: Sequence[HistoryOperation], model: Sequenti
             continue
         if operation.is_open:
             if kind in last_open:
-                twins[n].append(last_open[kind])
+                equivalents[n].append(last_open[kind])
             last_open[kind] = n
             continue
         others = [other for other in recent.get(kind, ()) if operations[other].ret > operation.call]
         for other in others:
             early, late = (other, n) if operations[other].ret < operation.ret else (n, other)
-            twins[late].append(early)
+            equivalents[late].append(early)
         recent[kind] = [*others, n]
-    return twins
+    return equivalents

@@ -1,13 +1,13 @@
-"""What clients of a cluster were told of a submission: one object for each idempotency key.
+"""Sequential model of task submission, with one object per idempotency key.
 
-Law: `submit` is given the id that its task would get (or null) and told the id of the task that the key has, the same
-for ever (promise 6): the one that the first submission gave it. `look` is told null while there is none, else
-`[id, state]` or `[id, state, fence]`: an end is an end, and the fence never goes back; the state "" says that the task
-is not found. `cancel` and `retry` are given the id they speak of, or null; answered `ok`, a cancel found the task alive
-or cancelled and left it cancelled, a retry found it failed and left it alive. Whatever was refused is a `fail`.
+- `submit` takes a proposed task ID or null. It always returns the ID from the key's first submission (guarantee 6).
+- `look` reads the task and returns null, `[id, state]` or `[id, state, fence]`. The state "" means not found. A
+  finished task stays finished unless it is retried, and its fencing token never decreases.
+- `cancel` takes the ID or null, and succeeds on a live or cancelled task.
+- `retry` takes the ID or null, and makes a failed task live again.
 
-A task moves on by itself between two operations: attempts begin (the fence rises) and it succeeds or fails. It is never
-cancelled by itself.
+A rejected request is recorded as `fail`. Between operations a task may start attempts, succeed or fail, but it is never
+cancelled spontaneously.
 """
 
 from collections.abc import Collection, Sequence
@@ -26,7 +26,10 @@ STATES = frozenset((NOT_FOUND, "held", "scheduled", "blocked", "ready", "running
 
 
 class SubmissionModelState(NamedTuple):
-    """`task`: UNKNOWN while nobody who knows has told. `stage`: alive, or how it has ended."""
+    """The state of one key.
+
+    `task` is UNKNOWN until an operation reveals the ID. `stage` is ALIVE or a terminal state.
+    """
 
     task: Value
     stage: str
@@ -47,29 +50,29 @@ def step(state: SubmissionModelState | None, operation: HistoryOperation) -> Mod
 
 
 def _submit(state: SubmissionModelState | None, operation: HistoryOperation) -> ModelState:
-    told = operation.result
+    result = operation.result
     if state is None:
-        task = told if operation.argument is None else operation.argument
-        return SubmissionModelState(task, ALIVE, 0) if told in (UNKNOWN, task) else IMPOSSIBLE
-    if told is UNKNOWN or told == state.task:
+        task = result if operation.argument is None else operation.argument
+        return SubmissionModelState(task, ALIVE, 0) if result in (UNKNOWN, task) else IMPOSSIBLE
+    if result is UNKNOWN or result == state.task:
         return state
-    return state._replace(task=told) if state.task is UNKNOWN else IMPOSSIBLE
+    return state._replace(task=result) if state.task is UNKNOWN else IMPOSSIBLE
 
 
-def _read(state: SubmissionModelState | None, told: Value) -> ModelState:
-    if told is UNKNOWN:
+def _read(state: SubmissionModelState | None, result: Value) -> ModelState:
+    if result is UNKNOWN:
         return state
-    if not isinstance(told, tuple) or told[1] == NOT_FOUND:
+    if not isinstance(result, tuple) or result[1] == NOT_FOUND:
         return IMPOSSIBLE if state else state
-    if state is None or not _is_same(state, told[0]):
+    if state is None or not _is_same(state, result[0]):
         return IMPOSSIBLE
-    stage = told[1] if told[1] in TERMINAL_STATES else ALIVE
+    stage = result[1] if result[1] in TERMINAL_STATES else ALIVE
     if stage != state.stage and (state.stage != ALIVE or stage == CANCELLED):
         return IMPOSSIBLE
-    fence = told[2] if len(told) == 3 else state.fence
-    if fence < state.fence:  # type: ignore[operator]  # its form has been looked at
+    fence = result[2] if len(result) == 3 else state.fence
+    if fence < state.fence:  # type: ignore[operator]  # Validated when the event was recorded.
         return IMPOSSIBLE
-    return SubmissionModelState(told[0], stage, fence)  # type: ignore[arg-type]  # so have those of the others
+    return SubmissionModelState(result[0], stage, fence)  # type: ignore[arg-type]
 
 
 def _is_same(state: SubmissionModelState, task: Value) -> bool:
@@ -80,16 +83,19 @@ def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
     return [operation for operation in operations if not (operation.is_open and operation.f == LOOK)]
 
 
-def removal_set(chosen: Collection[int], among: Sequence[HistoryOperation]) -> set[int]:
-    """A look leaves alone, a retry not at all, a cancel with all cancels and who saw what they did, a submission with
-    everything."""
-    names = {operation.f for operation in among if operation.call in chosen}
+def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
+    """Return the operations to remove with the chosen ones.
+
+    A read is removed alone, and a retry never. A cancel removes all cancels and the reads that observed them. A submit
+    removes everything.
+    """
+    names = {operation.f for operation in operations if operation.call in chosen}
     if SUBMIT in names:
-        return {operation.call for operation in among}
-    gone = {operation.call for operation in among if operation.f == LOOK and operation.call in chosen}
+        return {operation.call for operation in operations}
+    removed = {operation.call for operation in operations if operation.f == LOOK and operation.call in chosen}
     if CANCEL in names:
-        gone |= {operation.call for operation in among if operation.f == CANCEL or _saw_cancelled(operation)}
-    return gone
+        removed |= {operation.call for operation in operations if operation.f == CANCEL or _saw_cancelled(operation)}
+    return removed
 
 
 def _saw_cancelled(operation: HistoryOperation) -> bool:

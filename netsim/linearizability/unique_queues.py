@@ -1,11 +1,10 @@
-"""Queues whose values are all different are decided without a search (Henzinger, Sezgin and Vafeiadis, "Aspect-Oriented
-Linearizability Proofs", CONCUR 2013, theorem 1).
+"""Check queue histories with unique values, without a search.
 
-Law: true to the model. An order exists exactly if none of these is there:
-
-- a value taken that nobody put in, or taken before it was put in (VFresh), or taken twice (VRepeat);
-- b taken although a was put in before b, and a is still there or was taken only after b was (VOrd);
-- nothing found although at every moment of the looking some value was there for certain (VWit).
+Based on Henzinger, Sezgin and Vafeiadis, "Aspect-Oriented Linearizability Proofs", CONCUR 2013, theorem 1. A history is
+linearizable if and only if it has none of these violations:
+- A value is dequeued without or before being enqueued (VFresh), or is dequeued twice (VRepeat).
+- a is enqueued before b and b is dequeued, but a is dequeued after b or never (VOrd).
+- A dequeue returns empty although the queue certainly held some value throughout the call (VWit).
 """
 
 from bisect import bisect_left
@@ -14,99 +13,103 @@ from collections.abc import Sequence
 from quorate.netsim.linearizability.operation import NEVER, HistoryOperation, Value
 
 NEVER_DEQUEUED = NEVER + 1
-"""Behind every call and every answer."""
+"""A position after every call and return."""
 
 
 def decide(
     enqueues: Sequence[HistoryOperation], dequeues: Sequence[HistoryOperation], unknown: Sequence[HistoryOperation]
 ) -> bool | None:
-    """Whether there is an order, beginning with an empty queue. `unknown`: open dequeues, each of which may have taken
-    anything or nothing; of all others it is certain that they happened.
+    """Return whether the history is linearizable, starting from an empty queue.
 
-    None: a value is put in twice, so that nobody can say which of the two was taken; or what `unknown` took matters to
-    who found nothing.
+    `unknown` holds the dequeues with an unknown outcome, which may have removed any value or none. Returns None if a
+    search is needed: a value is enqueued twice, or an empty result depends on what `unknown` removed.
     """
-    put = {operation.argument: operation for operation in enqueues}
-    takes = [operation for operation in dequeues if operation.result is not None]
-    taken = {operation.result: operation for operation in takes}
-    if not taken.keys() <= put.keys():
+    enqueued = {operation.argument: operation for operation in enqueues}
+    nonempty_dequeues = [operation for operation in dequeues if operation.result is not None]
+    dequeued = {operation.result: operation for operation in nonempty_dequeues}
+    if not dequeued.keys() <= enqueued.keys():
         return False
-    if len(put) < len(enqueues):
+    if len(enqueued) < len(enqueues):
         return None
-    if len(taken) < len(takes):
+    if len(dequeued) < len(nonempty_dequeues):
         return False
-    if any(operation.ret < put[value].call for value, operation in taken.items()):
+    if any(operation.ret < enqueued[value].call for value, operation in dequeued.items()):
         return False
-    looks = [operation for operation in dequeues if operation.result is None]
+    empty_dequeues = [operation for operation in dequeues if operation.result is None]
     if not unknown:
-        return _is_consistent(enqueues, taken, looks)
-    left = [enqueue for enqueue in enqueues if enqueue.argument not in taken]
+        return _is_consistent(enqueues, dequeued, empty_dequeues)
+    remaining = [enqueue for enqueue in enqueues if enqueue.argument not in dequeued]
     return _decide_with_open_dequeues(
-        enqueues, taken, looks, left, sorted(unknown, key=lambda operation: operation.call)
+        enqueues, dequeued, empty_dequeues, remaining, sorted(unknown, key=lambda operation: operation.call)
     )
 
 
 def _decide_with_open_dequeues(
     enqueues: Sequence[HistoryOperation],
-    taken: dict[Value, HistoryOperation],
-    looks: Sequence[HistoryOperation],
-    left: Sequence[HistoryOperation],
+    dequeued: dict[Value, HistoryOperation],
+    empty_dequeues: Sequence[HistoryOperation],
+    remaining: Sequence[HistoryOperation],
     unknown: Sequence[HistoryOperation],
 ) -> bool | None:
-    """What was put in before something taken was itself taken, early enough: by the unknown, or there is no order. For
-    who found nothing it may matter that they took more: one guess is made, the longest there first.
+    """Match unknown dequeues to the values that FIFO order requires to have been removed.
+
+    An empty result may require them to have removed more. For that case, one guess is tried: oldest values first.
     """
-    due = _dequeue_deadlines(enqueues, taken)
-    missing = sorted((enqueue for enqueue in left if enqueue.argument in due), key=lambda each: due[each.argument])
+    due = _dequeue_deadlines(enqueues, dequeued)
+    missing = sorted((enqueue for enqueue in remaining if enqueue.argument in due), key=lambda op: due[op.argument])
     if len(missing) > len(unknown):
         return False
-    if any(take.call > due[enqueue.argument] for enqueue, take in zip(missing, unknown, strict=False)):
+    if any(dequeue.call > due[enqueue.argument] for enqueue, dequeue in zip(missing, unknown, strict=False)):
         return False
-    longest = sorted(left, key=lambda enqueue: enqueue.ret)
+    longest = sorted(remaining, key=lambda enqueue: enqueue.ret)
     for guess in (missing, longest):
-        took = {enqueue.argument: take for enqueue, take in zip(guess, unknown, strict=False)}
-        if _is_consistent(enqueues, taken | took, looks):
+        assumed = {enqueue.argument: dequeue for enqueue, dequeue in zip(guess, unknown, strict=False)}
+        if _is_consistent(enqueues, dequeued | assumed, empty_dequeues):
             return True
-    return None if looks else False
+    return None if empty_dequeues else False
 
 
-def _dequeue_deadlines(enqueues: Sequence[HistoryOperation], taken: dict[Value, HistoryOperation]) -> dict[Value, int]:
-    """By value, the first answer to who took something that was put in after it; values without one are left out."""
+def _dequeue_deadlines(
+    enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]
+) -> dict[Value, int]:
+    """Map each value to the earliest return of a dequeue of a later value, if there is one."""
     due: dict[Value, int] = {}
-    later = sorted((each for each in enqueues if each.argument in taken), key=lambda each: each.call)
+    later = sorted((op for op in enqueues if op.argument in dequeued), key=lambda op: op.call)
     first = NEVER
     for enqueue in sorted(enqueues, key=lambda operation: operation.ret, reverse=True):
         while later and later[-1].call > enqueue.ret:
-            first = min(first, taken[later.pop().argument].ret)
+            first = min(first, dequeued[later.pop().argument].ret)
         if first < NEVER:
             due[enqueue.argument] = first
     return due
 
 
 def _is_consistent(
-    enqueues: Sequence[HistoryOperation], taken: dict[Value, HistoryOperation], looks: Sequence[HistoryOperation]
+    enqueues: Sequence[HistoryOperation],
+    dequeued: dict[Value, HistoryOperation],
+    empty_dequeues: Sequence[HistoryOperation],
 ) -> bool:
-    return _is_fifo(enqueues, taken) and _may_be_empty(looks, _nonempty_intervals(enqueues, taken))
+    return _is_fifo(enqueues, dequeued) and _may_be_empty(empty_dequeues, _nonempty_intervals(enqueues, dequeued))
 
 
-def _is_fifo(enqueues: Sequence[HistoryOperation], taken: dict[Value, HistoryOperation]) -> bool:
-    over = sorted(enqueues, key=lambda operation: operation.ret)
+def _is_fifo(enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]) -> bool:
+    by_return = sorted(enqueues, key=lambda operation: operation.ret)
     n, last_take = 0, -1
     for enqueue in sorted(enqueues, key=lambda operation: operation.call):
-        while n < len(over) and over[n].ret < enqueue.call:
-            last_take = max(last_take, _dequeue_call(over[n], taken))
+        while n < len(by_return) and by_return[n].ret < enqueue.call:
+            last_take = max(last_take, _dequeue_call(by_return[n], dequeued))
             n += 1
-        take = taken.get(enqueue.argument)
-        if take is not None and last_take > take.ret:
+        dequeue = dequeued.get(enqueue.argument)
+        if dequeue is not None and last_take > dequeue.ret:
             return False
     return True
 
 
 def _nonempty_intervals(
-    enqueues: Sequence[HistoryOperation], taken: dict[Value, HistoryOperation]
+    enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]
 ) -> list[tuple[int, int]]:
-    """When some value was there for certain: spans apart from each other, in order."""
-    spans = sorted((enqueue.ret, _dequeue_call(enqueue, taken)) for enqueue in enqueues)
+    """Return the sorted, disjoint intervals during which the queue was certainly not empty."""
+    spans = sorted((enqueue.ret, _dequeue_call(enqueue, dequeued)) for enqueue in enqueues)
     joined: list[tuple[int, int]] = []
     for begin, end in spans:
         if begin >= end:
@@ -118,15 +121,15 @@ def _nonempty_intervals(
     return joined
 
 
-def _may_be_empty(looks: Sequence[HistoryOperation], occupied: Sequence[tuple[int, int]]) -> bool:
+def _may_be_empty(empty_dequeues: Sequence[HistoryOperation], occupied: Sequence[tuple[int, int]]) -> bool:
     begins = [begin for begin, _ in occupied]
-    for look in looks:
-        n = bisect_left(begins, look.call) - 1
-        if n >= 0 and occupied[n][1] > look.ret:
+    for empty_dequeue in empty_dequeues:
+        n = bisect_left(begins, empty_dequeue.call) - 1
+        if n >= 0 and occupied[n][1] > empty_dequeue.ret:
             return False
     return True
 
 
-def _dequeue_call(enqueue: HistoryOperation, taken: dict[Value, HistoryOperation]) -> int:
-    take = taken.get(enqueue.argument)
-    return NEVER_DEQUEUED if take is None else take.call
+def _dequeue_call(enqueue: HistoryOperation, dequeued: dict[Value, HistoryOperation]) -> int:
+    dequeue = dequeued.get(enqueue.argument)
+    return NEVER_DEQUEUED if dequeue is None else dequeue.call

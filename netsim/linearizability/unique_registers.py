@@ -1,17 +1,17 @@
-"""Registers whose values are all different are decided without a search (after Gibbons and Korach, "Testing Shared
-Memories", SIAM J. Comput. 26(4), 1997).
+"""Check register histories with unique written values, without a search.
 
-Law: true to the model. With every value put in at most once, who saw what is certain: each value is a block (its write,
-its reads), and a cas ties the block of the value it found to the one it put in. A chain of blocks so tied cannot be
-interrupted, since what it needs never comes back. Hence an order exists exactly if
+Based on Gibbons and Korach, "Testing Shared Memories", SIAM J. Comput. 26(4), 1997.
 
-- each chain can be ordered block after block;
-- no two chains each have an operation that was over before one of the other began;
-- no operation was over before one of the chain of the first value began.
+If each value is written at most once, every read identifies its write. A write and its reads form a block, and a CAS
+links the block of its old value to the block of its new value. A chain of linked blocks cannot be interrupted, because
+an overwritten value never returns. The history is therefore linearizable if and only if:
+- each chain can be ordered block by block;
+- no two chains each contain an operation that returned before an operation of the other was called;
+- no operation of another chain returned before an operation of the initial value's chain was called.
 
-For chains let f be the first answer and g the last call. A has to come before B if f(A) < g(B). A circle of such pairs
-contains two that have to come before each other (the one with the least f, and the one before it in the circle), so
-pairs are enough: two chains with f < g whose spans [f, g] overlap, or one with g < f whose span lies within such a one.
+Let f be a chain's first return and g its last call. Chain A must precede B if f(A) < g(B). Any cycle in this relation
+contains a cycle of two (the chain with the smallest f and its predecessor), so checking pairs is enough. A pair
+conflicts if both have f < g and their spans [f, g] overlap, or if one has g < f and its span lies inside the other's.
 """
 
 from bisect import bisect_right
@@ -24,7 +24,7 @@ from quorate.netsim.linearizability.operation import NEVER, UNKNOWN, HistoryOper
 BEFORE_ALL = -1
 
 RegisterAccess = tuple[HistoryOperation, Value, Value]
-"""Operation, the value it puts in, the value it found; UNKNOWN: none."""
+"""An operation, the value it wrote and the value it observed. UNKNOWN means that there is no such value."""
 
 
 class _Span(NamedTuple):
@@ -33,15 +33,19 @@ class _Span(NamedTuple):
 
 
 def decide(steps: Sequence[RegisterAccess], start: Value) -> bool | None:
-    """Whether there is an order. Open operations must be `registers.needed`. `start`: the value before everything.
+    """Return whether the history is linearizable from the value `start`, or None if a value is written twice.
 
-    None: a value is put in twice, so that nobody can say who saw whose.
+    The operations must already have been filtered by `registers.prune`.
     """
-    writers: dict[Value, HistoryOperation] = {put: operation for operation, put, _ in steps if put is not UNKNOWN}
-    orphans = [operation for operation, _, seen in steps if seen not in writers and seen not in (UNKNOWN, start)]
+    writers: dict[Value, HistoryOperation] = {
+        written: operation for operation, written, _ in steps if written is not UNKNOWN
+    }
+    orphans = [
+        operation for operation, _, observed in steps if observed not in writers and observed not in (UNKNOWN, start)
+    ]
     if any(not operation.is_open for operation in orphans):
         return False
-    if len(writers) < sum(put is not UNKNOWN for _, put, _ in steps) or start in writers:
+    if len(writers) < sum(written is not UNKNOWN for _, written, _ in steps) or start in writers:
         return None
     if orphans:
         return False
@@ -49,40 +53,40 @@ def decide(steps: Sequence[RegisterAccess], start: Value) -> bool | None:
 
 
 def _has_order(steps: Sequence[RegisterAccess], writers: Mapping[Value, HistoryOperation], start: Value) -> bool:
-    takers: dict[Value, Value] = {}
+    successors: dict[Value, Value] = {}
     readers: dict[Value, list[HistoryOperation]] = {}
     roots = [start]
-    for operation, put, seen in steps:
-        if put is UNKNOWN:
-            readers.setdefault(seen, []).append(operation)
-        elif seen is UNKNOWN:
-            roots.append(put)
-        elif takers.setdefault(seen, put) != put:
+    for operation, written, observed in steps:
+        if written is UNKNOWN:
+            readers.setdefault(observed, []).append(operation)
+        elif observed is UNKNOWN:
+            roots.append(written)
+        elif successors.setdefault(observed, written) != written:
             return False
     spans: list[_Span] = []
     values_met = 0
     for root in roots:
-        chain = list(_chain(root, takers))
+        chain = list(_chain(root, successors))
         values_met += len(chain)
         span = _span([group for value in chain for group in ([writers.get(value)], readers.get(value, []))])
         if span is None:
             return False
         spans.append(span)
-    # What no root leads to is a circle of cas, each waiting for the other.
+    # Values that are unreachable from any root form a cycle of CAS operations.
     is_complete = values_met == len(writers) + 1
     return is_complete and _initial_chain_is_first(spans) and _spans_are_orderable(spans[1:])
 
 
-def _chain(root: Value, takers: Mapping[Value, Value]) -> Iterable[Value]:
+def _chain(root: Value, successors: Mapping[Value, Value]) -> Iterable[Value]:
     yield root
-    while root in takers:
-        root = takers[root]
+    while root in successors:
+        root = successors[root]
         yield root
 
 
 def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
-    """None if a group has an operation that was over before one of an earlier group began."""
-    first_answer, last_call = NEVER, BEFORE_ALL
+    """Return the span of a chain, or None if the order of its groups contradicts real time."""
+    first_return, last_call = NEVER, BEFORE_ALL
     for group in groups:
         calls_before = last_call
         for operation in group:
@@ -90,27 +94,27 @@ def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
                 continue
             if operation.ret < calls_before:
                 return None
-            first_answer = min(first_answer, operation.ret)
+            first_return = min(first_return, operation.ret)
             last_call = max(last_call, operation.call)
-    return _Span(first_answer, last_call)
+    return _Span(first_return, last_call)
 
 
 def _initial_chain_is_first(spans: Sequence[_Span]) -> bool:
-    """The chain of the value before everything comes before all others."""
+    """Return whether the initial value's chain can precede all other chains."""
     return all(span.first_return > spans[0].last_call for span in spans[1:])
 
 
 def _spans_are_orderable(spans: Iterable[_Span]) -> bool:
-    apart: list[_Span] = []
-    together: list[_Span] = []
+    forward: list[_Span] = []
+    backward: list[_Span] = []
     for span in spans:
-        (apart if span.first_return < span.last_call else together).append(span)
-    apart.sort()
-    if any(one.last_call > other.first_return for one, other in pairwise(apart)):
+        (forward if span.first_return < span.last_call else backward).append(span)
+    forward.sort()
+    if any(earlier.last_call > later.first_return for earlier, later in pairwise(forward)):
         return False
-    begins = [span.first_return for span in apart]
-    for span in together:
+    begins = [span.first_return for span in forward]
+    for span in backward:
         n = bisect_right(begins, span.last_call) - 1
-        if n >= 0 and apart[n].last_call > span.first_return:
+        if n >= 0 and forward[n].last_call > span.first_return:
             return False
     return True

@@ -1,4 +1,4 @@
-"""What values look like that models take."""
+"""Validators for operation arguments and results. Each returns an error message, or None if the value is valid."""
 
 from quorate.netsim.linearizability.operation import Value, format_value
 
@@ -11,8 +11,8 @@ def _abbreviate(value: Value) -> str:
 
 
 def anything(_value: Value) -> None:
-    """No value is wrong."""
-    return None  # noqa: RET501  # a form answers, and this is its answer
+    """Accept every value."""
+    return None  # noqa: RET501
 
 
 def null(value: Value) -> str | None:
@@ -24,10 +24,12 @@ def not_null(value: Value) -> str | None:
 
 
 def old_and_new(value: Value) -> str | None:
-    fits = isinstance(value, tuple) and len(value) == 2
-    return None if fits else f"got {_abbreviate(value)}, expected a list of two: what is compared with, what is put in"
+    is_valid = isinstance(value, tuple) and len(value) == 2
+    return (
+        None if is_valid else f"got {_abbreviate(value)}, expected a list of two: what is compared with, what is put in"
+    )
 
 
 def fence(value: Value) -> str | None:
-    fits = value is None or (isinstance(value, int) and value >= 0)
-    return None if fits else f"got {_abbreviate(value)}, expected a fence (a whole number from 0 on) or null"
+    is_valid = value is None or (isinstance(value, int) and value >= 0)
+    return None if is_valid else f"got {_abbreviate(value)}, expected a fence (a whole number from 0 on) or null"

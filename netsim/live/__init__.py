@@ -1,10 +1,9 @@
-"""Chaos on real processes: the same ideas as in the virtual world, on this machine's processes, sockets and disks.
+"""Chaos testing with real processes, sockets and disks.
 
-Laws
-- A seed draws the schedule of faults, not the run: real time, real threads and the kernel decide the rest. Repeating a
-  seed repeats what is done to the cluster and when, and nothing more.
-- Peers are started as a user starts them and spoken to from outside only: signals, TCP, files, HTTP.
-- Whatever happens, no process, port or limit outlives the run; a folder does where the user named it.
-- Checks look at what clients were told, what handlers really did (an append-only file) and what every peer tells when
-  all is healed. They know nothing of how peers work.
+Invariants:
+- The seed determines only the fault schedule. Real time and thread scheduling make each run different.
+- Peers are started through the public CLI and controlled only through signals, TCP, files and HTTP.
+- No process, port or resource limit outlives the run. The run directory is kept only on request.
+- Checks are black-box. They use the clients' responses, an append-only record of handler runs, and each peer's final
+  state.
 """

@@ -1,10 +1,10 @@
-"""A drill: load and a few careful faults on a running cluster that somebody else keeps, if its file allows it.
+"""Run a drill: light load and cautious faults on an existing cluster whose cluster file allows it.
 
-Laws
-- Nothing is started, nothing is written but tasks of the namespace `drill`, no file and no address is touched.
-- One peer at a time, only while all are ready, and the next only when all are ready again; else the drill ends there.
-- Only peers whose process is on this machine and may be signalled: frozen, and killed only if the file says that
-  whatever runs them starts them again.
+Invariants:
+- A drill starts no peers, changes no files or addresses, and writes only tasks in the `drill` namespace.
+- It targets one peer at a time, and only while all peers are ready. If a peer does not recover, no more faults are
+  injected.
+- It signals only local processes. It kills a peer only if the cluster file declares that a supervisor restarts it.
 """
 
 import asyncio
@@ -36,13 +36,13 @@ FAMILIES = ("freeze", "kill")
 NAMESPACE = "drill"
 CLIENTS = 4
 PRIORITY = -100
-"""Whatever else the cluster has to do goes first."""
+"""The lowest priority, so that the cluster's real work runs first."""
 FAULT_GAP_S = (2.0, 5.0)
 FROZEN_S = (0.5, 6.0)
 RECOVERY_TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.25
 MIN_PEERS = 3
-"""With fewer, one peer that is away stops the cluster."""
+"""A smaller cluster loses its quorum when one peer is down."""
 
 
 class DrillPeer(msgspec.Struct, frozen=True):
@@ -52,8 +52,11 @@ class DrillPeer(msgspec.Struct, frozen=True):
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """families: of `FAMILIES`. The cluster's file has been looked at: it allows drills, and `kill` is only among the
-    families if it says that ended peers are started again."""
+    """Settings of a drill.
+
+    `families` is a subset of `FAMILIES`. The caller must check that the cluster file allows drills and, for `kill`,
+    that peers are restarted automatically.
+    """
 
     cluster: str
     peers: tuple[DrillPeer, ...]
@@ -65,99 +68,111 @@ class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DrillPreconditionError(Exception):
-    """The cluster is not in a state, or not the one, to be drilled. Nothing was done to it."""
+    """The cluster is too small, is unhealthy or is not the expected one. No fault was injected."""
 
 
-def drill(settings: DrillSettings, say: Reporter) -> LiveRunResult:
-    """Raises CannotDrill, settle.CannotTell, KeyboardInterrupt."""
+def drill(settings: DrillSettings, report: Reporter) -> LiveRunResult:
+    """Run a drill and check the guarantees.
+
+    Raises:
+        DrillPreconditionError: The cluster cannot be drilled safely.
+        EvidenceUnavailableError: A peer did not list its tasks afterwards.
+        KeyboardInterrupt: The drill was interrupted.
+    """
     if len(settings.peers) < MIN_PEERS:
         count = len(settings.peers)
         raise DrillPreconditionError(f"the cluster has {count} peers; with fewer than {MIN_PEERS}, any fault stops it")
-    return run_interruptibly(_drill(settings, RunLog(say)))
+    return run_interruptibly(_drill(settings, RunLog(report)))
 
 
-async def _drill(settings: DrillSettings, tally: RunLog) -> LiveRunResult:
+async def _drill(settings: DrillSettings, run_log: RunLog) -> LiveRunResult:
     peers = tuple(peer.id for peer in settings.peers)
-    async with PeerHttpClient({peer.id: peer.url for peer in settings.peers}, settings.credentials) as asking:
-        await _verify_cluster(asking, settings)
-        here = _find_local_peers(settings.peers, tally)
-        tally.start_clock()
+    async with PeerHttpClient({peer.id: peer.url for peer in settings.peers}, settings.credentials) as http:
+        await _verify_cluster(http, settings)
+        local_peers = _find_local_peers(settings.peers, run_log)
+        run_log.start_clock()
         for peer in peers:
-            tally.record_event("start", peer)
-        tally.report(f"drilling {settings.cluster} for {settings.seconds:g} s, seed {settings.seed}")
-        watch = ClusterMonitor(asking, tally.trace, tally.now)
+            run_log.record_event("start", peer)
+        run_log.report(f"drilling {settings.cluster} for {settings.seconds:g} s, seed {settings.seed}")
+        monitor = ClusterMonitor(http, run_log.trace, run_log.now)
         prefix = f"drill-{time.time_ns():x}-"
-        clients = TaskWorkload(asking, settings.seed, CLIENTS, settings.rate, prefix, generate_task)
-        faults = _DrillInjector(asking, watch, tally, here)
-        watching = asyncio.ensure_future(watch.run())
+        clients = TaskWorkload(http, settings.seed, CLIENTS, settings.rate, prefix, generate_task)
+        faults = _DrillInjector(http, monitor, run_log, local_peers)
+        monitor_task = asyncio.ensure_future(monitor.run())
         try:
-            drawn = plan(settings.seed, sorted(here), settings.seconds, settings.families)
-            await run_with_faults(settings.seconds, clients, faults.run(drawn))
-            tally.record_event("heal", "")
-            evidence = await _collect_evidence(asking, watch, tally, clients.requests, prefix)
+            schedule = plan(settings.seed, sorted(local_peers), settings.seconds, settings.families)
+            await run_with_faults(settings.seconds, clients, faults.run(schedule))
+            run_log.record_event("heal", "")
+            evidence = await _collect_evidence(http, monitor, run_log, clients.requests, prefix)
         finally:
-            watching.cancel()
-            await asyncio.gather(watching, return_exceptions=True)
+            monitor_task.cancel()
+            await asyncio.gather(monitor_task, return_exceptions=True)
         return build_result(
             settings.seed,
             peers,
-            _describe_mechanisms(here),
+            _describe_mechanisms(local_peers),
             settings.families,
             evidence,
             run_common_checks(evidence),
-            tally,
+            run_log,
         )
 
 
-async def _verify_cluster(asking: PeerHttpClient, settings: DrillSettings) -> None:
-    for peer in asking.peers:
-        answer = await asking.request(peer, "GET", "/v1/cluster", timeout_s=5.0)
-        if answer.status != 200 or not isinstance(answer.body, dict):
-            raise DrillPreconditionError(f"peer {peer} was asked how it stands and answered {answer.error_text}")
-        said = (answer.body.get("cluster"), answer.body.get("peer"))
-        if said != (settings.cluster, peer):
-            raise DrillPreconditionError(f"at the address of peer {peer} answers peer {said[1]} of cluster {said[0]}")
-        if not answer.body.get("ready"):
+async def _verify_cluster(http: PeerHttpClient, settings: DrillSettings) -> None:
+    for peer in http.peers:
+        response = await http.request(peer, "GET", "/v1/cluster", timeout_s=5.0)
+        if response.status != 200 or not isinstance(response.body, dict):
+            raise DrillPreconditionError(f"peer {peer} was asked how it stands and answered {response.error_text}")
+        identity = (response.body.get("cluster"), response.body.get("peer"))
+        if identity != (settings.cluster, peer):
+            raise DrillPreconditionError(
+                f"at the address of peer {peer} answers peer {identity[1]} of cluster {identity[0]}"
+            )
+        if not response.body.get("ready"):
             raise DrillPreconditionError(f"peer {peer} is not ready; a drill begins with a cluster that is well")
 
 
-def _find_local_peers(peers: Sequence[DrillPeer], tally: RunLog) -> dict[str, Path]:
-    here: dict[str, Path] = {}
+def _find_local_peers(peers: Sequence[DrillPeer], run_log: RunLog) -> dict[str, Path]:
+    local_peers: dict[str, Path] = {}
     for peer in peers:
         try:
             external.find_peer_pid(peer.data)
-        except external.PeerNotLocalError as why:
-            tally.report(f"nothing will be done to {peer.id}: {why}")
+        except external.PeerNotLocalError as reason:
+            run_log.report(f"nothing will be done to {peer.id}: {reason}")
         else:
-            here[peer.id] = peer.data
-    return here
+            local_peers[peer.id] = peer.data
+    return local_peers
 
 
-def _describe_mechanisms(here: Mapping[str, Path]) -> str:
-    return f"signals to {', '.join(here)}" if here else "load only: no peer of this cluster runs on this machine"
+def _describe_mechanisms(local_peers: Mapping[str, Path]) -> str:
+    return (
+        f"signals to {', '.join(local_peers)}"
+        if local_peers
+        else "load only: no peer of this cluster runs on this machine"
+    )
 
 
 def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str]) -> tuple[Fault, ...]:
-    """The faults of a drill in order of time; none without a peer to do something to."""
-    chance = random.Random(f"drill {seed}")
-    drawn: list[Fault] = []
+    """Generate the drill's faults in time order. The schedule is empty if `peers` is."""
+    rng = random.Random(f"drill {seed}")
+    schedule: list[Fault] = []
     at = 0.0
     while peers and families:
-        at += chance.uniform(*FAULT_GAP_S)
-        for_s = round(chance.uniform(*FROZEN_S), 3)
+        at += rng.uniform(*FAULT_GAP_S)
+        for_s = round(rng.uniform(*FROZEN_S), 3)
         if at + for_s > seconds:
             break
-        do = chance.choice(list(families))
-        drawn.append(Fault(at=round(at, 3), do=do, on=(chance.choice([*peers, "leader"]),), for_s=for_s))
+        kind = rng.choice(list(families))
+        schedule.append(Fault(at=round(at, 3), do=kind, on=(rng.choice([*peers, "leader"]),), for_s=for_s))
         at += for_s
-    return tuple(drawn)
+    return tuple(schedule)
 
 
-def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
-    """A task that every peer can run and that does nothing to anybody."""
+def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
+    """Generate a task that has no side effects and can run on every peer."""
     return {
         "handler": "builtin.sleep",
-        "args": {"seconds": round(chance.uniform(0.0, 0.5), 3)},
+        "args": {"seconds": round(rng.uniform(0.0, 0.5), 3)},
         "namespace": NAMESPACE,
         "priority": PRIORITY,
         "labels": {"of": key},
@@ -165,11 +180,13 @@ def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
 
 
 class _DrillInjector:
-    def __init__(self, asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog, here: Mapping[str, Path]) -> None:
-        self._http = asking
-        self._monitor = watch
-        self._run_log = tally
-        self._local_peers = here
+    def __init__(
+        self, http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog, local_peers: Mapping[str, Path]
+    ) -> None:
+        self._http = http
+        self._monitor = monitor
+        self._run_log = run_log
+        self._local_peers = local_peers
 
     async def run(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
@@ -178,13 +195,13 @@ class _DrillInjector:
             if peer not in self._local_peers:
                 self._run_log.record_skip(fault.do, "the leader is not on this machine")
                 continue
-            if away := await self._not_ready():
-                self._run_log.record_skip(fault.do, f"{', '.join(away)} not ready")
+            if unready := await self._not_ready():
+                self._run_log.record_skip(fault.do, f"{', '.join(unready)} not ready")
                 continue
             try:
                 await (self._freeze if fault.do == "freeze" else self._kill)(fault, str(peer))
-            except external.PeerNotLocalError as why:
-                self._run_log.record_skip(fault.do, str(why))
+            except external.PeerNotLocalError as reason:
+                self._run_log.record_skip(fault.do, str(reason))
                 continue
             if not await self._wait_until_ready():
                 return
@@ -193,48 +210,48 @@ class _DrillInjector:
         for_s = fault.for_s or 0.0
         frozen = external.FrozenPeer(self._local_peers[peer], for_s)
         with frozen:
-            struck = self._run_log.record_fault(fault, f"{peer} frozen for {for_s:.1f} s", [peer])
+            fault_fields = self._run_log.record_fault(fault, f"{peer} frozen for {for_s:.1f} s", [peer])
             self._run_log.record_event("freeze", peer)
             await asyncio.sleep(for_s)
         self._run_log.record_event("thaw", peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     async def _kill(self, fault: Fault, peer: str) -> None:
         pid = external.kill(self._local_peers[peer])
         self._run_log.record_event("kill", peer)
-        struck = self._run_log.record_fault(fault, f"kill -9 of {peer} (process {pid})", [peer])
+        fault_fields = self._run_log.record_fault(fault, f"kill -9 of {peer} (process {pid})", [peer])
         await asyncio.sleep(1.0)
         if await self._wait_until_ready():
             self._run_log.record_event("start", peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     async def _wait_until_ready(self) -> bool:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + RECOVERY_TIMEOUT_S
-        away = await self._not_ready()
-        while away and loop.time() < deadline:
+        unready = await self._not_ready()
+        while unready and loop.time() < deadline:
             await asyncio.sleep(POLL_INTERVAL_S)
-            away = await self._not_ready()
-        for peer in away:
-            words = f"not ready {RECOVERY_TIMEOUT_S:g} s after its fault was over; no more faults"
-            self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
-        return not away
+            unready = await self._not_ready()
+        for peer in unready:
+            message = f"not ready {RECOVERY_TIMEOUT_S:g} s after its fault was over; no more faults"
+            self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
+        return not unready
 
     async def _not_ready(self) -> list[str]:
         peers = self._http.peers
-        answers = await asyncio.gather(*(self._http.request(peer, "GET", "/readyz", timeout_s=2.0) for peer in peers))
-        return [peer for peer, answer in zip(peers, answers, strict=True) if answer.status != 200]
+        responses = await asyncio.gather(*(self._http.request(peer, "GET", "/readyz", timeout_s=2.0) for peer in peers))
+        return [peer for peer, response in zip(peers, responses, strict=True) if response.status != 200]
 
 
 async def _collect_evidence(
-    asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog, asked: list[Any], prefix: str
+    http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog, requests: list[Any], prefix: str
 ) -> Evidence:
-    ours = {"namespace": NAMESPACE}
-    await asyncio.sleep(DEADLINE_S)  # what was asked last may come about until its deadline
-    await convergence.wait_until_idle(asking, prefix, ours)
-    await watch.poll_all()
-    tasks = {peer: await convergence.fetch_tasks(asking, peer, prefix, ours) for peer in asking.peers}
-    tally.record_event("settled", "")
+    task_filter = {"namespace": NAMESPACE}
+    await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
+    await convergence.wait_until_idle(http, prefix, task_filter)
+    await monitor.poll_all()
+    tasks = {peer: await convergence.fetch_tasks(http, peer, prefix, task_filter) for peer in http.peers}
+    run_log.record_event("settled", "")
     return Evidence(
-        asked=asked, tasks=tasks, views=watch.samples, incidents=tally.incidents, struck=tally.injected_counts
+        asked=requests, tasks=tasks, views=monitor.samples, incidents=run_log.incidents, struck=run_log.injected_counts
     )

@@ -1,7 +1,4 @@
-"""A run on real processes as events, as those of the virtual world are: for the same transcript and the same report.
-
-Law: what clients and handlers did is put in its place in time beside what was done to the peers.
-"""
+"""Convert a live run to the simulator's event format, so that both share transcripts and reports."""
 
 from collections.abc import Iterator
 
@@ -10,27 +7,29 @@ from quorate.netsim.live.run_log import RunLog
 from quorate.netsim.scenario.trace import TraceEvent
 
 
-def build_events(evidence: Evidence, tally: RunLog) -> list[TraceEvent]:
-    """All events, in order of time."""
-    events = [*tally.trace.events, *_client_events(evidence, tally), *_handler_events(evidence, tally)]
+def build_events(evidence: Evidence, run_log: RunLog) -> list[TraceEvent]:
+    """Merge fault, client and handler events in time order."""
+    events = [*run_log.trace.events, *_client_events(evidence, run_log), *_handler_events(evidence, run_log)]
     return sorted(events, key=lambda event: event.at)
 
 
-def _client_events(evidence: Evidence, tally: RunLog) -> Iterator[TraceEvent]:
+def _client_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
     for number, request in enumerate(evidence.asked):
-        who: dict[str, str | int | float] = {"n": number, "client": request.process}
-        invoked, ended = tally.to_run_time(request.invoked_ns), tally.to_run_time(request.ended_ns)
+        client_fields: dict[str, str | int | float] = {"n": number, "client": request.process}
+        invoked, ended = run_log.to_run_time(request.invoked_ns), run_log.to_run_time(request.ended_ns)
         yield TraceEvent(
-            invoked, "invoke", request.via, {**who, "via": request.via, "do": request.do, "key": request.key}
+            invoked, "invoke", request.via, {**client_fields, "via": request.via, "do": request.do, "key": request.key}
         )
-        yield TraceEvent(ended, "told", request.via, {**who, "outcome": request.outcome, "detail": request.words})
+        yield TraceEvent(
+            ended, "told", request.via, {**client_fields, "outcome": request.outcome, "detail": request.words}
+        )
 
 
-def _handler_events(evidence: Evidence, tally: RunLog) -> Iterator[TraceEvent]:
+def _handler_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
     for effect in evidence.effects or ():
-        facts: dict[str, str | int | float] = {"task": effect.task, "fence": effect.fence, "run": effect.run}
-        yield TraceEvent(tally.to_run_time(effect.at_ns), "attempt", effect.peer, facts)
+        fields: dict[str, str | int | float] = {"task": effect.task, "fence": effect.fence, "run": effect.run}
+        yield TraceEvent(run_log.to_run_time(effect.at_ns), "attempt", effect.peer, fields)
         if effect.over_ns:
             yield TraceEvent(
-                tally.to_run_time(effect.over_ns), "attempt_over", effect.peer, {**facts, "how": effect.how}
+                run_log.to_run_time(effect.over_ns), "attempt_over", effect.peer, {**fields, "how": effect.how}
             )

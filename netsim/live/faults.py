@@ -1,12 +1,11 @@
-"""What strikes a cluster of this run's own: one method per kind of fault in `plan.FAMILIES`.
+"""Inject faults into a managed cluster. Each kind in `plan.FAMILIES` has an injector method.
 
-Laws
-- A fault ends what it began, or leaves it to `heal`, which ends everything there is.
-- At most one disk is lost at any moment, and only while all other peers are ready: promise 1 speaks of a majority of
-  the disks.
-- What cannot be half done (a kill, a folder that goes) is done without a pause, so that the end of the run comes before
-  or after it.
-- What a peer does by itself (it ends, it starts from damaged files) is an incident, never taken for the fault.
+Invariants:
+- Each fault reverts itself. If the run ends first, `heal` reverts it.
+- At most one disk is lost at a time, and only while all peers are ready, because durability (guarantee 1) requires a
+  majority of the disks.
+- Steps that must be atomic, such as a kill or a wipe, contain no `await`, so cancellation cannot split them.
+- An unexpected exit, or a start from corrupt files, is recorded as an incident and never attributed to the fault.
 """
 
 import asyncio
@@ -28,7 +27,7 @@ from quorate.netsim.scenario.scenario import Fault
 
 EXIT_REFUSED = 1
 EXIT_FATAL = 70
-"""EX_SOFTWARE: how a peer ends that can no longer trust its disk."""
+"""EX_SOFTWARE, the exit code of a peer after a fatal disk error."""
 READY_TIMEOUT_S = 15.0
 RECOVERY_TIMEOUT_S = 60.0
 STARTUP_FAILURE_TIMEOUT_S = 30.0
@@ -40,15 +39,17 @@ LINK_KINDS = frozenset(kind for family in NETWORK_FAMILIES for kind in FAMILIES[
 
 
 class LiveFaultInjector:
-    def __init__(self, cluster: ManagedCluster, asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog) -> None:
+    """Executes a fault schedule and restarts peers that exit unexpectedly."""
+
+    def __init__(self, cluster: ManagedCluster, http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog) -> None:
         self._cluster = cluster
-        self._http = asking
-        self._monitor = watch
-        self._run_log = tally
+        self._http = http
+        self._monitor = monitor
+        self._run_log = run_log
         self._active_rules: list[AppliedRule] = []
         self._limited: set[str] = set()
         self._down: set[str] = set()
-        """Peers that are meant not to run."""
+        """Peers that are expected to be down."""
         self._injectors: dict[str, Callable[[Fault], Awaitable[None]]] = {
             "kill": self._kill,
             "freeze": self._freeze,
@@ -64,22 +65,22 @@ class LiveFaultInjector:
         }
 
     async def run(self, plan: Sequence[Fault]) -> None:
-        """Until cancelled."""
-        of_links = [fault for fault in plan if fault.do in LINK_KINDS]
-        of_peers = [fault for fault in plan if fault.do not in LINK_KINDS]
+        """Execute the schedule, and supervise the peers until cancelled."""
+        network_faults = [fault for fault in plan if fault.do in LINK_KINDS]
+        peer_faults = [fault for fault in plan if fault.do not in LINK_KINDS]
         async with asyncio.TaskGroup() as group:
-            for lane in (of_links, of_peers):
-                group.create_task(self._run_sequence(lane))
+            for sequence in (network_faults, peer_faults):
+                group.create_task(self._run_sequence(sequence))
             group.create_task(self._supervise())
 
     async def heal(self) -> None:
-        """Every link open, every peer running, every limit lifted."""
+        """Restore every link, restart or thaw every peer and remove every resource limit."""
         await self._cluster.network.links.remove_rules(self._active_rules)
         self._active_rules.clear()
         for peer in self._cluster.peers:
             if peer in self._cluster.processes.frozen:
                 self._cluster.processes.thaw(peer)
-            if peer in self._limited:  # it may be ending at this very moment: in any case it begins anew
+            if peer in self._limited:  # The peer may be exiting right now, so always restart it.
                 self._cluster.processes.kill(peer)
             self._report_unexpected_exit(peer)
             if self._cluster.processes.exit_code(peer) is not None:
@@ -87,18 +88,18 @@ class LiveFaultInjector:
         self._limited.clear()
         self._down.clear()
 
-    # --- lanes -------------------------------------------------------------------------------------------------------
+    # --- scheduling and supervision
 
     async def _run_sequence(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
             await asyncio.sleep(max(0.0, fault.at - self._run_log.now()))
             try:
                 await self._injectors[fault.do](fault)
-            except FaultSkipped as why:
-                self._run_log.record_skip(fault.do, str(why))
+            except FaultSkipped as reason:
+                self._run_log.record_skip(fault.do, str(reason))
 
     async def _supervise(self) -> None:
-        """A peer that ended by itself is told and started again, as any supervisor would, and not for ever."""
+        """Report peers that exit unexpectedly and restart each up to `MAX_RESTARTS` times."""
         restarts: Counter[str] = Counter()
         while True:
             for peer in self._cluster.peers:
@@ -114,8 +115,8 @@ class LiveFaultInjector:
         code = self._cluster.processes.exit_code(peer)
         if code is None or peer in self._down:
             return False
-        words = f"it ended with exit code {code}: {self._cluster.log_tail(peer)}"
-        self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
+        message = f"it ended with exit code {code}: {self._cluster.log_tail(peer)}"
+        self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
         return True
 
     def _start(self, peer: str) -> None:
@@ -126,21 +127,21 @@ class LiveFaultInjector:
     # --- processes ---------------------------------------------------------------------------------------------------
 
     async def _kill(self, fault: Fault) -> None:
-        struck = self._resolve(fault.on, ())
-        self._down.update(struck)
-        words = f"kill -9 of {self._format_peers(struck)}"
-        self._cluster.processes.kill(*struck)
-        facts = self._run_log.record_fault(fault, words, struck)
-        for peer in struck:
+        targets = self._resolve(fault.on, ())
+        self._down.update(targets)
+        message = f"kill -9 of {self._format_peers(targets)}"
+        self._cluster.processes.kill(*targets)
+        fault_fields = self._run_log.record_fault(fault, message, targets)
+        for peer in targets:
             self._run_log.record_event("kill", peer)
         await asyncio.sleep(fault.for_s or 0.0)
-        for peer in struck:
+        for peer in targets:
             self._start(peer)
-        self._run_log.record_fault_end(facts)
+        self._run_log.record_fault_end(fault_fields)
 
     async def _freeze(self, fault: Fault) -> None:
         (peer, *_) = self._resolve(fault.on, ())
-        struck = self._run_log.record_fault(
+        fault_fields = self._run_log.record_fault(
             fault, f"{self._format_peers([peer])} frozen for {fault.for_s:.1f} s", [peer]
         )
         self._cluster.processes.freeze(peer)
@@ -148,114 +149,117 @@ class LiveFaultInjector:
         await asyncio.sleep(fault.for_s or 0.0)
         self._cluster.processes.thaw(peer)
         self._run_log.record_event("thaw", peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     # --- links -------------------------------------------------------------------------------------------------------
 
     async def _partition(self, fault: Fault) -> None:
         refused = fault.amount == "reset" and self._cluster.network.can_reset
-        rule, how = (ResetConnections(), "connections refused") if refused else (HoldTraffic(), "in silence")
-        ones, others = self._sides(fault)
-        words = f"{self._format_partition(ones, others)} cut for {fault.for_s:.1f} s, {how}"
-        struck = self._run_log.record_fault(fault, words, ones, others)
+        rule, mode = (ResetConnections(), "connections refused") if refused else (HoldTraffic(), "in silence")
+        side, other_side = self._sides(fault)
+        message = f"{self._format_partition(side, other_side)} cut for {fault.for_s:.1f} s, {mode}"
+        fault_fields = self._run_log.record_fault(fault, message, side, other_side)
         await self._hold_rules(
-            fault, struck, await self._cluster.network.links.add_rule(both_directions(ones, others), rule)
+            fault, fault_fields, await self._cluster.network.links.add_rule(both_directions(side, other_side), rule)
         )
 
     async def _one_way(self, fault: Fault) -> None:
         sources, targets = self._sides(fault)
         pairs: list[Pair] = [(source, target) for source in sources for target in targets]
-        words = f"nothing arrives from {self._format_peers(sources)} at {self._format_peers(targets)} for {fault.for_s:.1f} s"
-        struck = self._run_log.record_fault(fault, words, sources, targets)
-        await self._hold_rules(fault, struck, await self._cluster.network.links.hold_one_way(pairs))
+        message = f"nothing arrives from {self._format_peers(sources)} at {self._format_peers(targets)} for {fault.for_s:.1f} s"
+        fault_fields = self._run_log.record_fault(fault, message, sources, targets)
+        await self._hold_rules(fault, fault_fields, await self._cluster.network.links.hold_one_way(pairs))
 
     async def _slow_link(self, fault: Fault) -> None:
-        ones, others = self._sides(fault)
+        side, other_side = self._sides(fault)
         delay_s = float(fault.amount or 0.0)
-        words = f"{self._format_peers(ones)} <-> {self._format_peers(others)} {delay_s * 1000:.0f} ms late for {fault.for_s:.1f} s"
-        laid = await self._cluster.network.links.add_rule(both_directions(ones, others), AddLatency(delay_s))
-        await self._hold_rules(fault, self._run_log.record_fault(fault, words, ones, others), laid)
+        message = f"{self._format_peers(side)} <-> {self._format_peers(other_side)} {delay_s * 1000:.0f} ms late for {fault.for_s:.1f} s"
+        applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), AddLatency(delay_s))
+        await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
 
     async def _limit_bandwidth(self, fault: Fault) -> None:
-        ones, others = self._sides(fault)
+        side, other_side = self._sides(fault)
         rate = float(fault.amount or 0.0)
-        words = f"{self._format_peers(ones)} <-> {self._format_peers(others)} {rate / 1000:.0f} kB/s for {fault.for_s:.1f} s"
-        laid = await self._cluster.network.links.add_rule(both_directions(ones, others), LimitBandwidth(rate))
-        await self._hold_rules(fault, self._run_log.record_fault(fault, words, ones, others), laid)
+        message = f"{self._format_peers(side)} <-> {self._format_peers(other_side)} {rate / 1000:.0f} kB/s for {fault.for_s:.1f} s"
+        applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), LimitBandwidth(rate))
+        await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
 
     async def _drop(self, fault: Fault) -> None:
-        ones, others = self._sides(fault)
-        self._cluster.network.links.drop(both_directions(ones, others))
+        side, other_side = self._sides(fault)
+        self._cluster.network.links.drop(both_directions(side, other_side))
         self._run_log.record_fault_end(
             self._run_log.record_fault(
-                fault, f"all connections of {self._format_peers(ones)} broken once", ones, others
+                fault, f"all connections of {self._format_peers(side)} broken once", side, other_side
             )
         )
 
-    async def _hold_rules(self, fault: Fault, struck: FaultFields, laid: list[AppliedRule]) -> None:
-        self._active_rules += laid
+    async def _hold_rules(self, fault: Fault, fault_fields: FaultFields, applied: list[AppliedRule]) -> None:
+        self._active_rules += applied
         await asyncio.sleep(fault.for_s or 0.0)
-        await self._cluster.network.links.remove_rules(laid)
-        self._active_rules = self._active_rules[len(laid) :]  # one at a time in this lane
-        self._run_log.record_fault_end(struck)
+        await self._cluster.network.links.remove_rules(applied)
+        self._active_rules = self._active_rules[len(applied) :]  # Network faults never overlap.
+        self._run_log.record_fault_end(fault_fields)
 
     # --- disks -------------------------------------------------------------------------------------------------------
 
     async def _disk_full(self, fault: Fault) -> None:
         (peer, *_) = await self._targets_when_healthy(fault)
         written = wal_files.written_bytes(self._cluster.data(peer))
-        room = (written + int(fault.amount or 0) % MAX_HEADROOM_BYTES) // SECTOR * SECTOR  # disks fill up by sectors
-        struck = self._run_log.record_fault(
-            fault, f"no file of {self._format_peers([peer])} may grow beyond {room:,} bytes", [peer]
+        # Disks fill up in whole sectors.
+        limit_bytes = (written + int(fault.amount or 0) % MAX_HEADROOM_BYTES) // SECTOR * SECTOR
+        fault_fields = self._run_log.record_fault(
+            fault, f"no file of {self._format_peers([peer])} may grow beyond {limit_bytes:,} bytes", [peer]
         )
         self._down.add(peer)
         self._limited.add(peer)
-        self._cluster.processes.limit_file_size(peer, room)
+        self._cluster.processes.limit_file_size(peer, limit_bytes)
         code = await self._wait_for_exit(peer, fault.for_s or 0.0)
         if code is None:
             self._cluster.processes.limit_file_size(peer, None)
             self._down.discard(peer)
         else:
             if code != EXIT_FATAL:
-                words = f"on a full disk it ended with {code}, not {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
-                self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
+                message = f"on a full disk it ended with {code}, not {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
+                self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
             self._run_log.record_event("kill", peer, why="disk full")
             self._start(peer)
         self._limited.discard(peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     async def _wipe(self, fault: Fault) -> None:
         (peer, *_) = await self._targets_when_healthy(fault)
         self._stop(peer)
         shutil.rmtree(self._cluster.data(peer))
         self._run_log.record_event("wipe", peer)
-        struck = self._run_log.record_fault(fault, f"the folder of {self._format_peers([peer])} is gone", [peer])
+        fault_fields = self._run_log.record_fault(fault, f"the folder of {self._format_peers([peer])} is gone", [peer])
         await asyncio.sleep(fault.for_s or 0.0)
         self._start(peer)
         await self._wait_for_recovery(peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     async def _corrupt(self, fault: Fault) -> None:
         (peer, *_) = await self._targets_when_healthy(fault)
         self._stop(peer)
         try:
             flipped = wal_files.flip(self._cluster.data(peer), int(fault.amount or 0))
-        except wal_files.EmptyWalError as why:
+        except wal_files.EmptyWalError as reason:
             self._start(peer)
-            raise FaultSkipped(str(why)) from why
+            raise FaultSkipped(str(reason)) from reason
         where = f"{flipped.path.name} at offset {flipped.offset}"
-        struck = self._run_log.record_fault(fault, f"one byte of {self._format_peers([peer])} changed: {where}", [peer])
+        fault_fields = self._run_log.record_fault(
+            fault, f"one byte of {self._format_peers([peer])} changed: {where}", [peer]
+        )
         try:
             self._cluster.start(peer)
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
             if code != EXIT_REFUSED or "damaged" not in self._cluster.log_tail(peer):
-                words = f"with {where} changed it ended with {code}: {self._cluster.log_tail(peer)}"
-                self._run_log.record_incident(Incident(self._run_log.now(), peer, "damage_is_refused", words))
+                message = f"with {where} changed it ended with {code}: {self._cluster.log_tail(peer)}"
+                self._run_log.record_incident(Incident(self._run_log.now(), peer, "damage_is_refused", message))
         finally:
             self._cluster.processes.kill(peer)
             wal_files.restore(flipped)
         self._start(peer)
-        self._run_log.record_fault_end(struck)
+        self._run_log.record_fault_end(fault_fields)
 
     def _stop(self, peer: str) -> None:
         self._down.add(peer)
@@ -263,11 +267,11 @@ class LiveFaultInjector:
         self._run_log.record_event("kill", peer)
 
     async def _targets_when_healthy(self, fault: Fault) -> list[str]:
-        """The peers it strikes, when all are ready. Raises Skipped where that takes too long."""
+        """Wait until all peers are ready and return the fault's targets. Raises `FaultSkipped` on timeout."""
         try:
             waiting = await self._cluster.wait_until_ready(self._http, self._cluster.peers, READY_TIMEOUT_S)
-        except PeerExitedError as ended:
-            raise FaultSkipped("a peer had just ended") from ended
+        except PeerExitedError as error:
+            raise FaultSkipped("a peer had just ended") from error
         if waiting:
             raise FaultSkipped(f"{', '.join(waiting)} not ready within {READY_TIMEOUT_S:g} s")
         return self._resolve(fault.on, ())
@@ -276,47 +280,47 @@ class LiveFaultInjector:
         try:
             waiting = await self._cluster.wait_until_ready(self._http, (peer,), RECOVERY_TIMEOUT_S)
         except PeerExitedError:
-            return  # the guard tells it
+            return  # `_supervise` reports the exit.
         if waiting:
-            words = f"not ready {RECOVERY_TIMEOUT_S:g} s after it was started"
-            self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
+            message = f"not ready {RECOVERY_TIMEOUT_S:g} s after it was started"
+            self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
 
-    async def _wait_for_exit(self, peer: str, within_s: float) -> int | None:
-        """The exit code; None: it still runs."""
-        deadline = asyncio.get_running_loop().time() + within_s
+    async def _wait_for_exit(self, peer: str, timeout_s: float) -> int | None:
+        """Wait for the peer to exit and return its exit code, or None on timeout."""
+        deadline = asyncio.get_running_loop().time() + timeout_s
         while asyncio.get_running_loop().time() < deadline:
             if (code := self._cluster.processes.exit_code(peer)) is not None:
                 return code
             await asyncio.sleep(POLL_INTERVAL_S)
         return self._cluster.processes.exit_code(peer)
 
-    # --- whom --------------------------------------------------------------------------------------------------------
+    # --- target selection
 
     def _sides(self, fault: Fault) -> tuple[list[str], list[str]]:
         if fault.on == ("others",):
-            others = self._resolve(fault.to, ())
-            return self._resolve(("others",), others), others
-        ones = self._resolve(fault.on, ())
-        return ones, self._resolve(fault.to, ones)
+            other_side = self._resolve(fault.to, ())
+            return self._resolve(("others",), other_side), other_side
+        side = self._resolve(fault.on, ())
+        return side, self._resolve(fault.to, side)
 
-    def _resolve(self, names: Sequence[str], not_these: Sequence[str]) -> list[str]:
+    def _resolve(self, names: Sequence[str], excluded: Sequence[str]) -> list[str]:
         peers = self._cluster.peers
         found: list[str] = []
         for name in names:
             if name == "all":
                 found += peers
             elif name == "others":
-                found += [peer for peer in peers if peer not in not_these]
+                found += [peer for peer in peers if peer not in excluded]
             elif name == "leader":
                 found.append(self._monitor.leader() or peers[0])
             else:
                 found.append(name)
         return sorted(set(found))
 
-    def _format_partition(self, ones: Sequence[str], others: Sequence[str]) -> str:
-        """Who still reaches whom. A peer on both sides is cut off from both."""
-        both = [peer for peer in ones if peer in others]
-        sides = [[peer for peer in side if peer not in both] for side in (ones, others)]
+    def _format_partition(self, side: Sequence[str], other_side: Sequence[str]) -> str:
+        """Describe the sides of a partition. A peer that is listed on both sides is isolated from both."""
+        both = [peer for peer in side if peer in other_side]
+        sides = [[peer for peer in side if peer not in both] for side in (side, other_side)]
         return " | ".join(self._format_peers(part) for part in (*sides, *([peer] for peer in both)) if part)
 
     def _format_peers(self, peers: Sequence[str]) -> str:

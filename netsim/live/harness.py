@@ -1,7 +1,7 @@
-"""A cluster of one's own, up and watched: what runs that start peers share, whatever clients ask of it.
+"""Start, monitor, heal and inspect a managed cluster, independently of the workload.
 
-Law: every process is gone when it is over, whatever ended it; what is not as it should be when all has healed is
-evidence, not an error.
+Invariants: all processes are gone however the run ends. Problems that remain after healing are recorded as evidence and
+not raised.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
 
 STARTUP_TIMEOUT_S = 90.0
-"""Several interpreters starting at once on a busy machine."""
+"""Long enough for several interpreters to start at once on a busy host."""
 
 NETWORKS: dict[str, type[LoopbackNetwork] | type[NamespaceNetwork]] = {
     "proxies": LoopbackNetwork,
@@ -37,8 +37,13 @@ NETWORKS: dict[str, type[LoopbackNetwork] | type[NamespaceNetwork]] = {
 
 
 class LiveRunSettings(msgspec.Struct, frozen=True):
-    """means: of `MEANS`. rate: requests a second. keep: where the run's folder stays (must not exist yet); None: it
-    goes with the run."""
+    """Settings of a live run.
+
+    Attributes:
+        network: A key of `NETWORKS`.
+        rate: Requests per second.
+        keep: A new directory in which to keep the run's files. If None, a temporary directory is used.
+    """
 
     peers: int
     network: str
@@ -50,30 +55,30 @@ class LiveRunSettings(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def prepare_cluster(
-    settings: LiveRunSettings, application: str, more: Mapping[str, object]
+    settings: LiveRunSettings, application: str, extra_config: Mapping[str, object]
 ) -> Iterator[ManagedCluster]:
-    """A cluster that nobody has started yet. application: the module it serves. more: sections of its file.
+    """Yield a cluster that is not started yet, and clean it up afterwards.
 
-    Raises namespaces.NoNamespaces, OSError.
+    `application` is the handler module, and `extra_config` is merged into each cluster file.
     """
     peers = peer_names(settings.peers)
     with (
-        _create_network(settings.network, peers) as net,
-        _run_directory(settings.keep) as folder,
-        PeerProcesses(folder) as processes,
+        _create_network(settings.network, peers) as network,
+        _run_directory(settings.keep) as directory,
+        PeerProcesses(directory) as processes,
     ):
-        yield ManagedCluster(folder, peers, application, processes, net, more)
+        yield ManagedCluster(directory, peers, application, processes, network, extra_config)
 
 
 @contextlib.contextmanager
-def _create_network(means: str, peers: tuple[str, ...]) -> Iterator[ChaosNetwork]:
-    """What it makes of the machine is gone afterwards, even if the loop was torn down half way."""
-    net = NETWORKS[means](peers)
+def _create_network(kind: str, peers: tuple[str, ...]) -> Iterator[ChaosNetwork]:
+    """Yield a network, and remove its namespaces even if the event loop was interrupted."""
+    network = NETWORKS[kind](peers)
     try:
-        yield net
+        yield network
     finally:
-        if isinstance(net, NamespaceNetwork):
-            net.remove()
+        if isinstance(network, NamespaceNetwork):
+            network.remove()
 
 
 @contextlib.contextmanager
@@ -83,44 +88,44 @@ def _run_directory(keep: Path | None) -> Iterator[Path]:
         keep.mkdir(parents=True)
         yield keep
         return
-    folder = Path(tempfile.mkdtemp(prefix="quorate-live-"))
+    directory = Path(tempfile.mkdtemp(prefix="quorate-live-"))
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 class LiveHarness:
-    """`raised` makes one."""
+    """Controls a running cluster. Created by `start_cluster`."""
 
-    def __init__(self, cluster: ManagedCluster, asking: PeerHttpClient, watch: ClusterMonitor, tally: RunLog) -> None:
-        self.http = asking
+    def __init__(self, cluster: ManagedCluster, http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog) -> None:
+        self.http = http
         self._cluster = cluster
-        self._monitor = watch
-        self._run_log = tally
+        self._monitor = monitor
+        self._run_log = run_log
 
-    async def run_and_heal(self, seconds: float, clients: LiveWorkload, drawn: Sequence[Fault]) -> None:
-        """Load beside these faults for so long; then everything heals, and what runs has time to end."""
+    async def run_and_heal(self, seconds: float, clients: LiveWorkload, schedule: Sequence[Fault]) -> None:
+        """Run the workload with the scheduled faults, then heal the cluster and wait for it to recover."""
         faults = LiveFaultInjector(self._cluster, self.http, self._monitor, self._run_log)
-        await run_with_faults(seconds, clients, faults.run(drawn))
+        await run_with_faults(seconds, clients, faults.run(schedule))
         self._run_log.report("everything heals")
         await faults.heal()
         self._run_log.record_event("heal", "")
         await asyncio.gather(*(self._wait_for_recovery(peer) for peer in self._cluster.peers))
-        await asyncio.sleep(DEADLINE_S)  # what was asked last may come about until its deadline
+        await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
 
-    async def collect_evidence(self, asked: list[RecordedRequest], key_prefix: str) -> Evidence:
-        """As soon as no task of these keys lives any more, or its time is up."""
+    async def collect_evidence(self, requests: list[RecordedRequest], key_prefix: str) -> Evidence:
+        """Wait for the run's tasks to finish, up to a timeout, and collect the evidence."""
         await convergence.wait_until_idle(self.http, key_prefix, {})
         final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
         for peer in self._cluster.peers:
             if "Traceback" in (log := self._cluster.processes.log(peer)):
                 self._record_incident(peer, f"its log has a fault of ours: {log[log.index('Traceback') :][:1500]}")
-        told = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
+        reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
         self._run_log.record_event("settled", "")
         return Evidence(
-            asked=asked,
-            tasks={peer: tasks for peer, tasks in told.items() if tasks is not None},
+            asked=requests,
+            tasks={peer: tasks for peer, tasks in reported.items() if tasks is not None},
             effects=read_effects(self._cluster.effects),
             views=self._monitor.samples,
             final=final,
@@ -132,42 +137,42 @@ class LiveHarness:
         try:
             if not await self._cluster.wait_until_ready(self.http, (peer,), STARTUP_TIMEOUT_S):
                 return
-            words = f"not ready {STARTUP_TIMEOUT_S:g} s after everything had healed: {self._cluster.log_tail(peer)}"
-        except PeerExitedError as ended:
-            words = f"after everything had healed, {ended}"
-        self._record_incident(peer, words)
+            message = f"not ready {STARTUP_TIMEOUT_S:g} s after everything had healed: {self._cluster.log_tail(peer)}"
+        except PeerExitedError as error:
+            message = f"after everything had healed, {error}"
+        self._record_incident(peer, message)
 
     async def _fetch_tasks(self, peer: str, key_prefix: str) -> dict[str, ObservedTask] | None:
-        """Its tasks; None where it does not tell, which is an incident."""
+        """Fetch the peer's tasks. On failure, record an incident and return None."""
         try:
             return await convergence.fetch_tasks(self.http, peer, key_prefix, {})
-        except convergence.EvidenceUnavailableError as silent:
-            self._record_incident(peer, str(silent))
+        except convergence.EvidenceUnavailableError as error:
+            self._record_incident(peer, str(error))
             return None
 
-    def _record_incident(self, peer: str, words: str) -> None:
-        self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", words))
+    def _record_incident(self, peer: str, message: str) -> None:
+        self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
 
 
 @contextlib.asynccontextmanager
-async def start_cluster(cluster: ManagedCluster, tally: RunLog) -> AsyncIterator[LiveHarness]:
-    """All its peers are up. Raises own.PeerWillNotStart, OSError."""
+async def start_cluster(cluster: ManagedCluster, run_log: RunLog) -> AsyncIterator[LiveHarness]:
+    """Start all peers and yield a harness once they are ready. May raise `PeerExitedError` or `OSError`."""
     try:
         await cluster.open()
-        async with PeerHttpClient(cluster.urls, PeerCredentials()) as asking:
+        async with PeerHttpClient(cluster.urls, PeerCredentials()) as http:
             for peer in cluster.peers:
                 cluster.start(peer)
-            if waiting := await cluster.wait_until_ready(asking, cluster.peers, STARTUP_TIMEOUT_S):
+            if waiting := await cluster.wait_until_ready(http, cluster.peers, STARTUP_TIMEOUT_S):
                 raise OSError(f"peers {', '.join(waiting)} were not ready within {STARTUP_TIMEOUT_S:g} s")
-            tally.start_clock()
+            run_log.start_clock()
             for peer in cluster.peers:
-                tally.record_event("start", peer)
-            watch = ClusterMonitor(asking, tally.trace, tally.now)
-            watching = asyncio.ensure_future(watch.run())
+                run_log.record_event("start", peer)
+            monitor = ClusterMonitor(http, run_log.trace, run_log.now)
+            monitor_task = asyncio.ensure_future(monitor.run())
             try:
-                yield LiveHarness(cluster, asking, watch, tally)
+                yield LiveHarness(cluster, http, monitor, run_log)
             finally:
-                watching.cancel()
-                await asyncio.gather(watching, return_exceptions=True)
+                monitor_task.cancel()
+                await asyncio.gather(monitor_task, return_exceptions=True)
     finally:
         await cluster.close()

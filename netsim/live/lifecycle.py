@@ -1,6 +1,6 @@
-"""What runs of either kind share: load beside faults, the verdict, and an end in order.
+"""Code shared by chaos runs and drills: running load with faults, shutdown and the final result.
 
-Law: bounded in time; Ctrl-C and SIGTERM end what was begun before the program goes.
+Invariant: a run has a time limit, and it cleans up before exiting on Ctrl-C or SIGTERM.
 """
 
 import asyncio
@@ -20,15 +20,15 @@ from quorate.netsim.scenario.trace import TraceEvent
 
 
 class LiveWorkload(Protocol):
-    """Clients at work."""
+    """A set of clients that record their requests."""
 
     requests: list[RecordedRequest]
 
     async def run(self) -> None:
-        """Until stopped. Cancelled, what is under way is kept as unknown."""
+        """Run until stopped. On cancellation, in-flight requests are recorded with an unknown outcome."""
 
     def stop(self) -> None:
-        """What is under way is brought to its end, nothing new is begun."""
+        """Let in-flight requests finish and start no new ones."""
 
 
 class FaultRow(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ class FaultRow(msgspec.Struct, frozen=True):
 
 
 class SummaryRow(msgspec.Struct, frozen=True):
-    """cents: None where no money is spoken of."""
+    """One row of the orders summary. `cents` is None if the row has no amount."""
 
     what: str
     count: int
@@ -46,7 +46,7 @@ class SummaryRow(msgspec.Struct, frozen=True):
 
 
 class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
-    """`attempts`: None where handlers leave no trace. `lines`: what was told while it ran."""
+    """The result of a live run. `attempts` is None if handlers record nothing, and `lines` is the progress output."""
 
     seed: int
     seconds: float
@@ -54,11 +54,11 @@ class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
     means: str
     faults: list[FaultRow]
     requests: dict[str, int]
-    """By what was asked and what came of it."""
+    """Request counts by operation and outcome."""
     tasks: int
     attempts: int | None
     account: list[SummaryRow] = []
-    """For people: what it came to; none where only promises are at stake."""
+    """The summary table of the orders workload. Empty for other workloads."""
     verdicts: list[guarantees.LiveCheckResult]
     events: list[TraceEvent]
     lines: list[str]
@@ -72,13 +72,13 @@ Reporter = Callable[[str], None]
 
 
 def run_interruptibly(work: Coroutine[Any, Any, LiveRunResult]) -> LiveRunResult:
-    """On a loop of its own. Raises KeyboardInterrupt when it was asked to stop, after everything has been ended."""
+    """Run `work` on a new event loop. On Ctrl-C or SIGTERM, clean up and raise `KeyboardInterrupt`."""
     with asyncio.Runner() as runner:
         return runner.run(_cancel_on_sigterm(work))
 
 
 async def _cancel_on_sigterm(work: Coroutine[Any, Any, LiveRunResult]) -> LiveRunResult:
-    """As Ctrl-C does, which the runner sees to."""
+    """Treat SIGTERM as `asyncio.Runner` treats Ctrl-C."""
     task = asyncio.ensure_future(work)
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, task.cancel)
@@ -91,52 +91,52 @@ async def _cancel_on_sigterm(work: Coroutine[Any, Any, LiveRunResult]) -> LiveRu
 
 
 async def run_with_faults(seconds: float, clients: LiveWorkload, faults: Coroutine[Any, Any, None]) -> None:
-    """Load and faults side by side for so long."""
-    striking = asyncio.ensure_future(faults)
-    loading = asyncio.ensure_future(clients.run())
+    """Run the workload and the faults concurrently for `seconds`."""
+    fault_task = asyncio.ensure_future(faults)
+    load_task = asyncio.ensure_future(clients.run())
     try:
-        done, _ = await asyncio.wait([striking, loading], timeout=seconds, return_when=asyncio.FIRST_EXCEPTION)
+        done, _ = await asyncio.wait([fault_task, load_task], timeout=seconds, return_when=asyncio.FIRST_EXCEPTION)
         for task in done:
             task.result()
         clients.stop()
-        await loading
+        await load_task
     finally:
-        for task in (striking, loading):
+        for task in (fault_task, load_task):
             task.cancel()
-        await asyncio.gather(striking, loading, return_exceptions=True)
+        await asyncio.gather(fault_task, load_task, return_exceptions=True)
 
 
 def run_common_checks(evidence: Evidence) -> list[guarantees.LiveCheckResult]:
-    """By all checks that every run has in common."""
+    """Run the guarantee checks and the linearizability check."""
     return [*guarantees.run_checks(evidence), check_history(history_lines(evidence))]
 
 
 def build_result(
     seed: int,
     peers: tuple[str, ...],
-    means: str,
+    mechanisms: str,
     kinds: Sequence[str],
     evidence: Evidence,
     verdicts: list[guarantees.LiveCheckResult],
-    tally: RunLog,
+    run_log: RunLog,
 ) -> LiveRunResult:
     requests = Counter(f"{request.do} {request.outcome}" for request in evidence.asked)
     known = {incident.words for incident in evidence.incidents}
     for verdict in verdicts:
-        for breach in verdict.breaches:
-            if not any(words in breach for words in known):  # those were noted when they happened
-                tally.record_event("violation", "", check=verdict.check, text=breach)
-    rows = [FaultRow(kind, tally.injected_counts[kind], tally.skipped_counts[kind]) for kind in kinds]
+        for violation in verdict.breaches:
+            if not any(message in violation for message in known):  # Incidents are already in the trace.
+                run_log.record_event("violation", "", check=verdict.check, text=violation)
+    rows = [FaultRow(kind, run_log.injected_counts[kind], run_log.skipped_counts[kind]) for kind in kinds]
     return LiveRunResult(
         seed=seed,
-        seconds=tally.now(),
+        seconds=run_log.now(),
         peers=peers,
-        means=means,
+        means=mechanisms,
         faults=rows,
         requests=dict(sorted(requests.items())),
         tasks=max((len(tasks) for tasks in evidence.tasks.values()), default=0),
         attempts=None if evidence.effects is None else len(evidence.effects),
         verdicts=verdicts,
-        events=build_events(evidence, tally),
-        lines=tally.lines,
+        events=build_events(evidence, run_log),
+        lines=run_log.lines,
     )

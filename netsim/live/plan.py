@@ -1,7 +1,7 @@
-"""Which faults come when: drawn from the seed, as data.
+"""Generate the fault schedule of a live run from its seed.
 
-Law: the same seed, peers, seconds and kinds give the same schedule on every machine. At most one fault at a time hits
-processes or disks and one the network, so that both kinds meet; roles are resolved when a fault strikes.
+Invariants: equal arguments give the same schedule on every host. At most one process or disk fault and one network
+fault are active at a time. Targets such as "leader" are resolved at injection time.
 """
 
 import itertools
@@ -18,9 +18,8 @@ FAMILIES: dict[str, tuple[str, ...]] = {
     "drop": ("drop",),
     "disk": ("disk_full", "wipe", "damage"),
 }
-"""What `--faults` names -> the kinds of faults it means, called as in the virtual world where they are the same."""
+"""The fault kinds selected by each `--faults` value. Kinds that the simulator also has use the same name."""
 NETWORK_FAMILIES = ("partition", "slow", "drop")
-"""Families that strike the network."""
 
 FAULT_DESCRIPTIONS: dict[str, str] = {
     "kill": "kill -9 of one peer, a majority, or all at once; started again after a while",
@@ -37,62 +36,66 @@ FAULT_DESCRIPTIONS: dict[str, str] = {
 }
 
 FAULT_GAP_S = (0.3, 2.0)
-"""Between two faults of the same lane."""
+"""Range of the pause between consecutive faults of one sequence."""
 FREQUENT_KINDS = frozenset(("kill", "freeze"))
-"""Twice as often as the others."""
+"""Fault kinds that are scheduled twice as often as the others."""
 PARTITION_GAP_S = (2.0, 8.0)
-"""Between two cuts of one length: sometimes too short for the cluster to hear all that an island did."""
+"""Range of the pause between partitions. It is sometimes too short for reconciliation to finish."""
 THREE_WAY_PROBABILITY = 0.3
-"""Of these cuts, the ones that leave three parts instead of two."""
+"""Probability that a partition splits the cluster into three parts instead of two."""
 FIRST_AT_S = 1.0
 END_MARGIN_S = 0.5
 
 
 class FaultSkipped(Exception):
-    """A fault did not strike, and why."""
+    """A scheduled fault could not be injected. The message gives the reason."""
 
 
 def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str]) -> tuple[Fault, ...]:
-    """The faults of a run, in order of time."""
-    of_links = [family for family in families if family in NETWORK_FAMILIES]
-    of_peers = [family for family in families if family not in NETWORK_FAMILIES]
-    lanes = [
-        _plan_sequence(seed, name, peers, seconds, lane) for name, lane in (("peers", of_peers), ("links", of_links))
+    """Generate the faults of a run in time order."""
+    network_families = [family for family in families if family in NETWORK_FAMILIES]
+    peer_families = [family for family in families if family not in NETWORK_FAMILIES]
+    sequences = [
+        _plan_sequence(seed, name, peers, seconds, selected)
+        for name, selected in (("peers", peer_families), ("links", network_families))
     ]
-    return tuple(sorted(itertools.chain(*lanes), key=lambda fault: fault.at))
+    return tuple(sorted(itertools.chain(*sequences), key=lambda fault: fault.at))
 
 
-def plan_partitions(seed: int, peers: Sequence[str], seconds: float, cut_s: float) -> tuple[Fault, ...]:
-    """A minority cut off from all others for so long, again and again; sometimes one of the others is alone too, so
-    that there may be no majority. The last cut may be cut short by the end."""
-    chance = random.Random(f"live cuts {seed}")
-    drawn: list[Fault] = []
+def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s: float) -> tuple[Fault, ...]:
+    """Generate repeated partitions that each isolate a minority for `partition_s` seconds.
+
+    Some also isolate another peer, which can leave no majority. The last one may extend past the end of the run.
+    """
+    rng = random.Random(f"live cuts {seed}")
+    schedule: list[Fault] = []
     at = FIRST_AT_S
     while at < seconds - END_MARGIN_S:
-        mixed = chance.sample(list(peers), len(peers))
-        alone = mixed[:1] if chance.random() < THREE_WAY_PROBABILITY else []
-        rest = mixed[len(alone) :]
-        size = chance.randint(1, (len(peers) - 1) // 2)
-        ones, others = ((*alone, *part) for part in (rest[:size], rest[size:]))  # who is on both sides reaches neither
-        how = chance.choice(["hold", "hold", "reset"])
-        drawn.append(Fault(at=round(at, 3), do="partition", on=ones, to=others, for_s=cut_s, amount=how))
-        at += cut_s + chance.uniform(*PARTITION_GAP_S)
-    return tuple(drawn)
+        shuffled = rng.sample(list(peers), len(peers))
+        isolated = shuffled[:1] if rng.random() < THREE_WAY_PROBABILITY else []
+        rest = shuffled[len(isolated) :]
+        size = rng.randint(1, (len(peers) - 1) // 2)
+        # A peer that is listed on both sides can reach neither.
+        side, other_side = ((*isolated, *part) for part in (rest[:size], rest[size:]))
+        mode = rng.choice(["hold", "hold", "reset"])
+        schedule.append(Fault(at=round(at, 3), do="partition", on=side, to=other_side, for_s=partition_s, amount=mode))
+        at += partition_s + rng.uniform(*PARTITION_GAP_S)
+    return tuple(schedule)
 
 
 def _plan_sequence(
     seed: int, name: str, peers: Sequence[str], seconds: float, families: Sequence[str]
 ) -> Iterator[Fault]:
-    chance = random.Random(f"live {name} {seed}")
+    rng = random.Random(f"live {name} {seed}")
     kinds = [kind for family in FAMILIES if family in families for kind in FAMILIES[family]]
-    bag: list[str] = []
+    remaining_kinds: list[str] = []
     at = FIRST_AT_S
     while kinds:
-        at += chance.uniform(*FAULT_GAP_S)
-        if not bag:  # each kind before any comes again, so that a short run meets all it can
-            bag = [*kinds, *(kind for kind in kinds if kind in FREQUENT_KINDS)]
-            chance.shuffle(bag)
-        fault = _GENERATORS[bag.pop()](chance, tuple(peers), round(at, 3))
+        at += rng.uniform(*FAULT_GAP_S)
+        if not remaining_kinds:  # Use every kind before repeating any, so that short runs have good coverage.
+            remaining_kinds = [*kinds, *(kind for kind in kinds if kind in FREQUENT_KINDS)]
+            rng.shuffle(remaining_kinds)
+        fault = _GENERATORS[remaining_kinds.pop()](rng, tuple(peers), round(at, 3))
         if fault.at + (fault.for_s or 0.0) > seconds - END_MARGIN_S:
             return
         yield fault
@@ -102,69 +105,69 @@ def _plan_sequence(
 FaultGenerator = Callable[[random.Random, tuple[str, ...], float], Fault]
 
 
-def _kill(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+def _kill(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
     majority = len(peers) // 2 + 1
-    on = chance.choice(
-        [("leader",), ("leader",), _sample_peers(chance, peers, 1), _sample_peers(chance, peers, majority), ("all",)]
+    on = rng.choice(
+        [("leader",), ("leader",), _sample_peers(rng, peers, 1), _sample_peers(rng, peers, majority), ("all",)]
     )
-    return Fault(at=at, do="kill", on=on, for_s=_seconds(chance, 0.1, 2.5))
+    return Fault(at=at, do="kill", on=on, for_s=_seconds(rng, 0.1, 2.5))
 
 
-def _freeze(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    on = chance.choice([("leader",), _sample_peers(chance, peers, 1)])
-    # Two in three are shorter than a session's 5 s, one is longer: its holder wakes up as a stale one.
-    longest_s = chance.choice([1.5, 4.0, 8.0])
-    return Fault(at=at, do="freeze", on=on, for_s=_seconds(chance, longest_s / 2, longest_s))
+def _freeze(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    on = rng.choice([("leader",), _sample_peers(rng, peers, 1)])
+    # The longest freezes can exceed the 5 s session TTL, so the peer resumes with stale leases.
+    longest_s = rng.choice([1.5, 4.0, 8.0])
+    return Fault(at=at, do="freeze", on=on, for_s=_seconds(rng, longest_s / 2, longest_s))
 
 
-def _partition(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    on = chance.choice([("leader",), _sample_peers(chance, peers, 1)])
-    how = chance.choice(["hold", "hold", "reset"])
-    return Fault(at=at, do="partition", on=on, to=("others",), for_s=_seconds(chance, 0.5, 6.0), amount=how)
+def _partition(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    on = rng.choice([("leader",), _sample_peers(rng, peers, 1)])
+    mode = rng.choice(["hold", "hold", "reset"])
+    return Fault(at=at, do="partition", on=on, to=("others",), for_s=_seconds(rng, 0.5, 6.0), amount=mode)
 
 
-def _one_way(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    on = chance.choice([("leader",), _sample_peers(chance, peers, 1)])
-    ways: list[tuple[tuple[str, ...], tuple[str, ...]]] = [(on, ("others",)), (("others",), on)]
-    source, target = chance.choice(ways)
-    return Fault(at=at, do="one_way", on=source, to=target, for_s=_seconds(chance, 0.5, 5.0))
+def _one_way(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    on = rng.choice([("leader",), _sample_peers(rng, peers, 1)])
+    directions: list[tuple[tuple[str, ...], tuple[str, ...]]] = [(on, ("others",)), (("others",), on)]
+    source, target = rng.choice(directions)
+    return Fault(at=at, do="one_way", on=source, to=target, for_s=_seconds(rng, 0.5, 5.0))
 
 
-def _partial(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    one, other = chance.sample(peers, 2)
-    return Fault(at=at, do="partial", on=(one,), to=(other,), for_s=_seconds(chance, 1.0, 6.0), amount="hold")
+def _partial(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    first, second = rng.sample(peers, 2)
+    return Fault(at=at, do="partial", on=(first,), to=(second,), for_s=_seconds(rng, 1.0, 6.0), amount="hold")
 
 
-def _slow_link(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    on = chance.choice([("leader",), _sample_peers(chance, peers, 1)])
-    delay_s = _seconds(chance, 0.02, 0.4)
-    return Fault(at=at, do="slow_link", on=on, to=("others",), for_s=_seconds(chance, 1.0, 4.0), amount=delay_s)
+def _slow_link(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    on = rng.choice([("leader",), _sample_peers(rng, peers, 1)])
+    delay_s = _seconds(rng, 0.02, 0.4)
+    return Fault(at=at, do="slow_link", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=delay_s)
 
 
-def _narrow(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    bytes_per_s = float(chance.choice([2_000, 8_000, 32_000]))
-    on = _sample_peers(chance, peers, 1)
-    return Fault(at=at, do="narrow", on=on, to=("others",), for_s=_seconds(chance, 1.0, 4.0), amount=bytes_per_s)
+def _narrow(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    bytes_per_s = float(rng.choice([2_000, 8_000, 32_000]))
+    on = _sample_peers(rng, peers, 1)
+    return Fault(at=at, do="narrow", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=bytes_per_s)
 
 
-def _drop(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-    return Fault(at=at, do="drop", on=chance.choice([("leader",), _sample_peers(chance, peers, 1)]), to=("others",))
+def _drop(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+    return Fault(at=at, do="drop", on=rng.choice([("leader",), _sample_peers(rng, peers, 1)]), to=("others",))
 
 
 def _disk_fault(kind: str, for_s: float) -> FaultGenerator:
-    def drawn(chance: random.Random, peers: tuple[str, ...], at: float) -> Fault:
-        amount = float(chance.randrange(1 << 30))  # where the damage lies, and how far a full disk was from full
-        return Fault(at=at, do=kind, on=_sample_peers(chance, peers, 1), for_s=for_s, amount=amount)
+    def generate(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+        amount = float(rng.randrange(1 << 30))  # Selects the corrupted byte or the remaining disk space.
+        return Fault(at=at, do=kind, on=_sample_peers(rng, peers, 1), for_s=for_s, amount=amount)
 
-    return drawn
-
-
-def _sample_peers(chance: random.Random, peers: tuple[str, ...], count: int) -> tuple[str, ...]:
-    return tuple(sorted(chance.sample(peers, count)))
+    return generate
 
 
-def _seconds(chance: random.Random, least: float, most: float) -> float:
-    return round(chance.uniform(least, most), 3)
+def _sample_peers(rng: random.Random, peers: tuple[str, ...], count: int) -> tuple[str, ...]:
+    return tuple(sorted(rng.sample(peers, count)))
+
+
+def _seconds(rng: random.Random, low: float, high: float) -> float:
+    return round(rng.uniform(low, high), 3)
 
 
 _GENERATORS: dict[str, FaultGenerator] = {

@@ -1,6 +1,6 @@
-"""One run: start, load and faults, heal, settle, judge.
+"""Run a live chaos test: start a cluster, apply load and faults, heal it and check the guarantees.
 
-Law: bounded in time; every process is gone when it is over, whatever ended it.
+Invariant: a run has a time limit, and all its processes are gone however it ends.
 """
 
 import random
@@ -25,35 +25,39 @@ RUN_S = (0.0, 0.6)
 FAILURE_PROBABILITY = 0.15
 
 
-def run(settings: LiveRunSettings, application: str, families: Sequence[str], say: Reporter) -> LiveRunResult:
-    """application: the module the peers serve. families: of faults, of those that its means have.
+def run(settings: LiveRunSettings, application: str, families: Sequence[str], report: Reporter) -> LiveRunResult:
+    """Run a chaos test with the given fault families. `application` is the peers' handler module.
 
-    Raises own.PeerWillNotStart, namespaces.NoNamespaces, OSError, KeyboardInterrupt.
+    Raises:
+        PeerExitedError: A peer failed to start.
+        NamespacesUnavailableError: Network namespaces were requested but cannot be created.
+        OSError: The cluster could not be set up in time.
+        KeyboardInterrupt: The run was interrupted.
     """
     with prepare_cluster(settings, application, {}) as cluster:
-        return run_interruptibly(_run(settings, families, cluster, RunLog(say)))
+        return run_interruptibly(_run(settings, families, cluster, RunLog(report)))
 
 
 async def _run(
-    settings: LiveRunSettings, families: Sequence[str], cluster: ManagedCluster, tally: RunLog
+    settings: LiveRunSettings, families: Sequence[str], cluster: ManagedCluster, run_log: RunLog
 ) -> LiveRunResult:
-    async with start_cluster(cluster, tally) as stage:
-        tally.report(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
-        clients = TaskWorkload(stage.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
-        drawn = plan(settings.seed, cluster.peers, settings.seconds, families)
-        await stage.run_and_heal(settings.seconds, clients, drawn)
-        evidence = await stage.collect_evidence(clients.requests, KEY_PREFIX)
-    _save_evidence(cluster.directory, evidence, settings, drawn)
+    async with start_cluster(cluster, run_log) as harness:
+        run_log.report(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
+        clients = TaskWorkload(harness.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
+        schedule = plan(settings.seed, cluster.peers, settings.seconds, families)
+        await harness.run_and_heal(settings.seconds, clients, schedule)
+        evidence = await harness.collect_evidence(clients.requests, KEY_PREFIX)
+    _save_evidence(cluster.directory, evidence, settings, schedule)
     kinds = [kind for family in FAMILIES if family in families for kind in FAMILIES[family]]
     return build_result(
-        settings.seed, cluster.peers, cluster.network.mechanisms, kinds, evidence, run_common_checks(evidence), tally
+        settings.seed, cluster.peers, cluster.network.mechanisms, kinds, evidence, run_common_checks(evidence), run_log
     )
 
 
-def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
-    """A task of the application: most take a moment, some fail once or twice before they succeed."""
-    failures = chance.randint(1, 2) if chance.random() < FAILURE_PROBABILITY else 0
-    seconds = round(chance.uniform(*RUN_S), 3)
+def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
+    """Generate a short task. Some fail once or twice before they succeed."""
+    failures = rng.randint(1, 2) if rng.random() < FAILURE_PROBABILITY else 0
+    seconds = round(rng.uniform(*RUN_S), 3)
     return {
         "handler": "chaos.record",
         "args": {"seconds": seconds, "failures": failures},
@@ -62,10 +66,10 @@ def generate_task(chance: random.Random, key: str) -> dict[str, Any]:
     }
 
 
-def _save_evidence(folder: Path, evidence: Evidence, settings: LiveRunSettings, drawn: Sequence[Fault]) -> None:
-    """Beside the peers' logs, data and effects: what clients asked, twice, and what was judged."""
+def _save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
+    """Save the history, requests, evidence and fault schedule next to the peers' logs."""
     lines = msgspec.json.Encoder().encode_lines
-    (folder / "history.jsonl").write_bytes(lines(history_lines(evidence)))
-    (folder / "requests.jsonl").write_bytes(lines(evidence.asked))
-    (folder / "evidence.json").write_bytes(msgspec.json.encode(evidence))
-    (folder / "schedule.json").write_bytes(msgspec.json.encode({"seed": settings.seed, "faults": drawn}))
+    (directory / "history.jsonl").write_bytes(lines(history_lines(evidence)))
+    (directory / "requests.jsonl").write_bytes(lines(evidence.asked))
+    (directory / "evidence.json").write_bytes(msgspec.json.encode(evidence))
+    (directory / "schedule.json").write_bytes(msgspec.json.encode({"seed": settings.seed, "faults": schedule}))

@@ -1,10 +1,10 @@
-"""Clients: they submit with keys, look and cancel, on every peer, and keep what they were told.
+"""Clients that submit, read and cancel tasks on random peers and record every response.
 
-Laws
-- What was unknown is repeated with the same key, mostly on another peer; a client that was refused tries again or gives
-  up, so that there are keys of which every try was refused.
-- A client asks one thing at a time. After an unknown outcome its next request is that of a new process, as the old one
-  may still be under way.
+Invariants:
+- A submission with an unknown outcome is retried with the same key. After a rejection the client sometimes gives up, so
+  that some keys are only ever rejected.
+- A client has one request in flight. After an unknown outcome it takes a new process ID, because the old request may
+  still take effect.
 """
 
 import asyncio
@@ -21,68 +21,70 @@ from quorate.netsim.live.cluster.http_client import DONE, REFUSED, UNKNOWN, Peer
 DEADLINE_S = 3.0
 MAX_TRIES = 8
 RETRY_DELAY_S = (0.05, 0.4)
-"""Before a try is repeated."""
+"""Range of the delay before a retry."""
 GIVE_UP_PROBABILITY = 0.3
 OPERATION_WEIGHTS = ((SUBMIT, 0.6), (LOOK, 0.3), (CANCEL, 0.1))
 
 TaskFactory = Callable[[random.Random, str], Mapping[str, Any]]
-"""(chance, key) -> the task object to submit, without its key."""
+"""Builds a task request, without its `key` field, from a random generator and the key."""
 
 
 class TaskWorkload:
-    """rate: requests a second, of all `count` clients together. prefix: of every key."""
+    """Runs `count` clients at a combined `rate` in requests per second. Every key starts with `prefix`."""
 
     def __init__(
-        self, asking: PeerHttpClient, seed: int, count: int, rate: float, prefix: str, make: TaskFactory
+        self, http: PeerHttpClient, seed: int, count: int, rate: float, prefix: str, make_task: TaskFactory
     ) -> None:
         self.requests: list[RecordedRequest] = []
-        self._http = asking
+        self._http = http
         self._prefix = prefix
-        self._make_task = make
+        self._make_task = make_task
         self._pause_s = count / rate
         self._rngs = [random.Random(f"live client {seed} {number}") for number in range(count)]
         self._processes = itertools.count()
         self._stopped = asyncio.Event()
         self._acknowledged: list[tuple[str, str]] = []
-        """(key, task) of what was acknowledged to anybody."""
+        """The key and task ID of every acknowledged submission."""
 
     def stop(self) -> None:
-        """What is under way is brought to its end, nothing new is begun."""
+        """Let in-flight requests finish and start no new ones."""
         self._stopped.set()
 
     async def run(self) -> None:
-        """Until stopped. Cancelled, what is under way is kept as unknown."""
+        """Run until stopped. On cancellation, in-flight requests are recorded with an unknown outcome."""
         async with asyncio.TaskGroup() as group:
-            for number, chance in enumerate(self._rngs):
-                group.create_task(self._client(number, chance))
+            for number, rng in enumerate(self._rngs):
+                group.create_task(self._client(number, rng))
 
-    async def _client(self, number: int, chance: random.Random) -> None:
+    async def _client(self, number: int, rng: random.Random) -> None:
         process = next(self._processes)
         for count in itertools.count():
-            await self._pause(chance.expovariate(1 / self._pause_s))
+            await self._pause(rng.expovariate(1 / self._pause_s))
             if self._stopped.is_set():
                 return
-            (do,) = chance.choices([do for do, _ in OPERATION_WEIGHTS], [share for _, share in OPERATION_WEIGHTS])
-            if do == SUBMIT or not self._acknowledged:
-                process = await self._submit(process, chance, f"{self._prefix}{number}-{count}")
+            (action,) = rng.choices(
+                [action for action, _ in OPERATION_WEIGHTS], [share for _, share in OPERATION_WEIGHTS]
+            )
+            if action == SUBMIT or not self._acknowledged:
+                process = await self._submit(process, rng, f"{self._prefix}{number}-{count}")
             else:
                 key, task = self._acknowledged[
-                    -1 - int(len(self._acknowledged) * chance.random() ** 3)
-                ]  # mostly a recent one
-                request = await self._request(process, chance, do, key, task, None)
+                    -1 - int(len(self._acknowledged) * rng.random() ** 3)
+                ]  # Favour recent tasks.
+                request = await self._request(process, rng, action, key, task, None)
                 process = self._next_process(process, request)
 
-    async def _submit(self, process: int, chance: random.Random, key: str) -> int:
-        body = {**self._make_task(chance, key), "key": key}
+    async def _submit(self, process: int, rng: random.Random, key: str) -> int:
+        body = {**self._make_task(rng, key), "key": key}
         for _ in range(MAX_TRIES):
-            request = await self._request(process, chance, SUBMIT, key, "", body)
+            request = await self._request(process, rng, SUBMIT, key, "", body)
             process = self._next_process(process, request)
             if request.outcome == DONE:
                 self._acknowledged.append((key, request.task))
                 return process
-            if request.outcome == REFUSED and chance.random() < GIVE_UP_PROBABILITY:
+            if request.outcome == REFUSED and rng.random() < GIVE_UP_PROBABILITY:
                 return process
-            await self._pause(chance.uniform(*RETRY_DELAY_S))
+            await self._pause(rng.uniform(*RETRY_DELAY_S))
             if self._stopped.is_set():
                 return process
         return process
@@ -95,35 +97,35 @@ class TaskWorkload:
         return next(self._processes) if request.outcome == UNKNOWN else process
 
     async def _request(
-        self, process: int, chance: random.Random, do: str, key: str, task: str, body: object
+        self, process: int, rng: random.Random, action: str, key: str, task: str, body: object
     ) -> RecordedRequest:
-        via = chance.choice(self._http.peers)
+        via = rng.choice(self._http.peers)
         invoked_ns = time.monotonic_ns()
-        answer = PeerResponse(0, UNKNOWN, "the run ended before an answer came", 0.0)
+        response = PeerResponse(0, UNKNOWN, "the run ended before an answer came", 0.0)
         try:
-            answer = await self._send(via, do, task, body)
+            response = await self._send(via, action, task, body)
         finally:
-            told = answer.body if answer.outcome == DONE and isinstance(answer.body, dict) else {}
+            data = response.body if response.outcome == DONE and isinstance(response.body, dict) else {}
             request = RecordedRequest(
                 process=process,
                 via=via,
-                do=do,
+                do=action,
                 key=key,
                 invoked_ns=invoked_ns,
                 ended_ns=time.monotonic_ns(),
-                outcome=answer.outcome,
-                status=answer.status,
-                task=str(told.get("id", task)),
-                state=str(told.get("state", "")),
-                fence=int(told.get("fence", 0)),
-                words="" if answer.outcome == DONE else answer.error_text,
+                outcome=response.outcome,
+                status=response.status,
+                task=str(data.get("id", task)),
+                state=str(data.get("state", "")),
+                fence=int(data.get("fence", 0)),
+                words="" if response.outcome == DONE else response.error_text,
             )
             self.requests.append(request)
         return request
 
-    async def _send(self, via: str, do: str, task: str, body: object) -> PeerResponse:
-        if do == SUBMIT:
+    async def _send(self, via: str, action: str, task: str, body: object) -> PeerResponse:
+        if action == SUBMIT:
             return await self._http.request(via, "POST", "/v1/tasks", body, timeout_s=DEADLINE_S)
-        if do == CANCEL:
+        if action == CANCEL:
             return await self._http.request(via, "POST", f"/v1/tasks/{task}/cancel", timeout_s=DEADLINE_S)
         return await self._http.request(via, "GET", f"/v1/tasks/{task}", timeout_s=DEADLINE_S)

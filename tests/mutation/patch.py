@@ -1,4 +1,4 @@
-"""Changes made to classes and tables in memory, and taken back."""
+"""Reversible in-memory patches of attributes and mappings."""
 
 from typing import Any, Protocol
 
@@ -6,7 +6,7 @@ _MISSING = object()
 
 
 class Patcher(Protocol):
-    """What a mutant needs: `Patch`, or pytest's MonkeyPatch."""
+    """The patching interface that mutants use. Both `Patch` and pytest's `MonkeyPatch` implement it."""
 
     def setattr(self, target: Any, name: str, value: Any, raising: bool = True) -> None: ...
 
@@ -14,14 +14,17 @@ class Patcher(Protocol):
 
 
 class Patch:
-    """`with Patch() as patch:` everything set in the block is as before after it, in the opposite order."""
+    """A context manager that reverts its patches in reverse order on exit."""
 
     def __init__(self) -> None:
         self._attributes: list[tuple[Any, str, Any]] = []
         self._items: list[tuple[Any, Any, Any]] = []
 
     def setattr(self, target: Any, name: str, value: Any, raising: bool = True) -> None:
-        """Raises AttributeError if there is nothing of that name: a mutant of what is gone changes nothing."""
+        """Set an attribute.
+
+        Raises `AttributeError` if it does not exist, so a rename cannot silently disable a mutant.
+        """
         before = vars(target).get(name, _MISSING)
         if before is _MISSING and raising:
             getattr(target, name)

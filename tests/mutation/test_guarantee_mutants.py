@@ -1,8 +1,7 @@
-"""Every promise broken on purpose, and the named test that then fails.
+"""Break each guarantee on purpose and verify that a named test fails.
 
-Law: a test that stays green while its promise is broken tests nothing. Each mutant is made in memory, and the test
-named beside it must fail, with the words it is to fail with. That the tests pass without is what the rest of the suite
-shows. What of the simulator catches each mutant is in `test_mutants.py`.
+The rest of the suite shows that the same tests pass on unmodified code. `test_mutants.py` checks that the simulator
+also catches the mutants.
 """
 
 from collections.abc import Callable
@@ -35,7 +34,7 @@ broken = SimpleNamespace(
 
 
 def with_parameter(test: Callable[[Any], None], value: object) -> Callable[[], None]:
-    """One case of a parametrized test."""
+    """Bind one parameter of a parametrized test."""
 
     def case() -> None:
         test(value)
@@ -49,7 +48,7 @@ class Mutant(NamedTuple):
     apply: Callable[[pytest.MonkeyPatch], None]
     check: Callable[[], None]
     message: str | None = None
-    """What the failing check says, as a regular expression."""
+    """A regular expression that the failure message must match."""
     raises: type[Exception] = AssertionError
 
 
@@ -205,12 +204,11 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}-{m.check.__name__[:40]}")
-def test_the_check_fails_when_its_promise_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise nobody would notice if it were."""
+def test_named_test_fails_when_guarantee_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(mutant.raises, match=mutant.message):
         mutant.check()
 
 
-def test_every_promise_has_a_mutant() -> None:
+def test_every_guarantee_has_a_mutant() -> None:
     assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "found"}

@@ -1,4 +1,4 @@
-"""Every bug made on purpose is noticed by the simulator, and the sound code passes what notices it."""
+"""The simulator catches every mutant, and unmodified code passes the same runs."""
 
 import pytest
 
@@ -11,45 +11,40 @@ from tests.mutation.scenarios.harness import SETUP, require
 
 HOLES = {f"S{number}" for number in range(1, 16)}
 RELIED_ON = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds})
-"""By mutants that no directed scenario shows. That other seeds pass is shown where every profile is."""
+"""The known seeds of mutants that have no directed scenario."""
 
 
 @pytest.fixture(autouse=True)
 def little_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Mutants that keep a run from settling are waited for less than users wait; sound runs settle all the same."""
+    """Shorten the wait for mutants that prevent convergence. Correct runs still converge in time."""
     for module in ("play", "directed.stage"):
         monkeypatch.setattr(f"quorate.netsim.{module}.HEAL_WITHIN_S", 25.0)
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_is_caught(name: str) -> None:
-    """By a directed scenario, or by a seed: the known one, or another of its profile."""
-    row = catch(name)
-    assert not row.survived, f"{name} ({row.breaks}) survived {row.seeds} runs"
-    assert row.check
-    assert row.text
+    result = catch(name)
+    assert not result.survived, f"{name} ({result.breaks}) survived {result.seeds} runs"
+    assert result.check
+    assert result.text
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_the_sound_code_passes_each_directed_scenario(scenario: str) -> None:
-    """Otherwise that a mutant fails it would say nothing."""
+def test_unmodified_code_passes_directed_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()
 
 
 @pytest.mark.parametrize(("profile", "seed"), RELIED_ON)
-def test_the_sound_code_passes_each_seed_that_shows_a_mutant(profile: str, seed: int) -> None:
-    """Likewise."""
+def test_unmodified_code_passes_known_seed(profile: str, seed: int) -> None:
     assert run(None, profile, seed) is None
 
 
-def test_every_hole_of_the_engine_has_a_mutant_that_opens_it_again() -> None:
-    """The findings S1 to S15 about PySyncObj 0.3.17, as the table in consensus/DESIGN.md numbers them."""
-    opened = {hole for mutant in MUTANTS.values() for hole in mutant.hole.split(", ")}
-    assert opened >= HOLES
+def test_every_pysyncobj_safety_defect_has_a_mutant() -> None:
+    covered = {defect for mutant in MUTANTS.values() for defect in mutant.hole.split(", ")}
+    assert covered >= HOLES
 
 
-def test_what_is_said_to_catch_a_mutant_exists_and_says_what_it_is() -> None:
-    """Names in the table are names of scenarios and profiles; each mutant and scenario says in words what it does."""
+def test_registry_entries_are_valid_and_documented() -> None:
     for mutant in MUTANTS.values():
         assert mutant.breaks, mutant.name
         assert set(mutant.scenarios) <= set(SCENARIOS), mutant.name
@@ -60,27 +55,24 @@ def test_what_is_said_to_catch_a_mutant_exists_and_says_what_it_is() -> None:
 
 
 def test_every_directed_scenario_catches_a_mutant() -> None:
-    """One that catches none shows nothing."""
     used = {scenario for mutant in MUTANTS.values() for scenario in mutant.scenarios}
     assert used == set(SCENARIOS)
 
 
-def test_a_mutant_that_nothing_notices_is_told_as_a_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the number of runs that did not notice it."""
+def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def harmless(_patch: Patcher) -> None:
         """It changes nothing."""
 
     monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("somebody_waits",), (("alone", 0),)))
     seen: list[MutantResult] = []
-    (row,) = search_all(["harmless"], seeds=1, progress=seen.append)
-    assert seen == [row]
-    assert row.survived
-    assert (row.mutant, row.breaks, row.seeds) == ("harmless", "It changes nothing.", 2)
+    (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
+    assert seen == [result]
+    assert result.survived
+    assert (result.mutant, result.breaks, result.seeds) == ("harmless", "It changes nothing.", 2)
 
 
-def test_a_scenario_whose_moment_did_not_come_about_has_caught_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The mutant may have kept it from coming about, and its promise was not looked at."""
+def test_scenario_setup_failure_does_not_count_as_catch(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def harmless(_patch: Patcher) -> None:
         """It changes nothing."""
@@ -90,8 +82,7 @@ def test_a_scenario_whose_moment_did_not_come_about_has_caught_nothing(monkeypat
     assert catch("harmless").survived
 
 
-def test_a_patch_is_taken_back_whatever_happened_meanwhile() -> None:
-    """Attributes own and inherited, items there and new, in the opposite order."""
+def test_patch_is_reverted_after_exception() -> None:
 
     class Base:
         inherited = 1

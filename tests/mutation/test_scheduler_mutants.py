@@ -1,6 +1,6 @@
-"""Rules of scheduling broken on purpose, each with the test that then fails.
+"""Break scheduling rules on purpose and verify that a named test fails.
 
-Law: as in `test_broken_promises.py`. These mistakes leave a random run as it is, or need a moment that it seldom meets.
+Random simulations rarely or never expose these bugs, so each is paired with a specific test.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -22,12 +22,12 @@ from tests.netsim.integration import test_group_keys, test_schedules
 
 
 def unbounded_run_time(patch: pytest.MonkeyPatch) -> None:
-    """A clock that was set by decades meanwhile is believed."""
+    """Record a run time of decades after a clock jump, instead of capping it."""
     patch.setattr(priority, "MAX_RUN_MS", 1 << 80)
 
 
 def report_paused_if_any_peer_is(patch: pytest.MonkeyPatch) -> None:
-    """Whoever else could take the task."""
+    """Report a task as paused if any peer is paused, even if another peer could run it."""
 
     def of_any(store: Store, _task: Task) -> list[Any]:
         return [paused for (kind, _), paused in sorted(store.pauses.records.items()) if kind == "peer"]
@@ -36,7 +36,7 @@ def report_paused_if_any_peer_is(patch: pytest.MonkeyPatch) -> None:
 
 
 def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
-    """A schedule that stood still goes on with what comes next: what was missed is passed over."""
+    """Resume a stalled schedule from the current time, skipping missed occurrences."""
     after_last = CronScheduler._next_after_last
 
     def next_from_now(self: CronScheduler, schedule: Any) -> int | None:
@@ -47,12 +47,12 @@ def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_group_keys_in_history(patch: pytest.MonkeyPatch) -> None:
-    """History is not asked whether the key of a new group was used before."""
+    """Do not look up a new group's idempotency key in the history."""
     patch.setattr(groups, "find_group_by_key", always(None))
 
 
 def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
-    """Every peer makes room for the same large task, and small ones run nowhere."""
+    """Reserve capacity for a large task on every peer, which blocks all small tasks."""
     keep = CapacityLedger.reserve
 
     def everywhere(self: CapacityLedger, peer: str, requires: Mapping[str, int]) -> Collection[str]:
@@ -96,8 +96,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.apply.__name__)
-def test_the_check_fails_when_its_rule_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That it passes without is shown where it stands."""
+def test_named_test_fails_when_scheduling_rule_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(AssertionError):
         mutant.check()

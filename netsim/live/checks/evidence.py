@@ -1,6 +1,6 @@
-"""What is known of a run when it is over: what clients asked and were told, what handlers did, what every peer tells.
+"""The evidence from a live run: client requests, handler runs and the final state of each peer.
 
-Law: plain data, written to the run's folder as it comes and read back from there; checks look at nothing else.
+Evidence is plain data that is saved in the run directory. The checks use nothing else.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,14 +14,14 @@ from quorate.netsim.live.cluster.http_client import DONE, REFUSED, UNKNOWN
 
 SUBMIT, LOOK, CANCEL = "submit", "look", "cancel"
 PUT = "put"
-"""As `SUBMIT`, but a peer that is cut off may keep it (`accept=local`)."""
+"""A submission with `accept=local`, which a partitioned peer may store in its outbox."""
 TERMINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
 class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """One request of a client, with what it was told. Times: nanoseconds of this program's monotonic clock.
+    """One client request and its outcome. Times are monotonic nanoseconds.
 
-    `key`: of the submission it makes or speaks of. `task`, `state`: as told, "" where nothing was.
+    `key` is the idempotency key of the task concerned. `task` and `state` are empty if they are unknown.
     """
 
     process: int
@@ -39,24 +39,24 @@ class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HandlerRun(msgspec.Struct, frozen=True, tag="begun"):
-    """What a handler wrote before anything else: this attempt really ran, here."""
+    """The record that a handler writes when it starts, as proof that the attempt ran."""
 
     peer: str
     pid: int
     run: str
-    """Different for each time a handler was called."""
+    """A unique ID of this handler invocation."""
     task: str
     attempt: int
     fence: int
     at_ns: int
     over_ns: int = 0
-    """When the handler came to its end; 0: it never did, or nobody was left to write it down."""
+    """The time at which the handler finished, or 0 if no exit was recorded."""
     how: str = ""
-    """`succeeded` or `failed`, as the handler saw it."""
+    """`succeeded` or `failed`, from the handler's point of view."""
 
 
 class HandlerExit(msgspec.Struct, frozen=True, tag="over"):
-    """What a handler writes last."""
+    """The record that a handler writes when it finishes."""
 
     run: str
     how: str
@@ -64,7 +64,7 @@ class HandlerExit(msgspec.Struct, frozen=True, tag="over"):
 
 
 class ObservedTask(msgspec.Struct, frozen=True):
-    """A task as one peer tells it at the end."""
+    """A task as one peer reports it at the end of the run."""
 
     id: str
     key: str | None
@@ -77,7 +77,7 @@ class ObservedTask(msgspec.Struct, frozen=True):
 
 
 class StatusSample(msgspec.Struct, frozen=True):
-    """What a peer said of itself (`/v1/cluster`) at one moment."""
+    """One peer's `/v1/cluster` status at a point in time."""
 
     at: float
     peer: str
@@ -90,7 +90,7 @@ class StatusSample(msgspec.Struct, frozen=True):
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """Something that happened to a peer and was not done to it. `check`: the promise it breaks."""
+    """Unexpected behaviour of a peer, such as a crash that was not injected. `check` names the check that it fails."""
 
     at: float
     peer: str
@@ -99,33 +99,39 @@ class Incident(msgspec.Struct, frozen=True):
 
 
 class Evidence(msgspec.Struct, frozen=True, kw_only=True):
-    """`effects`: None where handlers leave no trace (drills). `tasks`: peer -> task id -> the task as it tells it."""
+    """Everything that the checks examine.
+
+    `tasks` is keyed by peer and then by task ID. `effects` is None in drills, whose handlers record nothing.
+    """
 
     asked: list[RecordedRequest]
     tasks: Mapping[str, Mapping[str, ObservedTask]]
     effects: list[HandlerRun] | None = None
     views: list[StatusSample] = []
     final: list[StatusSample] = []
-    """The last look at each peer, once they had time to come to rest."""
+    """The status of each peer after the cluster had time to converge."""
     incidents: list[Incident] = []
     struck: Mapping[str, int] = {}
-    """How often each kind of fault struck."""
+    """Number of injected faults of each kind."""
 
 
 class MalformedEffectsError(ValueError):
-    """A whole line of an effects file is not what handlers write."""
+    """An effects file contains a complete line that is not a handler record."""
 
 
-def read_effects(folder: Path) -> list[HandlerRun]:
-    """All effects of all processes, in order of time. A last line without an end was torn by a kill: no effect.
+def read_effects(directory: Path) -> list[HandlerRun]:
+    """Read the handler runs of all processes in time order, ignoring a last line that was torn by a kill.
 
-    Raises BadEffects.
+    Raises:
+        MalformedEffectsError: A complete line cannot be decoded.
     """
-    lines = [line for path in sorted(folder.glob("*.jsonl")) for line in _parse_effects_file(path)]
-    overs = {line.run: line for line in lines if isinstance(line, HandlerExit)}
+    lines = [line for path in sorted(directory.glob("*.jsonl")) for line in _parse_effects_file(path)]
+    exits = {line.run: line for line in lines if isinstance(line, HandlerExit)}
     effects = sorted((line for line in lines if isinstance(line, HandlerRun)), key=lambda effect: effect.at_ns)
     return [
-        structs.replace(effect, over_ns=over.at_ns, how=over.how) if (over := overs.get(effect.run)) else effect
+        structs.replace(effect, over_ns=handler_exit.at_ns, how=handler_exit.how)
+        if (handler_exit := exits.get(effect.run))
+        else effect
         for effect in effects
     ]
 
@@ -140,17 +146,19 @@ def _parse_effects_file(path: Path) -> Iterator[HandlerRun | HandlerExit]:
 
 
 def history_lines(evidence: Evidence) -> Iterator[dict[str, Any]]:
-    """The requests as `quorate netsim check --model submissions` reads them: two lines each, in order of time; at the
-    end a look of every peer at each task it has."""
+    """Yield the requests as events for `quorate netsim check --model submissions`.
+
+    The history ends with a read of every task on every peer.
+    """
     lines: list[tuple[int, int, dict[str, Any]]] = []
     for request in evidence.asked:
         base = {"process": request.process, "f": request.do, "key": request.key}
         lines.append((request.invoked_ns, 0, {**base, "type": "invoke", "value": None, "time": request.invoked_ns}))
-        told = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
+        completion = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
         if request.do == LOOK and request.status == 404:
-            told["type"] = "ok"
-        lines.append((request.ended_ns, 1, {**base, **told}))
-    yield from (line for _, _, line in sorted(lines, key=lambda one: one[:2]))
+            completion["type"] = "ok"
+        lines.append((request.ended_ns, 1, {**base, **completion}))
+    yield from (line for _, _, line in sorted(lines, key=lambda item: item[:2]))
     last_ns = max((at_ns for at_ns, _, _ in lines), default=0)
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():

@@ -1,7 +1,7 @@
-"""The promises, checked on the evidence of a run.
+"""Check Quorate's guarantees against the evidence from a live run.
 
-Law: each check takes evidence and gives how much it looked at and every breach it saw; it changes nothing and knows
-nothing of how peers work. A check that had nothing to look at says so: 0 is not a pass.
+Each check is a pure black-box function that yields one finding per item it examines. The count is reported, so a check
+that examined nothing is not mistaken for a pass.
 """
 
 import itertools
@@ -23,11 +23,11 @@ from quorate.netsim.live.checks.evidence import (
 from quorate.netsim.live.cluster.http_client import DONE, REFUSED
 
 MAX_REPORTED_VIOLATIONS = 20
-"""Breaches of one check that are told one by one."""
+"""Maximum number of violations listed for one check."""
 
 
 class LiveCheckResult(msgspec.Struct, frozen=True):
-    """`looked_at`: how many things; None: no evidence of the kind. `breaches`: in words, empty if it held."""
+    """The result of one check. `examined` counts the items checked, and is None if the run has no such evidence."""
 
     check: str
     promise: str
@@ -37,7 +37,7 @@ class LiveCheckResult(msgspec.Struct, frozen=True):
 
 EvidenceT = TypeVar("EvidenceT")
 Findings = Iterator[str | None]
-"""One for each thing looked at: None if it is as it should be, else the breach in words."""
+"""One element per examined item: None if it is valid, otherwise a description of the violation."""
 
 
 def acknowledged_is_never_lost(evidence: Evidence) -> Findings:
@@ -63,7 +63,7 @@ def refused_is_never_applied(evidence: Evidence) -> Findings:
 
 
 def repeated_is_never_doubled(evidence: Evidence) -> Findings:
-    """One task per key, the same on every peer and in every answer."""
+    """Check that each key maps to the same task in every response and on every peer."""
     ids: dict[str, set[str]] = defaultdict(set)
     for request in evidence.asked:
         if request.do == SUBMIT and request.outcome == DONE:
@@ -77,10 +77,14 @@ def repeated_is_never_doubled(evidence: Evidence) -> Findings:
 
 
 def nothing_exists_that_nobody_asked_for(evidence: Evidence) -> Findings:
-    asked = {request.key for request in evidence.asked if request.do == SUBMIT}
+    submitted_keys = {request.key for request in evidence.asked if request.do == SUBMIT}
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
-            yield None if task.key in asked else f"{peer} has task {task.id} of key {task.key}, which nobody submitted"
+            yield (
+                None
+                if task.key in submitted_keys
+                else f"{peer} has task {task.id} of key {task.key}, which nobody submitted"
+            )
 
 
 def every_accepted_task_ends(evidence: Evidence) -> Findings:
@@ -98,18 +102,20 @@ def one_result_on_all_peers(evidence: Evidence) -> Findings:
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
             by_task[task.id][peer] = task
-    for task_id, told in by_task.items():
-        missing = sorted(set(evidence.tasks) - set(told))
+    for task_id, reported in by_task.items():
+        missing = sorted(set(evidence.tasks) - set(reported))
         if missing:
-            yield f"task {task_id} is on {sorted(told)} and not on {missing}"
-        elif any(one != next(iter(told.values())) for one in told.values()):
-            yield f"task {task_id} is told differently: " + "; ".join(f"{peer}: {one}" for peer, one in told.items())
+            yield f"task {task_id} is on {sorted(reported)} and not on {missing}"
+        elif any(item != next(iter(reported.values())) for item in reported.values()):
+            yield f"task {task_id} is told differently: " + "; ".join(
+                f"{peer}: {item}" for peer, item in reported.items()
+            )
         else:
             yield None
 
 
 def fences_rise(evidence: Evidence) -> Findings:
-    """Per task in order of attempts; and no fence was run under twice."""
+    """Check that a task's fencing tokens increase with each attempt, and that each token is used by one run."""
     runs: dict[str, dict[int, set[int]]] = defaultdict(lambda: defaultdict(set))
     calls: dict[tuple[str, int], list[HandlerRun]] = defaultdict(list)
     for effect in evidence.effects or ():
@@ -118,7 +124,7 @@ def fences_rise(evidence: Evidence) -> Findings:
     for task, attempts in runs.items():
         fences = [sorted(found) for _, found in sorted(attempts.items())]
         flat = [fence for found in fences for fence in found]
-        rises = len(flat) == len(fences) and all(one < next_ for one, next_ in itertools.pairwise(flat))
+        rises = len(flat) == len(fences) and all(item < next_ for item, next_ in itertools.pairwise(flat))
         yield None if rises else f"fences of task {task} do not rise with its attempts: {dict(attempts)}"
     for (task, fence), ran in calls.items():
         where = [f"{effect.peer}/{effect.pid}" for effect in ran]
@@ -131,9 +137,9 @@ def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
         for task in tasks.values():
             if task.state == "succeeded":
                 run = task.result.get("run", "") if isinstance(task.result, dict) else ""
-                is_true = (task.id, task.fence, run) in ran
-                words = f"{peer}: task {task.id} has {task.result} of fence {task.fence}, which no run gave"
-                yield None if is_true else words
+                really_ran = (task.id, task.fence, run) in ran
+                message = f"{peer}: task {task.id} has {task.result} of fence {task.fence}, which no run gave"
+                yield None if really_ran else message
 
 
 def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
@@ -147,22 +153,22 @@ def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
 
 
 def what_was_acknowledged_is_seen(evidence: Evidence) -> Findings:
-    """Reads are linearizable: whoever asks after the acknowledgement finds the task, on any peer."""
-    known: dict[str, int] = {}
+    """Check that a request sent after a task was acknowledged finds that task on any peer."""
+    acknowledged_at: dict[str, int] = {}
     for request in evidence.asked:
         if request.do == SUBMIT and request.outcome == DONE:
-            known[request.task] = min(known.get(request.task, request.ended_ns), request.ended_ns)
+            acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
     for request in evidence.asked:
-        if request.do in (LOOK, CANCEL) and known.get(request.task, request.invoked_ns) < request.invoked_ns:
+        if request.do in (LOOK, CANCEL) and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns:
             gone = request.status == 404
             yield f"{request.via} did not find task {request.task}, acknowledged before it was asked" if gone else None
 
 
 def an_end_is_never_taken_back(evidence: Evidence) -> Findings:
-    """Once somebody was told how a task ended, nobody who asks later is told anything else."""
+    """Check that once a response shows a terminal state, all later responses show the same state."""
     ends: dict[str, tuple[int, str]] = {}
-    told = [one for one in evidence.asked if one.outcome == DONE and one.state in TERMINAL_STATES]
-    for request in sorted(told, key=lambda one: one.ended_ns):
+    reported = [item for item in evidence.asked if item.outcome == DONE and item.state in TERMINAL_STATES]
+    for request in sorted(reported, key=lambda item: item.ended_ns):
         ends.setdefault(request.task, (request.ended_ns, request.state))
     for request in evidence.asked:
         ended_ns, state = ends.get(request.task, (0, ""))
@@ -178,38 +184,38 @@ def an_end_is_never_taken_back(evidence: Evidence) -> Findings:
 
 def one_leader_per_term(evidence: Evidence) -> Findings:
     leaders: dict[int, set[str]] = defaultdict(set)
-    for view in evidence.views:
-        if view.role == "leader":
-            leaders[view.term].add(view.peer)
+    for sample in evidence.views:
+        if sample.role == "leader":
+            leaders[sample.term].add(sample.peer)
     for term, found in leaders.items():
         yield f"term {term} had the leaders {sorted(found)}" if len(found) > 1 else None
 
 
 def replicas_agree(evidence: Evidence) -> Findings:
-    """Equal hashes at equal indexes, in every look; and at rest all peers stand at one index."""
+    """Check that state hashes match at equal indexes, and that all peers finish at the same index."""
     hashes: dict[int, dict[str, str]] = defaultdict(dict)
-    for view in (*evidence.views, *evidence.final):
-        hashes[view.applied_index].setdefault(view.state_hash, view.peer)
+    for sample in (*evidence.views, *evidence.final):
+        hashes[sample.applied_index].setdefault(sample.state_hash, sample.peer)
     for index, found in hashes.items():
         yield f"states differ at index {index}: {found}" if len(found) > 1 else None
     if evidence.final:
-        indexes = {view.peer: view.applied_index for view in evidence.final}
+        indexes = {sample.peer: sample.applied_index for sample in evidence.final}
         yield f"at rest the peers stand at different indexes: {indexes}" if len(set(indexes.values())) > 1 else None
-    for view in evidence.final:
-        yield f"{view.peer} is quarantined: {view.quarantined}" if view.quarantined else None
+    for sample in evidence.final:
+        yield f"{sample.peer} is quarantined: {sample.quarantined}" if sample.quarantined else None
 
 
 def answers_are_defined(evidence: Evidence) -> Findings:
-    """No 500, and nothing was refused that is right."""
+    """Check that no valid request received a 500 or a validation error."""
     expected = {SUBMIT: {201, 503, 429, 504, 0}, LOOK: {200, 404, 503, 429, 504, 0}}
     expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
     for request in evidence.asked:
-        is_right = request.status in expected[request.do]
-        yield None if is_right else f"{request.via} answered {request.status} to {request.do}: {request.words}"
+        is_valid = request.status in expected[request.do]
+        yield None if is_valid else f"{request.via} answered {request.status} to {request.do}: {request.words}"
 
 
 def peers_stay_up(evidence: Evidence) -> Findings:
-    """No peer ended, logged a fault of ours, or failed to come back, unless that was done to it."""
+    """Check that no peer exited unexpectedly, logged a traceback or failed to restart."""
     yield from _incidents(evidence, peers_stay_up)
     yield from (None for _ in evidence.tasks)
 
@@ -220,9 +226,9 @@ def damage_is_refused(evidence: Evidence) -> Findings:
 
 
 def _incidents(evidence: Evidence, check: "Check") -> Findings:
-    for one in evidence.incidents:
-        if one.check == check.__name__:
-            yield f"{one.at:.1f} s, {one.peer}: {one.words}"
+    for item in evidence.incidents:
+        if item.check == check.__name__:
+            yield f"{item.at:.1f} s, {item.peer}: {item.words}"
 
 
 Check = Callable[[Evidence], Findings]
@@ -250,21 +256,21 @@ EFFECT_CHECKS: dict[Check, str] = {
 
 
 def run_checks(evidence: Evidence) -> list[LiveCheckResult]:
-    """A verdict of every check, in a fixed order."""
-    verdicts = [run_check(check, promise, evidence) for check, promise in RESPONSE_CHECKS.items()]
-    for check, promise in EFFECT_CHECKS.items():
+    """Run every check and return the results in a fixed order."""
+    verdicts = [run_check(check, guarantee, evidence) for check, guarantee in RESPONSE_CHECKS.items()]
+    for check, guarantee in EFFECT_CHECKS.items():
         if evidence.effects is None:
-            verdicts.append(LiveCheckResult(check.__name__, promise, None, []))
+            verdicts.append(LiveCheckResult(check.__name__, guarantee, None, []))
         else:
-            verdicts.append(run_check(check, promise, evidence))
+            verdicts.append(run_check(check, guarantee, evidence))
     return verdicts
 
 
-def run_check(check: Callable[[EvidenceT], Findings], promise: str, known: EvidenceT) -> LiveCheckResult:
-    """Of one check on what is known."""
-    looked = list(check(known))
-    breaches = [breach for breach in looked if breach is not None]
-    told = breaches[:MAX_REPORTED_VIOLATIONS]
-    if len(breaches) > MAX_REPORTED_VIOLATIONS:
-        told.append(f"... and {len(breaches) - MAX_REPORTED_VIOLATIONS} more")
-    return LiveCheckResult(check.__name__, promise, len(looked), told)
+def run_check(check: Callable[[EvidenceT], Findings], guarantee: str, evidence: EvidenceT) -> LiveCheckResult:
+    """Run one check and summarize its findings."""
+    findings = list(check(evidence))
+    violations = [violation for violation in findings if violation is not None]
+    reported = violations[:MAX_REPORTED_VIOLATIONS]
+    if len(violations) > MAX_REPORTED_VIOLATIONS:
+        reported.append(f"... and {len(violations) - MAX_REPORTED_VIOLATIONS} more")
+    return LiveCheckResult(check.__name__, guarantee, len(findings), reported)

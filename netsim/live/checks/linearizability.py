@@ -1,7 +1,6 @@
-"""The clients' history, held against what one sequential object for each key would do.
+"""Check the client history of a live run for linearizability.
 
-Law: the history is the very one that is written for `quorate netsim check --model submissions`; out of time is
-`unknown`, and unknown is no pass.
+This is the same history that is saved for `quorate netsim check --model submissions`. A timeout counts as a failure.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +16,7 @@ GUARANTEE = "5: what all clients were told fits one order of events for each key
 
 
 def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
-    """`lines`: as `evidence.history_lines` gives them."""
+    """Check the events produced by `evidence.history_lines`."""
     history = OperationHistory(SUBMISSIONS)
     for line in lines:
         history.record(line["process"], line["type"], line["f"], line["value"], line["key"])
@@ -28,11 +27,11 @@ def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
         return LiveCheckResult(
             NAME, GUARANTEE, verdict.operations, [f"no verdict on key {format_value(verdict.key)} in time"]
         )
-    told = (
+    operations = (
         [str(operation) for operation in verdict.counterexample.operations]
         if verdict.counterexample is not None
         else []
     )
     return LiveCheckResult(
-        NAME, GUARANTEE, verdict.operations, [f"key {format_value(verdict.key)}: " + "; ".join(told)]
+        NAME, GUARANTEE, verdict.operations, [f"key {format_value(verdict.key)}: " + "; ".join(operations)]
     )

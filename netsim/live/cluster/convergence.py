@@ -1,6 +1,6 @@
-"""After the faults: the cluster is given time to come to rest, and asked for everything.
+"""Wait for the cluster to converge after the faults, and fetch its tasks.
 
-Law: bounded; what is not at rest in time is evidence too.
+Every wait has a timeout. A failure to converge is left for the checks to report.
 """
 
 import asyncio
@@ -22,59 +22,59 @@ REQUEST_TIMEOUT_S = 20.0
 
 
 class EvidenceUnavailableError(Exception):
-    """A peer does not tell what it has although all is healed."""
+    """A peer did not return its data although all faults were healed."""
 
 
-async def wait_until_idle(asking: PeerHttpClient, prefix: str, filter_: Mapping[str, str]) -> None:
-    """Until no peer has a live task of the run, or the time is up."""
+async def wait_until_idle(http: PeerHttpClient, prefix: str, filter_: Mapping[str, str]) -> None:
+    """Wait until no peer has an unfinished task of this run, or until the timeout."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + IDLE_TIMEOUT_S
     while loop.time() < deadline:
         try:
-            if not await _has_live_tasks(asking, prefix, filter_):
+            if not await _has_live_tasks(http, prefix, filter_):
                 return
         except EvidenceUnavailableError:
-            pass  # who does not tell at the end either is an incident
+            pass  # If the peer still fails during evidence collection, that is reported.
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _has_live_tasks(asking: PeerHttpClient, prefix: str, filter_: Mapping[str, str]) -> bool:
-    for peer in asking.peers:
+async def _has_live_tasks(http: PeerHttpClient, prefix: str, filter_: Mapping[str, str]) -> bool:
+    for peer in http.peers:
         for state in LIVE_STATES:
-            if await fetch_tasks(asking, peer, prefix, {**filter_, "state": state}):
+            if await fetch_tasks(http, peer, prefix, {**filter_, "state": state}):
                 return True
     return False
 
 
-async def wait_for_same_index(watch: ClusterMonitor, peers: int) -> list[StatusSample]:
-    """A look at all peers in which they stand at one index; the last look if there is none in time.
+async def wait_for_same_index(monitor: ClusterMonitor, peers: int) -> list[StatusSample]:
+    """Poll until all peers report the same applied index or the timeout passes, and return the last samples.
 
-    The index goes on rising (sessions are renewed), so that several looks may be needed.
+    Session renewals keep advancing the index, so this can take several polls.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + CONVERGENCE_TIMEOUT_S
     while True:
-        views = await watch.poll_all()
-        stands_still = len(views) == peers and len({view.applied_index for view in views}) == 1
-        if stands_still or loop.time() > deadline:
-            return views
+        samples = await monitor.poll_all()
+        converged = len(samples) == peers and len({sample.applied_index for sample in samples}) == 1
+        if converged or loop.time() > deadline:
+            return samples
         await asyncio.sleep(POLL_INTERVAL_S / 4)
 
 
 async def fetch_tasks(
-    asking: PeerHttpClient, peer: str, prefix: str, filter_: Mapping[str, str]
+    http: PeerHttpClient, peer: str, prefix: str, filter_: Mapping[str, str]
 ) -> dict[str, ObservedTask]:
-    """Every task whose key begins with `prefix`, live and ended, as this peer tells it. Raises CannotTell."""
+    """Fetch all tasks whose key starts with `prefix` from one peer. May raise `EvidenceUnavailableError`."""
     found: dict[str, ObservedTask] = {}
     cursor = ""
     while True:
-        asked = {**filter_, "cursor": cursor} if cursor else filter_
-        query = "&".join(f"{name}={value}" for name, value in asked.items())
+        params = {**filter_, "cursor": cursor} if cursor else filter_
+        query = "&".join(f"{name}={value}" for name, value in params.items())
         path = f"/v1/tasks?limit={PAGE_SIZE}&{query}"
-        answer = await asking.request(peer, "GET", path, timeout_s=REQUEST_TIMEOUT_S)
-        if answer.status != 200:
-            raise EvidenceUnavailableError(f"{peer} was asked for its tasks and answered {answer.error_text}")
-        page: dict[str, Any] = answer.body
+        response = await http.request(peer, "GET", path, timeout_s=REQUEST_TIMEOUT_S)
+        if response.status != 200:
+            raise EvidenceUnavailableError(f"{peer} was asked for its tasks and answered {response.error_text}")
+        page: dict[str, Any] = response.body
         for task in msgspec.convert(page["tasks"], list[ObservedTask]):
             if (task.key or "").startswith(prefix):
                 found[task.id] = task

@@ -1,10 +1,8 @@
-"""Processes of a cluster that somebody else started, found and signalled from outside.
+"""Find and signal the peer processes of a cluster that this program did not start.
 
-Laws
-- A process is a peer's if it holds the lock of that peer's data folder, and only as long as it does: it is looked up
-  anew before every signal.
-- Whoever is frozen goes on by himself after a while, even if this program is killed meanwhile: a second process sees
-  to it.
+Invariants:
+- A peer's process is the one that holds the lock on its data directory. It is looked up again for every fault.
+- A watchdog process resumes a frozen peer even if this program is killed.
 """
 
 import os
@@ -14,26 +12,29 @@ import sys
 from pathlib import Path
 
 LOCK_NAME = "lock"
-"""As `quorate.node.disk.lock` names it."""
+"""Name of the lock file in a peer's data directory."""
 LOCKS = Path("/proc/locks")
 THAW_GRACE_S = 2.0
-"""So much longer than meant may a peer stay frozen if this program dies."""
+"""Extra time for which a peer stays frozen if this program dies."""
 _THAW = "import os, signal, sys, time; time.sleep(float(sys.argv[2])); os.kill(int(sys.argv[1]), signal.SIGCONT)"
 
 
 class PeerNotLocalError(Exception):
-    """The peer's process is not on this machine, or not ours to signal."""
+    """The peer's process is not on this host, or this user may not signal it."""
 
 
 def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
-    """The id of the process that holds the data folder. Raises NotHere in words."""
+    """Return the PID of the process that has locked the data directory.
+
+    Raises `PeerNotLocalError` if there is none.
+    """
     try:
-        at = (data / LOCK_NAME).stat()
+        stat = (data / LOCK_NAME).stat()
         lines = locks.read_text().splitlines()
     except OSError as error:
         raise PeerNotLocalError(f"{error.filename}: {error.strerror}") from error
-    place = f"{os.major(at.st_dev):02x}:{os.minor(at.st_dev):02x}:{at.st_ino}"
-    holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == place]
+    file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"
+    holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == file_id]
     if len(holders) != 1 or int(holders[0]) <= 1:
         raise PeerNotLocalError(f"no process of this machine holds {data}")
     pid = int(holders[0])
@@ -47,17 +48,17 @@ def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
 
 
 class FrozenPeer:
-    """One peer, frozen while the block runs."""
+    """A context manager that keeps a peer stopped with SIGSTOP."""
 
     def __init__(self, data: Path, for_s: float) -> None:
-        """Raises NotHere."""
+        """Find the peer's process and start the watchdog. May raise `PeerNotLocalError`."""
         self.pid = find_peer_pid(data)
         self._watchdog = subprocess.Popen(
             [sys.executable, "-c", _THAW, str(self.pid), str(for_s + THAW_GRACE_S)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            start_new_session=True,  # what ends this program must not end it
+            start_new_session=True,  # The watchdog must survive signals to this process group.
         )
 
     def __enter__(self) -> None:
@@ -67,14 +68,14 @@ class FrozenPeer:
         try:
             os.kill(self.pid, signal.SIGCONT)
         except ProcessLookupError:
-            pass  # somebody ended it meanwhile
+            pass  # The peer was killed in the meantime.
         finally:
             self._watchdog.kill()
             self._watchdog.wait()
 
 
 def kill(data: Path) -> int:
-    """kill -9; the process id it had. Raises NotHere."""
+    """Send SIGKILL to the peer and return its PID. May raise `PeerNotLocalError`."""
     pid = find_peer_pid(data)
     os.kill(pid, signal.SIGKILL)
     return pid

@@ -1,7 +1,7 @@
-"""One HTTP request to one peer, and what came of it.
+"""Send one HTTP request to one peer and classify its outcome.
 
-Law: an answer is one of three: done, surely not done, or unknown. Only a connection that was never made, or a problem
-that says so, is surely not done.
+Invariant: the outcome is success, definite rejection or unknown. A request counts as rejected only if the connection
+was never established or the response says so.
 """
 
 import ssl
@@ -14,12 +14,12 @@ import aiohttp
 import msgspec
 
 GRACE_S = 2.0
-"""Beyond its own deadline a peer has this long to say so."""
+"""Extra time for a peer to report that the request's deadline has passed."""
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
 
 class PeerResponse(msgspec.Struct, frozen=True):
-    """status: of HTTP, 0 where none came. outcome: done, refused or unknown. body: decoded JSON, or text."""
+    """The outcome of a request. `status` is 0 if no response arrived, and `body` is decoded JSON or text."""
 
     status: int
     outcome: str
@@ -28,26 +28,26 @@ class PeerResponse(msgspec.Struct, frozen=True):
 
     @property
     def error_text(self) -> str:
-        """Why not, for people."""
+        """A readable description of the failure."""
         if isinstance(self.body, dict):
             return f"{self.status} {self.body.get('detail', '')}".strip()
         return f"{self.status or 'no answer'} {self.body}".strip()
 
 
 class PeerCredentials(msgspec.Struct, frozen=True):
-    """What the peers want shown: a TLS context (None: plain HTTP) and headers of every request."""
+    """The TLS context (None for plain HTTP) and the headers to send with every request."""
 
     tls: ssl.SSLContext | None = None
     headers: Mapping[str, str] = {}
 
 
 class PeerHttpClient:
-    """urls: base URL of each peer. Used with `async with`."""
+    """An HTTP client without retries or failover, used with `async with`. `urls` maps peer IDs to base URLs."""
 
-    def __init__(self, urls: Mapping[str, str], access: PeerCredentials) -> None:
+    def __init__(self, urls: Mapping[str, str], credentials: PeerCredentials) -> None:
         self.peers = tuple(urls)
         self._urls = dict(urls)
-        self._credentials = access
+        self._credentials = credentials
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -64,9 +64,9 @@ class PeerHttpClient:
     async def request(
         self, peer: str, method: str, path: str, body: object = None, *, timeout_s: float = 5.0
     ) -> PeerResponse:
-        """Whatever happens is an answer; nothing is raised for what a peer or the way to it does."""
+        """Send a request. Network errors and timeouts are returned as outcomes and never raised."""
         assert self._session is not None
-        began = time.monotonic()
+        started_at = time.monotonic()
         headers = {"Quorate-Timeout": f"{timeout_s:g}"}
         data = None
         if body is not None:
@@ -76,20 +76,22 @@ class PeerHttpClient:
         try:
             async with self._session.request(
                 method, self._urls[peer] + path, data=data, headers=headers, timeout=limit
-            ) as answer:
-                told = _decode_body(await answer.read())
-                return PeerResponse(answer.status, _outcome(answer.status, told), told, time.monotonic() - began)
+            ) as response:
+                decoded = _decode_body(await response.read())
+                return PeerResponse(
+                    response.status, _outcome(response.status, decoded), decoded, time.monotonic() - started_at
+                )
         except aiohttp.ClientConnectorError as error:
-            return PeerResponse(0, REFUSED, f"no connection: {error}", time.monotonic() - began)
+            return PeerResponse(0, REFUSED, f"no connection: {error}", time.monotonic() - started_at)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            return PeerResponse(0, UNKNOWN, type(error).__name__, time.monotonic() - began)
+            return PeerResponse(0, UNKNOWN, type(error).__name__, time.monotonic() - started_at)
 
 
-def _outcome(status: int, told: object) -> str:
+def _outcome(status: int, decoded: object) -> str:
     if status < 400:
         return DONE
-    if isinstance(told, dict) and told.get("outcome") in (REFUSED, UNKNOWN):
-        return str(told["outcome"])
+    if isinstance(decoded, dict) and decoded.get("outcome") in (REFUSED, UNKNOWN):
+        return str(decoded["outcome"])
     return REFUSED if status < 500 else UNKNOWN
 
 

@@ -1,7 +1,7 @@
-"""A cluster of this run's own: its folder, its files, its processes.
+"""A cluster that the live run configures and starts itself.
 
-Law: each peer is given a cluster file of its own, which differs from the others' in one thing at most: at the Raft
-addresses of the others stands where this peer finds them. Clients speak to the peers directly.
+Each peer has its own cluster file. The files differ only in their Raft addresses, so that each link can have its own
+proxy. Clients connect to the peers directly.
 """
 
 import asyncio
@@ -23,28 +23,31 @@ LOG_TAIL_LINES = 3
 
 
 class PeerExitedError(Exception):
-    """A peer that should run has ended; with the end of its log."""
+    """A peer exited while it was expected to run. The message includes the end of its log."""
 
 
 class ManagedCluster:
-    """folder: an empty one. application: the module whose handlers the peers serve. more: sections of its file."""
+    """The configuration files, data directories and processes of a test cluster.
+
+    `directory` must be empty. `application` is the handler module, and `extra_config` is merged into each cluster file.
+    """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         peers: tuple[str, ...],
         application: str,
         processes: PeerProcesses,
-        net: ChaosNetwork,
-        more: Mapping[str, object],
+        network: ChaosNetwork,
+        extra_config: Mapping[str, object],
     ) -> None:
-        self.directory = folder
+        self.directory = directory
         self.peers = peers
         self.processes = processes
-        self.network = net
+        self.network = network
         self._application = application
-        self._extra_config = more
-        self.effects = folder / "effects"
+        self._extra_config = extra_config
+        self.effects = directory / "effects"
 
     @property
     def urls(self) -> dict[str, str]:
@@ -54,7 +57,7 @@ class ManagedCluster:
         return self.directory / "data" / peer
 
     async def open(self) -> None:
-        """The net and the files; no peer runs yet."""
+        """Set up the network and write the cluster files, without starting any peer."""
         await self.network.open()
         self.effects.mkdir(parents=True)
         for peer in self.peers:
@@ -69,21 +72,21 @@ class ManagedCluster:
         environment = {EFFECTS_VARIABLE: str(self.effects), PEER_VARIABLE: peer}
         self.processes.start(peer, self._config_path(peer), environment, self.network.command_prefix(peer))
 
-    async def wait_until_ready(self, asking: PeerHttpClient, peers: tuple[str, ...], within_s: float) -> list[str]:
-        """Waits until these say so; gives those that did not in time. Raises PeerWillNotStart."""
-        deadline = asyncio.get_running_loop().time() + within_s
+    async def wait_until_ready(self, http: PeerHttpClient, peers: tuple[str, ...], timeout_s: float) -> list[str]:
+        """Wait for the peers to be ready and return those that timed out. Raises `PeerExitedError` if one exits."""
+        deadline = asyncio.get_running_loop().time() + timeout_s
         waiting = list(peers)
         while waiting and asyncio.get_running_loop().time() < deadline:
             for peer in list(waiting):
                 if (code := self.processes.exit_code(peer)) is not None:
                     raise PeerExitedError(f"peer {peer} ended with exit code {code}: {self.log_tail(peer)}")
-                if (await asking.request(peer, "GET", "/readyz", timeout_s=1.0)).status == 200:
+                if (await http.request(peer, "GET", "/readyz", timeout_s=1.0)).status == 200:
                     waiting.remove(peer)
             await asyncio.sleep(POLL_INTERVAL_S)
         return waiting
 
     def log_tail(self, peer: str) -> str:
-        """The end of its log."""
+        """Return the last lines of the peer's log."""
         return "\n".join(self.processes.log(peer).splitlines()[-LOG_TAIL_LINES:])
 
     def _config_path(self, peer: str) -> Path:

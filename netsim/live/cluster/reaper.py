@@ -1,7 +1,7 @@
-"""Nobody stays behind, even if the program that started them is killed with kill -9.
+"""Kill child processes when their parent exits, even after `kill -9`.
 
-Law: a process of its own holds the reading end of a pipe; when the last writing end closes, for whatever reason, it
-kills every process group it was told of and not told to forget. It works on frozen ones too.
+A separate reaper process reads from a pipe. When the pipe closes for any reason, the reaper sends SIGKILL to every
+registered process group, including stopped ones.
 """
 
 import subprocess
@@ -27,7 +27,7 @@ for group in groups:
 
 
 class OrphanReaper:
-    """Used with `with`, around all that is guarded."""
+    """A context manager that kills the registered process groups when the block or this process ends."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
@@ -50,11 +50,11 @@ class OrphanReaper:
         self._process.wait(EXIT_TIMEOUT_S)
 
     def watch(self, group: int) -> None:
-        """A process group, by its number: it dies with us."""
+        """Register a process group to be killed."""
         self._send(f"+{group}\n")
 
     def forget(self, group: int) -> None:
-        """It is gone and reaped: its number may soon be another's."""
+        """Unregister a process group that has exited, because its ID may be reused."""
         self._send(f"-{group}\n")
 
     def _send(self, line: str) -> None:

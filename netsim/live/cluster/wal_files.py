@@ -1,7 +1,6 @@
-"""A peer's log, seen from outside: how far it is written, and one byte of it changed and put back.
+"""Measure, corrupt and restore a peer's WAL files from outside its process.
 
-Law: a byte is chosen that was written and that a peer must look at when it starts; so a peer that starts all the same
-has not looked.
+Invariant: only bytes that recovery must verify are corrupted, so a successful start proves that a check is missing.
 """
 
 from pathlib import Path
@@ -19,37 +18,37 @@ class FlippedByte(msgspec.Struct, frozen=True):
 
 
 class EmptyWalError(Exception):
-    """The folder has no log with a record in it yet."""
+    """The data directory has no WAL record to corrupt."""
 
 
-def flip(folder: Path, choice: int) -> FlippedByte:
-    """`choice` picks the segment and the byte. Raises NothingToDamage, OSError."""
-    places = [place for path in _segments(folder) for place in _candidate_offsets(path)]
-    if not places:
-        raise EmptyWalError(f"no log with a record in {folder.name}")
-    path, offset = places[choice % len(places)]
-    was = path.read_bytes()[offset]
-    _write(path, offset, was ^ 0x10)
-    return FlippedByte(path, offset, was)
+def flip(directory: Path, choice: int) -> FlippedByte:
+    """Flip one bit in the WAL byte selected by `choice`. Raises `EmptyWalError` if there are no records."""
+    candidates = [candidate for path in _segments(directory) for candidate in _candidate_offsets(path)]
+    if not candidates:
+        raise EmptyWalError(f"no log with a record in {directory.name}")
+    path, offset = candidates[choice % len(candidates)]
+    original = path.read_bytes()[offset]
+    _write(path, offset, original ^ 0x10)
+    return FlippedByte(path, offset, original)
 
 
 def restore(flipped: FlippedByte) -> None:
     _write(flipped.path, flipped.offset, flipped.original)
 
 
-def written_bytes(folder: Path) -> int:
-    """How far the newest file of the log is filled: the room behind it is taken beforehand."""
-    names = _segments(folder)
+def written_bytes(directory: Path) -> int:
+    """Return the used size of the newest WAL segment, excluding preallocated space."""
+    names = _segments(directory)
     return len(names[-1].read_bytes().rstrip(b"\0")) if names else 0
 
 
-def _segments(folder: Path) -> list[Path]:
-    """Oldest first."""
-    return [path for path in sorted(folder.iterdir()) if segment_number(path.name) is not None]
+def _segments(directory: Path) -> list[Path]:
+    """Return the WAL segments, oldest first."""
+    return [path for path in sorted(directory.iterdir()) if segment_number(path.name) is not None]
 
 
 def _candidate_offsets(path: Path) -> list[tuple[Path, int]]:
-    """In the header of the file, and in its first record: its head and its contents."""
+    """Return offsets in the segment header and in the header and payload of the first record."""
     data = path.read_bytes()
     offsets = (0, SECTOR + 4, SECTOR + HEADER_BYTES)
     return [(path, at) for at in offsets if at < len(data) and data[at] != 0]

@@ -1,7 +1,6 @@
-"""All links of a cluster on loopback, one proxy per ordered pair of peers.
+"""The links of a loopback cluster, with one proxy for each ordered pair of peers.
 
-Law: what is done to the way from one peer to another is undone by the same call's end, and by nothing else; so faults
-of one link may overlap.
+Invariant: each rule is added and removed independently, so faults on the same link can overlap.
 """
 
 import itertools
@@ -12,21 +11,21 @@ import msgspec
 from quorate.netsim.live.network.proxy import HoldTraffic, LinkDirection, LinkProxy, LinkRule
 
 Pair = tuple[str, str]
-"""(from, to)."""
+"""The source and target peer of a link."""
 
 
 class AppliedRule(msgspec.Struct, frozen=True):
-    """A rule on the link that `pair[0]` dials."""
+    """A rule on the connections that `pair[0]` opens to `pair[1]`."""
 
     pair: Pair
     rule: LinkRule
 
 
 class ProxyMesh:
-    """raft: the port of each peer."""
+    """The proxies between all peers. `raft` maps peer IDs to their Raft ports."""
 
     def __init__(self, raft: Mapping[str, int]) -> None:
-        self._links = {(one, other): LinkProxy(raft[other]) for one, other in itertools.permutations(raft, 2)}
+        self._links = {(source, target): LinkProxy(raft[target]) for source, target in itertools.permutations(raft, 2)}
 
     async def open(self) -> None:
         for link in self._links.values():
@@ -36,41 +35,41 @@ class ProxyMesh:
         for link in self._links.values():
             await link.close()
 
-    def port(self, dials: str, to: str) -> int:
-        """At which `dials` finds `to`."""
-        return self._links[dials, to].port
+    def port(self, source: str, to: str) -> int:
+        """Return the proxy port through which `source` reaches `to`."""
+        return self._links[source, to].port
 
     async def add_rule(self, pairs: Iterable[Pair], rule: LinkRule) -> list[AppliedRule]:
-        """The rule on each of the links."""
-        laid = [AppliedRule(pair, rule) for pair in pairs]
-        for one in laid:
-            await self._links[one.pair].add(one.rule)
-        return laid
+        """Add the rule to each link and return handles for `remove_rules`."""
+        applied = [AppliedRule(pair, rule) for pair in pairs]
+        for item in applied:
+            await self._links[item.pair].add(item.rule)
+        return applied
 
     async def hold_one_way(self, pairs: Iterable[Pair]) -> list[AppliedRule]:
-        """Every byte that the first of a pair sends the second, whichever of them dialled."""
-        laid = [
-            one
+        """Hold all traffic from the first peer of each pair to the second, whichever opened the connection."""
+        applied = [
+            item
             for source, target in pairs
-            for one in (
+            for item in (
                 AppliedRule((source, target), HoldTraffic(LinkDirection.FORWARD)),
                 AppliedRule((target, source), HoldTraffic(LinkDirection.REVERSE)),
             )
         ]
-        for one in laid:
-            await self._links[one.pair].add(one.rule)
-        return laid
+        for item in applied:
+            await self._links[item.pair].add(item.rule)
+        return applied
 
-    async def remove_rules(self, laid: Iterable[AppliedRule]) -> None:
-        for one in laid:
-            await self._links[one.pair].remove(one.rule)
+    async def remove_rules(self, applied: Iterable[AppliedRule]) -> None:
+        for item in applied:
+            await self._links[item.pair].remove(item.rule)
 
     def drop(self, pairs: Iterable[Pair]) -> None:
         for pair in pairs:
             self._links[pair].drop()
 
 
-def both_directions(ones: Iterable[str], others: Iterable[str]) -> list[Pair]:
-    """Every link between the two sides, in either direction."""
-    there = [(one, other) for one in ones for other in others if one != other]
-    return sorted({*there, *((other, one) for one, other in there)})
+def both_directions(side: Iterable[str], other_side: Iterable[str]) -> list[Pair]:
+    """Return every link between the two sides, in both directions."""
+    forward = [(source, target) for source in side for target in other_side if source != target]
+    return sorted({*forward, *((target, source) for source, target in forward)})

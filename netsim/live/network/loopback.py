@@ -1,6 +1,6 @@
-"""What lies between the peers: where each finds the others, and what can be done to the ways.
+"""The network interface of a live run, and its default implementation with loopback proxies.
 
-Law: made for one run; nothing of it is left when the run is over.
+A network belongs to one run and leaves nothing behind.
 """
 
 from collections.abc import Iterable
@@ -13,46 +13,51 @@ from quorate.netsim.live.plan import FAMILIES
 
 
 class LinkController(Protocol):
-    """The rules on the ways between peers; `links.Links` says what each does."""
+    """Adds and removes fault rules on the links between peers. `ProxyMesh` documents the methods."""
 
     async def add_rule(self, pairs: Iterable[Pair], rule: LinkRule) -> list[AppliedRule]: ...
     async def hold_one_way(self, pairs: Iterable[Pair]) -> list[AppliedRule]: ...
-    async def remove_rules(self, laid: Iterable[AppliedRule]) -> None: ...
+    async def remove_rules(self, applied: Iterable[AppliedRule]) -> None: ...
     def drop(self, pairs: Iterable[Pair]) -> None: ...
 
 
 class ChaosNetwork(Protocol):
+    """Provides the peers' addresses and control over the links between them."""
+
     mechanisms: str
-    """In words, for the verdict."""
+    """A description of the fault mechanisms, for the report."""
     families: tuple[str, ...]
-    """Of `plan.FAMILIES`: what can be done here."""
+    """The supported subset of `plan.FAMILIES`."""
     can_reset: bool
-    """A cut may refuse connections at once; else it is always silent."""
+    """Whether a partition can reset connections instead of dropping traffic silently."""
     is_loopback: bool
     bind: str
-    """The host on which peers listen; "": the one at which they say they are found."""
+    """The host that peers listen on. If empty, they listen on their advertised host."""
 
     @property
     def links(self) -> LinkController: ...
     async def open(self) -> None: ...
     async def close(self) -> None: ...
     def raft(self, me: str, peer: str) -> str:
-        """host:port at which `me` finds `peer`, or says that it is found itself."""
+        """Return the Raft `host:port` of `peer` as written in the cluster file of `me`."""
         ...
 
     def http(self, peer: str) -> str: ...
     def command_prefix(self, peer: str) -> list[str]:
-        """What stands before the peer's own command."""
+        """Return the arguments to put before the peer's command line."""
         ...
 
 
 HOST, UNREACHABLE_HOST = "127.0.0.1", "127.0.0.2"
-"""Peers try what the others say of themselves when the way through their file fails. What they say here has the right
-port and a host on which nobody listens, or the first connection that fails would lead round the proxies for good."""
+"""Peers advertise an unreachable host.
+
+When a configured address fails, a peer falls back to the advertised one. A reachable address would let it bypass the
+proxies after the first broken connection.
+"""
 
 
 class LoopbackNetwork:
-    """All on 127.0.0.1, with a TCP proxy for each ordered pair of peers."""
+    """A `ChaosNetwork` on 127.0.0.1, with a TCP proxy for each ordered pair of peers."""
 
     mechanisms = "signals; TCP proxies between the peers; RLIMIT_FSIZE and the peers' own files"
     families = tuple(FAMILIES)
@@ -78,5 +83,5 @@ class LoopbackNetwork:
     def http(self, peer: str) -> str:
         return f"{HOST}:{self._http[peer]}"
 
-    def command_prefix(self, peer: str) -> list[str]:  # noqa: ARG002  # all alike
+    def command_prefix(self, peer: str) -> list[str]:  # noqa: ARG002
         return []

@@ -1,6 +1,6 @@
-"""Ports nobody listens on.
+"""Find unused TCP ports.
 
-Law: below what systems hand out by themselves, else any program's outgoing connection could take one meanwhile.
+The ports are below the ephemeral range, so an outgoing connection cannot take one before it is used.
 """
 
 import random
@@ -10,16 +10,16 @@ RANGE = range(12_000, 32_000)
 
 
 class NoFreePortsError(OSError):
-    """Every port that was tried is taken."""
+    """The port range has too few unused ports."""
 
 
 def free_ports(count: int) -> list[int]:
-    """Different ports on loopback that were free a moment ago. Raises NoFreePorts."""
+    """Return `count` distinct loopback ports that are currently unused. May raise `NoFreePortsError`."""
     found: list[int] = []
     for port in random.SystemRandom().sample(RANGE, len(RANGE)):
-        with socket.socket() as one:
+        with socket.socket() as probe:
             try:
-                one.bind(("127.0.0.1", port))
+                probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
         found.append(port)

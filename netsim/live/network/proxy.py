@@ -1,10 +1,9 @@
-"""One link between two peers: a TCP proxy that can hold, break and slow what passes.
+"""A TCP proxy that can hold, reset, delay and throttle the traffic between two peers.
 
-Laws
-- What passes arrives unchanged and in order, or the connection breaks: never a gap.
-- Rules add up: a link is open when no rule holds it, as slow as its slowest rule.
-- What is held is kept (at most `QUEUED_CHUNKS` chunks of a connection, then the sender feels it) and goes on when the
-  rule ends.
+Invariants:
+- Bytes arrive unchanged and in order, or the connection is reset.
+- Rules combine: any hold blocks the link, and the slowest delay or bandwidth limit applies.
+- Held data is delivered when the rule is removed. After `QUEUED_CHUNKS` chunks, the sender gets backpressure.
 """
 
 import asyncio
@@ -19,12 +18,12 @@ import msgspec
 CHUNK_BYTES = 64 * 1024
 QUEUED_CHUNKS = 64
 MAX_CONNECTIONS = 64
-"""Of one link: two peers need one; the rest are old ones not yet seen to be dead."""
+"""Limit per link. Two peers need only one connection, but dead ones may linger."""
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class LinkDirection(StrEnum):
-    """Which bytes: those of the peer that dialled, those of the other, or all."""
+    """A direction of traffic. FORWARD is from the peer that opened the connection."""
 
     FORWARD = "there"
     REVERSE = "back"
@@ -32,23 +31,23 @@ class LinkDirection(StrEnum):
 
 
 class HoldTraffic(msgspec.Struct, frozen=True):
-    """Nothing passes and nothing is said, as where packets are lost on their way."""
+    """Block traffic silently, like packet loss."""
 
     direction: LinkDirection = LinkDirection.BOTH
 
 
 class ResetConnections(msgspec.Struct, frozen=True):
-    """Connections break at once, and so do new ones, as where a firewall refuses."""
+    """Reset existing and new connections, like a firewall that rejects them."""
 
 
 class AddLatency(msgspec.Struct, frozen=True):
-    """Everything arrives this much later; what was sent together arrives together."""
+    """Delay all traffic without reducing throughput."""
 
     seconds: float
 
 
 class LimitBandwidth(msgspec.Struct, frozen=True):
-    """No more than this passes, each way."""
+    """Limit the throughput in each direction."""
 
     bytes_per_s: float
 
@@ -58,7 +57,7 @@ Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class LinkProxy:
-    """Listens on `port` and passes on to `target`, both on 127.0.0.1."""
+    """Forwards connections from `port` to `target`, both on 127.0.0.1."""
 
     def __init__(self, target: int) -> None:
         self.target = target
@@ -70,7 +69,7 @@ class LinkProxy:
         self._server: asyncio.Server | None = None
 
     async def open(self) -> None:
-        """Raises OSError where no port can be had."""
+        """Start listening on a free port."""
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         self.port = self._server.sockets[0].getsockname()[1]
 
@@ -94,7 +93,7 @@ class LinkProxy:
         await self._notify()
 
     def drop(self) -> None:
-        """Break every connection there is now, once."""
+        """Reset all current connections. New connections are not affected."""
         for writer in self._writers:
             self._abort(writer)
 
@@ -107,27 +106,27 @@ class LinkProxy:
         try:
             await self._serve((reader, writer))
         except (OSError, asyncio.CancelledError):
-            pass  # the peer behind it is down, or the run is over; the connection breaks either way
+            pass  # The target is down or the run has ended. Either way, reset the connection.
         finally:
             self._serving.discard(task)
             self._abort(writer)
 
-    async def _serve(self, dialled: Stream) -> None:
-        with self._track(dialled[1]):
+    async def _serve(self, downstream: Stream) -> None:
+        with self._track(downstream[1]):
             if self._rules_of_type(ResetConnections) or len(self._writers) > 2 * MAX_CONNECTIONS:
                 return
             await self._wait_until_open(LinkDirection.FORWARD)
-            answering = await asyncio.open_connection("127.0.0.1", self.target)
-            with self._track(answering[1]):
-                there = asyncio.ensure_future(self._forward(dialled[0], answering[1], LinkDirection.FORWARD))
-                back = asyncio.ensure_future(self._forward(answering[0], dialled[1], LinkDirection.REVERSE))
+            upstream = await asyncio.open_connection("127.0.0.1", self.target)
+            with self._track(upstream[1]):
+                forward = asyncio.ensure_future(self._forward(downstream[0], upstream[1], LinkDirection.FORWARD))
+                reverse = asyncio.ensure_future(self._forward(upstream[0], downstream[1], LinkDirection.REVERSE))
                 try:
-                    await asyncio.wait([there, back], return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait([forward, reverse], return_when=asyncio.FIRST_COMPLETED)
                 finally:
-                    there.cancel()
-                    back.cancel()
-                    await asyncio.gather(there, back, return_exceptions=True)
-                    self._abort(answering[1])
+                    forward.cancel()
+                    reverse.cancel()
+                    await asyncio.gather(forward, reverse, return_exceptions=True)
+                    self._abort(upstream[1])
 
     @contextlib.contextmanager
     def _track(self, writer: asyncio.StreamWriter) -> Iterator[None]:
@@ -137,12 +136,14 @@ class LinkProxy:
         finally:
             self._writers.discard(writer)
 
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: LinkDirection) -> None:
-        """Until one side ends. Reading and writing take turns through a queue, so that a delay costs no throughput."""
+    async def _forward(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: LinkDirection
+    ) -> None:
+        """Forward data until one side closes. A queue decouples reads from writes, so latency costs no throughput."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(QUEUED_CHUNKS)
         reading = asyncio.ensure_future(self._read(reader, queue))
         try:
-            await self._write(queue, writer, way)
+            await self._write(queue, writer, direction)
         finally:
             reading.cancel()
             await asyncio.gather(reading, return_exceptions=True)
@@ -154,12 +155,12 @@ class LinkProxy:
             try:
                 data = await reader.read(CHUNK_BYTES)
             except OSError:
-                data = b""  # broken is an end too
+                data = b""  # Treat a reset as the end of the stream.
             delay_s = max((rule.seconds for rule in self._rules_of_type(AddLatency)), default=0.0)
             await queue.put((now() + delay_s, data))
 
     async def _write(
-        self, queue: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, way: LinkDirection
+        self, queue: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, direction: LinkDirection
     ) -> None:
         now = asyncio.get_running_loop().time
         while True:
@@ -167,7 +168,7 @@ class LinkProxy:
             await asyncio.sleep(max(0.0, due - now()))
             if rates := [rule.bytes_per_s for rule in self._rules_of_type(LimitBandwidth)]:
                 await asyncio.sleep(len(data) / min(rates))
-            await self._wait_until_open(way)
+            await self._wait_until_open(direction)
             if not data:
                 return
             writer.write(data)
@@ -178,22 +179,22 @@ class LinkProxy:
 
     # --- rules -------------------------------------------------------------------------------------------------------
 
-    def _rules_of_type(self, kind: type[msgspec.Struct]) -> list:  # type: ignore[type-arg]  # of that kind, which mypy cannot say
+    def _rules_of_type(self, kind: type[msgspec.Struct]) -> list:  # type: ignore[type-arg]
         return [rule for rule in self._rules if isinstance(rule, kind)]
 
-    def _is_held(self, way: LinkDirection) -> bool:
-        return any(rule.way in (way, LinkDirection.BOTH) for rule in self._rules_of_type(HoldTraffic))
+    def _is_held(self, direction: LinkDirection) -> bool:
+        return any(rule.way in (direction, LinkDirection.BOTH) for rule in self._rules_of_type(HoldTraffic))
 
-    async def _wait_until_open(self, way: LinkDirection) -> None:
+    async def _wait_until_open(self, direction: LinkDirection) -> None:
         async with self._changed:
-            await self._changed.wait_for(lambda: not self._is_held(way))
+            await self._changed.wait_for(lambda: not self._is_held(direction))
 
     async def _notify(self) -> None:
         async with self._changed:
             self._changed.notify_all()
 
     def _abort(self, writer: asyncio.StreamWriter) -> None:
-        """RST, not FIN: nobody mistakes it for an end in peace."""
+        """Close with RST instead of FIN, so that the peer does not see a graceful shutdown."""
         if writer.transport.is_closing():
             return
         with contextlib.suppress(OSError, AttributeError):

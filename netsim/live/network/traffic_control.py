@@ -1,10 +1,9 @@
-"""Slow and narrow ways between network namespaces, by the kernel's traffic control.
+"""Add latency and bandwidth limits between network namespaces with Linux traffic control (`tc`).
 
-Laws
-- A way has a class of its own (htb) at its sender's end. It is filled only when it is ready, and nothing else is
-  touched: other ways and the other direction go on.
-- What this machine cannot do is skipped and said, never counted as done: `netem`, which delays, is a part of the kernel
-  that many leave out.
+Invariants:
+- Each directed link has its own HTB class at the sender. Traffic is routed to the class only after it is fully
+  configured, and other links are not affected.
+- An unsupported fault is reported as skipped, never as injected. Many kernels lack `netem`, which latency requires.
 """
 
 import asyncio
@@ -18,41 +17,42 @@ from quorate.netsim.live.plan import FaultSkipped
 COMMAND_TIMEOUT_S = 10.0
 UNLIMITED = "10gbit"
 NETEM_LIMIT_PACKETS = "100000"
-"""netem drops what is more."""
+"""Queue length above which netem drops packets."""
 QUANTUM_BYTES = "1514"
-"""Bytes that a class sends in its turn: a full packet."""
+"""The HTB quantum: one full Ethernet frame."""
 
 
 class TrafficControl:
-    """namespaces, hosts: of each peer."""
+    """Runs `tc` in the peers' namespaces. `namespaces` and `hosts` are keyed by peer ID."""
 
     def __init__(self, namespaces: Mapping[str, str], hosts: Mapping[str, str]) -> None:
         self._namespaces = namespaces
         self._hosts = hosts
         self._has_root_qdisc: set[str] = set()
-        """Peers at whose end there is something to hang classes on."""
+        """Peers whose interface already has the root HTB qdisc."""
         self._numbers = {peer: str(number) for number, peer in enumerate(hosts, 1)}
 
     async def add_rule(self, pair: Pair, rule: AddLatency | LimitBandwidth) -> None:
-        """On what the first of the pair sends the second. Raises plan.Skipped."""
+        """Apply the rule to traffic from `pair[0]` to `pair[1]`. Raises `FaultSkipped` if `tc` fails."""
         await asyncio.to_thread(self._add_rule, pair, rule)
 
     async def remove_rule(self, pair: Pair) -> None:
-        """Also what is open already: whoever is stopped in the middle of it does it again."""
+        """Remove the link's rule. This is idempotent, so it can be repeated after cancellation."""
         await asyncio.to_thread(self._remove_rule, pair)
 
     def _add_rule(self, pair: Pair, rule: AddLatency | LimitBandwidth) -> None:
         number, host = self._numbers[pair[1]], self._hosts[pair[1]]
-        rate = f"{rule.bytes_per_s:.0f}bps" if isinstance(rule, LimitBandwidth) else UNLIMITED  # bytes, as `tc` has it
+        # In `tc`, "bps" means bytes per second.
+        rate = f"{rule.bytes_per_s:.0f}bps" if isinstance(rule, LimitBandwidth) else UNLIMITED
         if pair[0] not in self._has_root_qdisc:
             self._tc(pair, "qdisc", "add", "root", "handle", "1:", "htb")
             self._has_root_qdisc.add(pair[0])
         shaped = ("parent", "1:", "classid", f"1:{number}", "htb", "rate", rate, "quantum", QUANTUM_BYTES)
         self._tc(pair, "class", "replace", *shaped)
         if isinstance(rule, AddLatency):
-            late = f"{rule.seconds * 1000:.0f}ms"
+            delay = f"{rule.seconds * 1000:.0f}ms"
             self._tc(
-                pair, "qdisc", "replace", "parent", f"1:{number}", "netem", "delay", late, "limit", NETEM_LIMIT_PACKETS
+                pair, "qdisc", "replace", "parent", f"1:{number}", "netem", "delay", delay, "limit", NETEM_LIMIT_PACKETS
             )
         to_host = ("u32", "match", "ip", "dst", f"{host}/32", "flowid", f"1:{number}")
         self._tc(pair, "filter", "replace", "parent", "1:", "protocol", "ip", "prio", number, *to_host)
@@ -62,20 +62,20 @@ class TrafficControl:
         self._try_tc(pair, "filter", "del", "parent", "1:", "protocol", "ip", "prio", number)
         self._try_tc(pair, "class", "del", "classid", f"1:{number}")
 
-    def _tc(self, pair: Pair, kind: str, verb: str, *words: str) -> None:
-        if said := self._try_tc(pair, kind, verb, *words):
-            raise FaultSkipped(f"`tc {kind} {verb} {' '.join(words)}` said: {said}")
+    def _tc(self, pair: Pair, kind: str, verb: str, *args: str) -> None:
+        if error_text := self._try_tc(pair, kind, verb, *args):
+            raise FaultSkipped(f"`tc {kind} {verb} {' '.join(args)}` said: {error_text}")
 
-    def _try_tc(self, pair: Pair, kind: str, verb: str, *words: str) -> str:
-        return try_command("tc", "-n", self._namespaces[pair[0]], kind, verb, "dev", "eth0", *words)
+    def _try_tc(self, pair: Pair, kind: str, verb: str, *args: str) -> str:
+        return try_command("tc", "-n", self._namespaces[pair[0]], kind, verb, "dev", "eth0", *args)
 
 
-def try_command(*words: str) -> str:
-    """What the command said when it failed; "": it did as told."""
+def try_command(*args: str) -> str:
+    """Run a command and return its error message, or "" if it succeeded."""
     try:
-        ran = subprocess.run(
-            words, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False, stdin=subprocess.DEVNULL
+        process = subprocess.run(
+            args, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False, stdin=subprocess.DEVNULL
         )
     except FileNotFoundError:
         return "there is no such command"
-    return "" if ran.returncode == 0 else ran.stderr.strip() or f"exit code {ran.returncode}"
+    return "" if process.returncode == 0 else process.stderr.strip() or f"exit code {process.returncode}"

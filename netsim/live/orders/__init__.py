@@ -1,10 +1,10 @@
-"""Orders that are taken on both sides of a cut, and a book that has to balance afterwards.
+"""A workload that takes orders on both sides of a partition and then checks that a ledger balances.
 
-Laws
-- Every order is money, and its effect is a line of a book that stands outside the cluster: what is judged is the book,
-  not what peers say of themselves.
-- A site asks the peer beside it and no other, whatever that reaches; the shop's web pages ask any peer for the cluster.
-  Some orders come both ways, under one number.
-- Each line is guarded as handlers of users have to guard theirs: by the fence, or where an island has none, by the key
-  or by what undoes it.
+Invariants:
+- Each order writes a line to a ledger outside the cluster. The checks rely on that ledger, not on the peers' own
+  reports.
+- A till submits only to its local peer, even during a partition. Web clients submit to any peer. Some orders arrive
+  through both under the same key.
+- Handlers protect their writes as user code must: with the fencing token or, in a minority partition, with an
+  idempotency key or a compensation.
 """

@@ -1,7 +1,7 @@
-"""Whether every order ended as it was promised, and the book balances.
+"""Check that every order was processed as guaranteed and that the ledger balances.
 
-Law: as `quorate.netsim.live.checks.guarantees`: each check says how much it looked at and every breach it saw, and knows nothing
-of how peers work. What customers were told is held against the cluster's tasks, and those against the book.
+These black-box checks compare the clients' receipts with the cluster's tasks, and the tasks with the ledger. Each
+yields one finding per item it examines.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,35 +15,35 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 
 
 def what_a_site_accepted_is_the_clusters(orders: OrderIndex) -> Findings:
-    """Each 202 has become a task, or was refused because its number is another order's."""
-    for receipt, letter in orders.outbox_entries:
+    """Check that each order accepted with 202 became a task, unless it reused another order's key."""
+    for receipt, entry in orders.outbox_entries:
         key, where = receipt.order.key, f"order {receipt.order.key}, letter {receipt.letter} of {receipt.peer},"
-        if letter is None:
+        if entry is None:
             yield f"{where} is in no outbox"
-        elif letter.state == "refused" and len(orders.attempted[key]) > 1:
-            yield None if letter.why.startswith("key_reused") else f"{where} was refused: {letter.why}"
-        elif letter.state != "taken":
-            yield f"{where} is {letter.state} after all has healed: {letter.why}"
+        elif entry.state == "refused" and len(orders.attempted[key]) > 1:
+            yield None if entry.why.startswith("key_reused") else f"{where} was refused: {entry.why}"
+        elif entry.state != "taken":
+            yield f"{where} is {entry.state} after all has healed: {entry.why}"
         else:
             task = orders.tasks.get(key)
-            is_there = task is not None and letter.became == [task.id]
-            yield None if is_there else f"{where} became {letter.became}, and the cluster has {task}"
+            is_there = task is not None and entry.became == [task.id]
+            yield None if is_there else f"{where} became {entry.became}, and the cluster has {task}"
 
 
 def one_number_is_one_order(orders: OrderIndex) -> Findings:
-    """Of two orders under one number one was refused."""
+    """Check that two different orders were never accepted under the same key."""
     for key, accepted in orders.accepted.items():
         yield f"two orders were accepted as {key}: {accepted}" if len(accepted) > 1 else None
 
 
 def every_order_was_carried_out(orders: OrderIndex) -> Findings:
-    """Nothing in an order can fail for good."""
+    """Check that every order task succeeded. The handlers have no permanent failures."""
     for key, task in orders.tasks.items():
         yield None if task.state == "succeeded" else f"order {key} is {task.state}: {task.error}"
 
 
 def each_order_is_in_the_book_once(orders: OrderIndex) -> Findings:
-    """Or more often, and all but one were undone."""
+    """Check that each order has exactly one ledger line that was not compensated."""
     for key in orders.tasks:
         found = orders.active_lines.get(key, [])
         yield None if len(found) == 1 else f"order {key} stands {len(found)} times in the book: {found}"
@@ -52,58 +52,58 @@ def each_order_is_in_the_book_once(orders: OrderIndex) -> Findings:
 
 
 def the_book_shows_the_run_that_counts(orders: OrderIndex) -> Findings:
-    """The line of an order is the one that its result speaks of."""
+    """Check that each order's ledger line is the one named in its committed result."""
     for key, task in orders.tasks.items():
         for line in orders.active_lines.get(key, [])[:1]:
-            words = f"order {key} has the result {task.result}, and its line in the book is that of run {line.run}"
-            yield None if line.run == line_of(task) else words
+            message = f"order {key} has the result {task.result}, and its line in the book is that of run {line.run}"
+            yield None if line.run == line_of(task) else message
 
 
 def the_book_balances(orders: OrderIndex) -> Findings:
-    """What the book has taken is what was ordered, to the cent."""
+    """Check that the amount charged for each order equals the amount ordered."""
     for key, owed in orders.owed.items():
-        taken = sum(line.cents for line in orders.active_lines.get(key, ()))
-        yield None if taken in owed else f"order {key} is one of {sorted(owed)} cents, and the book has {taken}"
+        charged = sum(line.cents for line in orders.active_lines.get(key, ()))
+        yield None if charged in owed else f"order {key} is one of {sorted(owed)} cents, and the book has {charged}"
 
 
 def nothing_that_an_island_did_is_untold(orders: OrderIndex) -> Findings:
-    """Whatever ran without a fence is the result of its order, or on record as a conflict."""
-    told = {run_of(task) for task in orders.tasks.values()}
+    """Check that each run without a fencing token is either its order's result or part of a conflict."""
+    reported = {run_of(task) for task in orders.tasks.values()}
     for conflict in orders.observed.told.conflicts:
-        told |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
+        reported |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
     for run in orders.observed.book.runs:
         if run.fence is None:
-            words = f"run {run.run} of order {run.order_key} on an island is neither its result nor in any conflict"
-            yield None if run.run in told else words
+            message = f"run {run.run} of order {run.order_key} on an island is neither its result nor in any conflict"
+            yield None if run.run in reported else message
 
 
 def what_was_undone_is_on_record(orders: OrderIndex) -> Findings:
-    """Each line that was taken back belongs to a conflict that says so."""
-    undone = {one.island.run for one in orders.observed.told.conflicts if one.outcome == "undone"}
+    """Check that each compensated ledger line belongs to a conflict with that outcome."""
+    undone = {item.island.run for item in orders.observed.told.conflicts if item.outcome == "undone"}
     for line in orders.observed.book.lines:
         if line.undone:
             yield None if line.run in undone else f"{line} was undone, and no conflict says so"
 
 
 def every_cut_was_reconciled(orders: OrderIndex) -> Findings:
-    """Each branch and each conflict is settled, and each conflict counted where it belongs."""
-    accounts = orders.observed
-    for peer, untold in accounts.told.untold.items():
-        yield f"{peer} has done {untold} things that the cluster has not heard" if untold else None
-    for branch in accounts.told.branches:
-        counted = sum(1 for one in accounts.told.conflicts if one.reconciliation == branch.id)
-        is_right = branch.phase == "settled" and counted == branch.conflicts
-        yield None if is_right else f"{branch}, of which {counted} conflicts are listed"
-    for conflict in accounts.told.conflicts:
+    """Check that all reconciliations and conflicts are settled and that their counts match."""
+    observed = orders.observed
+    for peer, pending_uploads in observed.told.untold.items():
+        yield f"{peer} has done {pending_uploads} things that the cluster has not heard" if pending_uploads else None
+    for reconciliation in observed.told.branches:
+        counted = sum(1 for item in observed.told.conflicts if item.reconciliation == reconciliation.id)
+        is_valid = reconciliation.phase == "settled" and counted == reconciliation.conflicts
+        yield None if is_valid else f"{reconciliation}, of which {counted} conflicts are listed"
+    for conflict in observed.told.conflicts:
         yield None if conflict.phase == "settled" else f"{conflict} is open after all has healed"
 
 
 def answers_to_orders_are_defined(orders: OrderIndex) -> Findings:
-    """No 500, and nothing was refused but another order under the same number."""
+    """Check that no order received a 500 or a validation error, except for a reused key."""
     for request in orders.observed.evidence.asked:
         is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
-        is_right = request.status in EXPECTED_STATUSES or is_reused
-        yield None if is_right else f"{request.via} answered {request.status} to {request.do}: {request.words}"
+        is_valid = request.status in EXPECTED_STATUSES or is_reused
+        yield None if is_valid else f"{request.via} answered {request.status} to {request.do}: {request.words}"
 
 
 Check = Callable[[OrderIndex], Findings]
@@ -131,6 +131,6 @@ COMMON_CHECKS: Sequence[guarantees.Check] = (
 
 
 def run_checks(orders: OrderIndex) -> list[LiveCheckResult]:
-    """A verdict of every check, in a fixed order."""
+    """Run every check and return the results in a fixed order."""
     common = [run_check(check, guarantees.RESPONSE_CHECKS[check], orders.observed.evidence) for check in COMMON_CHECKS]
-    return [*(run_check(check, promise, orders) for check, promise in ORDER_CHECKS.items()), *common]
+    return [*(run_check(check, guarantee, orders) for check, guarantee in ORDER_CHECKS.items()), *common]

@@ -1,6 +1,6 @@
-"""What is known when all has healed: what the outboxes say, what was reconciled, and the book.
+"""Collect the evidence of an orders run: outboxes, reconciliations, conflicts and the ledger.
 
-Law: plain data, asked of the peers and read from the book; the checks look at nothing else.
+Evidence is plain data, and the checks use nothing else.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ RECONCILIATION_TIMEOUT_S = 120.0
 
 
 class ObservedOutboxEntry(msgspec.Struct, frozen=True):
-    """A request in an outbox, as `GET /v1/outbox` tells it."""
+    """An outbox entry from `GET /v1/outbox`."""
 
     number: int
     state: str
@@ -34,7 +34,7 @@ class ObservedOutboxEntry(msgspec.Struct, frozen=True):
 
 
 class ObservedReconciliation(msgspec.Struct, frozen=True):
-    """A peer after a cut, as `GET /v1/reconciliations` tells it."""
+    """A reconciliation from `GET /v1/reconciliations`."""
 
     id: str
     peer: str
@@ -51,12 +51,12 @@ class ObservedConflictSide(msgspec.Struct, frozen=True):
 
     @property
     def run(self) -> str:
-        """That wrote into the book; "": none did."""
+        """The ID of the handler run that produced this result, or "" if there is none."""
         return str(self.result.get("run", "")) if isinstance(self.result, dict) else ""
 
 
 class ObservedConflict(msgspec.Struct, frozen=True):
-    """What both sides did, as `GET /v1/conflicts` tells it."""
+    """A conflict from `GET /v1/conflicts`."""
 
     id: str
     task: str
@@ -70,8 +70,10 @@ class ObservedConflict(msgspec.Struct, frozen=True):
 
 
 class ObservedPartitionState(msgspec.Struct, frozen=True):
-    """What the peers say. letters: peer -> number -> letter. untold: peer -> how much it has done on islands that the
-    cluster has not heard."""
+    """The outboxes, pending uploads, reconciliations and conflicts that the peers report.
+
+    Outbox entries are keyed by peer and then by entry number.
+    """
 
     letters: dict[str, dict[int, ObservedOutboxEntry]]
     untold: dict[str, int]
@@ -80,15 +82,15 @@ class ObservedPartitionState(msgspec.Struct, frozen=True):
 
     @property
     def is_settled(self) -> bool:
-        """Nothing is open any more."""
-        letters = [letter for outbox in self.letters.values() for letter in outbox.values()]
-        phases = {one.phase for one in self.branches} | {one.phase for one in self.conflicts}
-        is_waiting = any(letter.state == "waiting" for letter in letters)
+        """Whether every outbox entry, offline result and conflict has been processed."""
+        entries = [entry for outbox in self.letters.values() for entry in outbox.values()]
+        phases = {item.phase for item in self.branches} | {item.phase for item in self.conflicts}
+        is_waiting = any(entry.state == "waiting" for entry in entries)
         return phases <= {"settled"} and not is_waiting and not any(self.untold.values())
 
 
 class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
-    """`tried`: whatever was asked for at least once."""
+    """Everything that the order checks examine. `tried` holds every order that was submitted at least once."""
 
     evidence: Evidence
     tried: frozenset[ShopOrder]
@@ -97,47 +99,51 @@ class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
     book: OrderLedger
 
 
-async def wait_for_reconciliation(asking: PeerHttpClient) -> ObservedPartitionState:
-    """What the peers say when nothing is open any more, or the time is up. Raises CannotTell."""
+async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionState:
+    """Poll until reconciliation finishes or times out, and return the last state.
+
+    Raises:
+        EvidenceUnavailableError: A peer did not respond successfully.
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + RECONCILIATION_TIMEOUT_S
     while True:
-        told = await _fetch_state(asking)
-        if told.is_settled or loop.time() > deadline:
-            return told
+        state = await _fetch_state(http)
+        if state.is_settled or loop.time() > deadline:
+            return state
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _fetch_state(asking: PeerHttpClient) -> ObservedPartitionState:
-    letters, untold = {}, {}
-    for peer in asking.peers:
-        found = [one async for one in _paginate(asking, peer, "/v1/outbox", "letters")]
-        letters[peer] = {letter.number: letter for letter in msgspec.convert(found, list[ObservedOutboxEntry])}
-        untold[peer] = int((await _fetch_page(asking, peer, "/v1/reconciliations", ""))["untold"])
-    first = asking.peers[0]
-    branches = [one async for one in _paginate(asking, first, "/v1/reconciliations", "reconciliations")]
-    conflicts = [one async for one in _paginate(asking, first, "/v1/conflicts", "conflicts")]
+async def _fetch_state(http: PeerHttpClient) -> ObservedPartitionState:
+    entries, pending_uploads = {}, {}
+    for peer in http.peers:
+        found = [item async for item in _paginate(http, peer, "/v1/outbox", "letters")]
+        entries[peer] = {entry.number: entry for entry in msgspec.convert(found, list[ObservedOutboxEntry])}
+        pending_uploads[peer] = int((await _fetch_page(http, peer, "/v1/reconciliations", ""))["untold"])
+    first = http.peers[0]
+    reconciliations = [item async for item in _paginate(http, first, "/v1/reconciliations", "reconciliations")]
+    conflicts = [item async for item in _paginate(http, first, "/v1/conflicts", "conflicts")]
     return ObservedPartitionState(
-        letters,
-        untold,
-        msgspec.convert(branches, list[ObservedReconciliation]),
+        entries,
+        pending_uploads,
+        msgspec.convert(reconciliations, list[ObservedReconciliation]),
         msgspec.convert(conflicts, list[ObservedConflict]),
     )
 
 
-async def _paginate(asking: PeerHttpClient, peer: str, path: str, name: str) -> AsyncIterator[Any]:
+async def _paginate(http: PeerHttpClient, peer: str, path: str, name: str) -> AsyncIterator[Any]:
     cursor: str | None = ""
     while cursor is not None:
-        page = await _fetch_page(asking, peer, path, cursor)
-        for one in page[name]:
-            yield one
+        page = await _fetch_page(http, peer, path, cursor)
+        for item in page[name]:
+            yield item
         cursor = page["cursor"]
 
 
-async def _fetch_page(asking: PeerHttpClient, peer: str, path: str, cursor: str) -> dict[str, Any]:
+async def _fetch_page(http: PeerHttpClient, peer: str, path: str, cursor: str) -> dict[str, Any]:
     query = f"?limit={PAGE_SIZE}" + (f"&cursor={cursor}" if cursor else "")
-    answer = await asking.request(peer, "GET", path + query, timeout_s=REQUEST_TIMEOUT_S)
-    if answer.status != 200:
-        raise EvidenceUnavailableError(f"{peer} was asked for {path} and answered {answer.error_text}")
-    page: dict[str, Any] = answer.body
+    response = await http.request(peer, "GET", path + query, timeout_s=REQUEST_TIMEOUT_S)
+    if response.status != 200:
+        raise EvidenceUnavailableError(f"{peer} was asked for {path} and answered {response.error_text}")
+    page: dict[str, Any] = response.body
     return page

@@ -1,7 +1,4 @@
-"""The accounts in the order in which checks ask for them: by the number of the order.
-
-Law: derived from `Accounts` alone; nothing is judged here.
-"""
+"""Index the evidence of an orders run by order key. This module performs no checks."""
 
 from collections import defaultdict
 from functools import cached_property
@@ -14,44 +11,53 @@ from quorate.netsim.live.orders.workload import OrderReceipt
 
 
 class OrderIndex:
-    def __init__(self, accounts: OrderEvidence) -> None:
-        self.observed = accounts
+    """Cached views of `OrderEvidence` for the checks and the summary."""
+
+    def __init__(self, observed: OrderEvidence) -> None:
+        self.observed = observed
 
     @cached_property
     def tasks(self) -> dict[str, ObservedTask]:
-        """As the first peer tells them; another check sees that all tell the same."""
-        told = next(iter(self.observed.evidence.tasks.values()), {})
-        return {task.key: task for task in told.values() if task.key}
+        """The tasks that the first peer reports. A separate check verifies that all peers agree."""
+        tasks = next(iter(self.observed.evidence.tasks.values()), {})
+        return {task.key: task for task in tasks.values() if task.key}
 
     @cached_property
     def attempted(self) -> dict[str, set[ShopOrder]]:
-        """What anybody has asked for under this number; two, where it was used again by mistake."""
+        """The orders submitted under each key. A reused key has two."""
         return _by_key(self.observed.tried)
 
     @cached_property
     def outbox_entries(self) -> list[tuple[OrderReceipt, ObservedOutboxEntry | None]]:
-        """Each receipt of a peer that was cut off, with what its outbox says now; None: nothing."""
+        """Each 202 receipt with its current outbox entry, or None if the entry is missing."""
         outboxes = self.observed.told.letters
-        return [(one, outboxes[one.peer].get(one.letter)) for one in self.observed.receipts if one.letter]
+        return [
+            (receipt, outboxes[receipt.peer].get(receipt.letter))
+            for receipt in self.observed.receipts
+            if receipt.letter
+        ]
 
     @cached_property
     def accepted(self) -> dict[str, set[ShopOrder]]:
-        """What customers hold a receipt for, but for what was refused afterwards."""
-        refused = {
-            (one.peer, one.letter) for one, letter in self.outbox_entries if letter and letter.state == "refused"
+        """The orders that have a receipt and were not rejected later."""
+        rejected = {
+            (receipt.peer, receipt.letter)
+            for receipt, entry in self.outbox_entries
+            if entry and entry.state == "refused"
         }
-        return _by_key({one.order for one in self.observed.receipts if (one.peer, one.letter) not in refused})
+        return _by_key(
+            {receipt.order for receipt in self.observed.receipts if (receipt.peer, receipt.letter) not in rejected}
+        )
 
     @cached_property
     def owed(self) -> dict[str, set[int]]:
-        """Cents for each order that was accepted, or that the cluster has though its answer was lost: then any that was
-        asked for."""
+        """The valid amounts for each key, in cents. If the response was lost, any submitted amount is valid."""
         known = {**{key: self.attempted.get(key, set()) for key in self.tasks}, **self.accepted}
         return {key: {order.cents for order in orders} for key, orders in known.items()}
 
     @cached_property
     def active_lines(self) -> dict[str, list[LedgerLine]]:
-        """Lines of the book that nobody has undone."""
+        """The ledger lines that were not compensated."""
         lines: dict[str, list[LedgerLine]] = defaultdict(list)
         for line in self.observed.book.lines:
             if not line.undone:
@@ -60,12 +66,12 @@ class OrderIndex:
 
 
 def run_of(task: ObservedTask) -> str:
-    """The run whose result it has; "": it has none."""
+    """Return the ID of the run that produced the task's result, or "" if there is no result."""
     return _result_field(task, "run")
 
 
 def line_of(task: ObservedTask) -> str:
-    """The run whose line stands for it in the book, as that result says."""
+    """Return the ID of the run that wrote the task's ledger line, according to the task's result."""
     return _result_field(task, "line")
 
 

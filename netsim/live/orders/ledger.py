@@ -1,9 +1,9 @@
-"""The book: one SQLite file that all handlers write and no peer knows.
+"""The ledger: a SQLite file that all order handlers write to and the cluster knows nothing about.
 
-Laws
-- A line says what was taken, by which run, for which order; one that was undone stays, and says so.
-- Whoever writes or finds a line signs in the same transaction, so that every attempt that did its work is known. Who
-  was refused because its fence was stale signs too, and says so.
+Invariants:
+- A line records an amount, its order and the handler run that wrote it. A compensated line is marked, not deleted.
+- Each run records itself in the transaction that writes or finds its line. Runs rejected for a stale fencing token are
+  recorded too.
 """
 
 import sqlite3
@@ -13,7 +13,7 @@ import msgspec
 
 FILE = "book.sqlite"
 BUSY_TIMEOUT_S = 30.0
-"""For the others who write."""
+"""Maximum time to wait for another writer's lock."""
 TABLES = """
 CREATE TABLE IF NOT EXISTS lines (
     name TEXT PRIMARY KEY, run TEXT NOT NULL, order_key TEXT NOT NULL, cents INTEGER NOT NULL,
@@ -25,11 +25,11 @@ CREATE TABLE IF NOT EXISTS runs (
 );
 CREATE TABLE IF NOT EXISTS quorate_fences (resource VARCHAR(255) PRIMARY KEY, fence BIGINT NOT NULL);
 """
-"""The last is that of `quorate.guards.sql`."""
+"""The schema. `quorate.guards.sql` uses the last table."""
 
 
 class LedgerLine(msgspec.Struct, frozen=True):
-    """`run`: that it is of now."""
+    """One charge in the ledger. `run` is the handler run that wrote it last."""
 
     name: str
     run: str
@@ -39,7 +39,7 @@ class LedgerLine(msgspec.Struct, frozen=True):
 
 
 class LedgerRun(msgspec.Struct, frozen=True):
-    """One call of a handler. fence: None where an island had none to give."""
+    """One handler invocation. `fence` is None if it ran in a minority partition."""
 
     run: str
     order_key: str
@@ -54,28 +54,28 @@ class OrderLedger(msgspec.Struct, frozen=True):
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Each statement by itself, until somebody says BEGIN."""
-    book = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
-    book.execute("PRAGMA journal_mode = WAL")
-    book.execute("PRAGMA synchronous = OFF")  # no machine dies here, only processes could
-    return book
+    """Open the ledger in autocommit mode."""
+    connection = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+    connection.execute("PRAGMA journal_mode = WAL")
+    connection.execute("PRAGMA synchronous = OFF")  # The test never cuts power, so fsync is unnecessary.
+    return connection
 
 
 def create(path: Path) -> None:
-    """An empty one."""
-    book = connect(path)
-    book.executescript(TABLES)
-    book.close()
+    """Create an empty ledger."""
+    connection = connect(path)
+    connection.executescript(TABLES)
+    connection.close()
 
 
 def read(path: Path) -> OrderLedger:
-    """All of it, in the order in which it was first written."""
-    book = connect(path)
+    """Read all lines and runs in insertion order."""
+    connection = connect(path)
     try:
-        lines = book.execute("SELECT name, run, order_key, cents, undone FROM lines ORDER BY rowid").fetchall()
-        runs = book.execute("SELECT run, order_key, peer, fence, stale FROM runs ORDER BY rowid").fetchall()
+        lines = connection.execute("SELECT name, run, order_key, cents, undone FROM lines ORDER BY rowid").fetchall()
+        runs = connection.execute("SELECT run, order_key, peer, fence, stale FROM runs ORDER BY rowid").fetchall()
     finally:
-        book.close()
+        connection.close()
     return OrderLedger(
         [LedgerLine(name, run, key, cents, bool(undone)) for name, run, key, cents, undone in lines],
         [LedgerRun(run, key, peer, fence, bool(stale)) for run, key, peer, fence, stale in runs],

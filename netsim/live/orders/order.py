@@ -1,7 +1,6 @@
-"""An order, and the task that it is.
+"""Generate orders and convert them to task requests.
 
-Law: what a number stands for is drawn from the seed; the same number given twice is the same task, unless somebody has
-made a mistake (`reused`).
+Orders are derived from the seed. Equal keys mean equal tasks, except for those from `conflicting_order`.
 """
 
 import random
@@ -10,22 +9,25 @@ from typing import Any, Literal
 import msgspec
 
 IslandMode = Literal["waits", "runs", "undone"]
-"""What an island may do with it: keep it for the cluster; run it, since it is charged by its number and so once; run
-it, since it can be undone."""
+"""How an order behaves in a minority partition.
+
+`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `undone` executes and is compensated on
+conflict.
+"""
 
 KEY_PREFIX = "order-"
 QUEUE = "sites"
-"""Of the cluster file: `island: run`."""
+"""The queue that the cluster file configures with `island: run`."""
 CHARGE, PACK, UNPACK = "orders.charge", "orders.pack", "orders.unpack"
 MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("undone", 0.35))
 SHORT_S, LONG_S = (0.0, 0.3), (8.0, 12.0)
 LONG_ORDER_PROBABILITY = 0.12
-"""So long that a cut in the middle lets its session end: another peer is given the task meanwhile."""
+"""Fraction of orders that outlast a session, so that a partition causes the task to be reassigned."""
 RETRY = {"max": 50, "schedule": [0.1, 0.5, 1.0]}
 
 
 class ShopOrder(msgspec.Struct, frozen=True):
-    """seconds: what its first attempt takes."""
+    """An order. `seconds` is the duration of its first attempt."""
 
     key: str
     cents: int
@@ -34,25 +36,25 @@ class ShopOrder(msgspec.Struct, frozen=True):
 
     @property
     def task(self) -> dict[str, Any]:
-        """The task object, as it is submitted."""
+        """The task request for this order."""
         args = {"order": self.key, "cents": self.cents, "seconds": self.seconds}
-        asked: dict[str, Any] = {"handler": CHARGE, "args": args, "key": self.key, "retry": RETRY}
+        request: dict[str, Any] = {"handler": CHARGE, "args": args, "key": self.key, "retry": RETRY}
         if self.way == "waits":
-            return asked
+            return request
         if self.way == "runs":
-            return {**asked, "queue": QUEUE}
-        undo = {"handler": UNPACK, "args": {"run": {"$result": "self", "path": "run"}}}
-        return {**asked, "handler": PACK, "queue": QUEUE, "on_conflict": "compensate", "compensate": undo}
+            return {**request, "queue": QUEUE}
+        compensation = {"handler": UNPACK, "args": {"run": {"$result": "self", "path": "run"}}}
+        return {**request, "handler": PACK, "queue": QUEUE, "on_conflict": "compensate", "compensate": compensation}
 
 
-def generate_order(chance: random.Random, number: str) -> ShopOrder:
-    ways, shares = zip(*MODE_WEIGHTS, strict=True)
-    (way,) = chance.choices(ways, shares)
-    cents = round(chance.lognormvariate(8.0, 1.0)) + 1  # most between ten and a hundred, some in the thousands
-    seconds = round(chance.uniform(*(LONG_S if chance.random() < LONG_ORDER_PROBABILITY else SHORT_S)), 3)
-    return ShopOrder(f"{KEY_PREFIX}{number}", cents, way, seconds)
+def generate_order(rng: random.Random, number: str) -> ShopOrder:
+    modes, weights = zip(*MODE_WEIGHTS, strict=True)
+    (mode,) = rng.choices(modes, weights)
+    cents = round(rng.lognormvariate(8.0, 1.0)) + 1  # Mostly 10 to 100 currency units, with a long tail.
+    seconds = round(rng.uniform(*(LONG_S if rng.random() < LONG_ORDER_PROBABILITY else SHORT_S)), 3)
+    return ShopOrder(f"{KEY_PREFIX}{number}", cents, mode, seconds)
 
 
 def conflicting_order(order: ShopOrder) -> ShopOrder:
-    """Another order under the same number, by mistake: the cluster has to refuse one of them."""
+    """Return a different order with the same key. The cluster must reject one of the two."""
     return msgspec.structs.replace(order, cents=order.cents + 1)

@@ -1,6 +1,6 @@
-"""One run of orders: cuts of one length, again and again, while both sides take orders; then the book is reckoned up.
+"""Run the orders workload under repeated partitions and then audit the ledger.
 
-Law: nothing else strikes, so whatever the book lacks or has too much of is the fault of a cut.
+No other faults are injected, so any discrepancy is caused by partition handling.
 """
 
 from pathlib import Path
@@ -21,58 +21,58 @@ from quorate.netsim.live.plan import plan_partitions
 from quorate.netsim.live.run_log import RunLog
 
 QUEUE_SETTINGS = {"on_partition": "finish", "island": "run", "on_conflict": "keep_first"}
-"""What peers that are cut off do with orders of the queue `order.QUEUE`."""
+"""Partition settings for the queue `order.QUEUE`."""
 WORKERS = {"min": 2, "max": 32}
-"""Some orders last; they only wait."""
+"""Many workers are needed because some orders sleep for a long time."""
 
 
-def run(settings: LiveRunSettings, application: str, cut_s: float, say: Reporter) -> LiveRunResult:
-    """application: the module the peers serve. cut_s: how long each cut lasts.
+def run(settings: LiveRunSettings, application: str, partition_s: float, report: Reporter) -> LiveRunResult:
+    """Run the workload with partitions of `partition_s` seconds. `application` is the peers' handler module.
 
-    Raises as `quorate.netsim.live.run.run` does, and settle.CannotTell.
+    Raises the same exceptions as `quorate.netsim.live.run.run`, and `EvidenceUnavailableError`.
     """
     with prepare_cluster(settings, application, {"queues": {QUEUE: QUEUE_SETTINGS}, "workers": WORKERS}) as cluster:
-        return run_interruptibly(_run(settings, cut_s, cluster, RunLog(say)))
+        return run_interruptibly(_run(settings, partition_s, cluster, RunLog(report)))
 
 
-async def _run(settings: LiveRunSettings, cut_s: float, cluster: ManagedCluster, tally: RunLog) -> LiveRunResult:
-    async with start_cluster(cluster, tally) as stage:
+async def _run(
+    settings: LiveRunSettings, partition_s: float, cluster: ManagedCluster, run_log: RunLog
+) -> LiveRunResult:
+    async with start_cluster(cluster, run_log) as harness:
         ledger.create(cluster.effects / ledger.FILE)
-        words = f"{len(cluster.peers)} peers take orders; cuts of {cut_s:g} s for {settings.seconds:g} s"
-        tally.report(f"{words}, seed {settings.seed}")
-        shop = OrderWorkload(stage.http, settings.seed, settings.rate)
-        await stage.run_and_heal(
-            settings.seconds, shop, plan_partitions(settings.seed, cluster.peers, settings.seconds, cut_s)
+        message = f"{len(cluster.peers)} peers take orders; cuts of {partition_s:g} s for {settings.seconds:g} s"
+        run_log.report(f"{message}, seed {settings.seed}")
+        shop = OrderWorkload(harness.http, settings.seed, settings.rate)
+        await harness.run_and_heal(
+            settings.seconds, shop, plan_partitions(settings.seed, cluster.peers, settings.seconds, partition_s)
         )
-        told = await wait_for_reconciliation(stage.http)
-        tally.report(_describe_reconciliation(told))
-        evidence = await stage.collect_evidence(shop.requests, KEY_PREFIX)
-    accounts = OrderEvidence(
+        state = await wait_for_reconciliation(harness.http)
+        run_log.report(_describe_reconciliation(state))
+        evidence = await harness.collect_evidence(shop.requests, KEY_PREFIX)
+    observed = OrderEvidence(
         evidence=evidence,
         tried=frozenset(shop.attempted),
         receipts=shop.receipts,
-        told=told,
+        told=state,
         book=ledger.read(cluster.effects / ledger.FILE),
     )
-    _save_evidence(cluster.directory, accounts)
-    orders = OrderIndex(accounts)
+    _save_evidence(cluster.directory, observed)
+    orders = OrderIndex(observed)
     outcome = build_result(
-        settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), tally
+        settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), run_log
     )
-    return msgspec.structs.replace(outcome, attempts=len(accounts.book.runs), account=summarize(orders))
+    return msgspec.structs.replace(outcome, attempts=len(observed.book.runs), account=summarize(orders))
 
 
-def _describe_reconciliation(told: ObservedPartitionState) -> str:
-    """How long it took after each cut."""
-    taken_s = sorted(branch.seconds["total"] or 0.0 for branch in told.branches)
-    if not told.is_settled or not taken_s:
-        return "something is still to be reconciled" if taken_s else "there was nothing to reconcile"
-    half_s, all_s = taken_s[(len(taken_s) - 1) // 2], taken_s[-1]
-    return (
-        f"all is reconciled: half of it {half_s:.1f} s after its cut, the last {all_s:.1f} s (some were cut off again)"
-    )
+def _describe_reconciliation(state: ObservedPartitionState) -> str:
+    """Describe how long reconciliation took after the partitions."""
+    durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.branches)
+    if not state.is_settled or not durations_s:
+        return "something is still to be reconciled" if durations_s else "there was nothing to reconcile"
+    median_s, max_s = durations_s[(len(durations_s) - 1) // 2], durations_s[-1]
+    return f"all is reconciled: half of it {median_s:.1f} s after its cut, the last {max_s:.1f} s (some were cut off again)"
 
 
-def _save_evidence(folder: Path, accounts: OrderEvidence) -> None:
-    """Beside the peers' logs and data and the book: all that was judged."""
-    (folder / "accounts.json").write_bytes(msgspec.json.encode(accounts))
+def _save_evidence(directory: Path, observed: OrderEvidence) -> None:
+    """Save the evidence next to the peers' logs and the ledger."""
+    (directory / "accounts.json").write_bytes(msgspec.json.encode(observed))

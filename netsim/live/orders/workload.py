@@ -1,8 +1,8 @@
-"""Everybody who takes orders: tills, which ask the peer beside them and no other, and the web, which asks any.
+"""Order clients: tills, which use only their local peer, and web clients, which use any peer.
 
-Laws
-- An order is repeated under its number until somebody has it, or has refused it for good; a till never gives up.
-- What was said of each is kept as it was said: 201 is a receipt of the cluster, 202 one of the peer that was asked.
+Invariants:
+- An order is retried with the same key. A till retries until the order is accepted or permanently rejected.
+- Every response is recorded. 201 means that the cluster has the order, and 202 that one peer's outbox has it.
 """
 
 import asyncio
@@ -20,17 +20,16 @@ from quorate.netsim.live.orders.order import ShopOrder, conflicting_order, gener
 from quorate.netsim.live.workload import DEADLINE_S, GIVE_UP_PROBABILITY, MAX_TRIES, RETRY_DELAY_S
 
 TILLS_PER_PEER = 2
-"""At each peer."""
 WEB_CLIENTS = 4
 DUPLICATE_PROBABILITY = 0.6
-"""Of the web's orders, those that a till has taken a moment ago under the same number."""
+"""Fraction of web orders that use the key of a recent till order."""
 KEY_REUSE_PROBABILITY = 0.1
-"""Of these, the ones that are another order by mistake."""
+"""Fraction of those duplicates that have different contents."""
 ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED = 201, 202, 422
 
 
 class OrderReceipt(msgspec.Struct, frozen=True):
-    """Somebody has the order. task: its id in the cluster; "": it is letter `letter` of the outbox of `peer`."""
+    """Proof that an order was accepted: a task ID, or the number of an entry in the outbox of `peer`."""
 
     order: ShopOrder
     peer: str
@@ -39,27 +38,27 @@ class OrderReceipt(msgspec.Struct, frozen=True):
 
 
 class OrderWorkload:
-    """rate: orders a second, of all together."""
+    """Runs all tills and web clients at a combined `rate` in orders per second."""
 
-    def __init__(self, asking: PeerHttpClient, seed: int, rate: float) -> None:
+    def __init__(self, http: PeerHttpClient, seed: int, rate: float) -> None:
         self.requests: list[RecordedRequest] = []
         self.receipts: list[OrderReceipt] = []
         self.attempted: set[ShopOrder] = set()
-        """Whatever was asked for at least once."""
-        self._http = asking
+        """Every order that was submitted at least once."""
+        self._http = http
         self._seed = seed
-        self._pause_s = (TILLS_PER_PEER * len(asking.peers) + WEB_CLIENTS) / rate
+        self._pause_s = (TILLS_PER_PEER * len(http.peers) + WEB_CLIENTS) / rate
         self._recent: deque[ShopOrder] = deque(maxlen=50)
-        """Taken by tills."""
+        """Recent till orders, which web clients may duplicate."""
         self._processes = itertools.count()
         self._stopped = asyncio.Event()
 
     def stop(self) -> None:
-        """What is under way is brought to its end, nothing new is begun."""
+        """Let in-flight requests finish and start no new ones."""
         self._stopped.set()
 
     async def run(self) -> None:
-        """Until stopped. Cancelled, what is under way is kept as unknown."""
+        """Run until stopped. On cancellation, in-flight requests are recorded with an unknown outcome."""
         async with asyncio.TaskGroup() as group:
             for peer, number in itertools.product(self._http.peers, range(TILLS_PER_PEER)):
                 group.create_task(self._till(peer, f"{peer}{number}"))
@@ -67,67 +66,67 @@ class OrderWorkload:
                 group.create_task(self._web(f"web{number}"))
 
     async def _till(self, peer: str, name: str) -> None:
-        chance = random.Random(f"till {self._seed} {name}")
+        rng = random.Random(f"till {self._seed} {name}")
         for count in itertools.count():
-            await self._pause(chance.expovariate(1 / self._pause_s))
+            await self._pause(rng.expovariate(1 / self._pause_s))
             if self._stopped.is_set():
                 return
-            order = generate_order(chance, f"{name}-{count}")
+            order = generate_order(rng, f"{name}-{count}")
             self._recent.append(order)
             while not await self._submit(PUT, peer, order) and not self._stopped.is_set():
-                await self._pause(chance.uniform(*RETRY_DELAY_S))
+                await self._pause(rng.uniform(*RETRY_DELAY_S))
 
     async def _web(self, name: str) -> None:
-        chance = random.Random(f"web {self._seed} {name}")
+        rng = random.Random(f"web {self._seed} {name}")
         for count in itertools.count():
-            await self._pause(chance.expovariate(1 / self._pause_s))
+            await self._pause(rng.expovariate(1 / self._pause_s))
             if self._stopped.is_set():
                 return
-            order = self._pick_duplicate(chance) or generate_order(chance, f"{name}-{count}")
+            order = self._pick_duplicate(rng) or generate_order(rng, f"{name}-{count}")
             for _ in range(MAX_TRIES):
-                if await self._submit(SUBMIT, chance.choice(self._http.peers), order):
+                if await self._submit(SUBMIT, rng.choice(self._http.peers), order):
                     break
-                if self.requests[-1].outcome == REFUSED and chance.random() < GIVE_UP_PROBABILITY:
+                if self.requests[-1].outcome == REFUSED and rng.random() < GIVE_UP_PROBABILITY:
                     break
-                await self._pause(chance.uniform(*RETRY_DELAY_S))
+                await self._pause(rng.uniform(*RETRY_DELAY_S))
 
-    def _pick_duplicate(self, chance: random.Random) -> ShopOrder | None:
-        if not self._recent or chance.random() >= DUPLICATE_PROBABILITY:
+    def _pick_duplicate(self, rng: random.Random) -> ShopOrder | None:
+        if not self._recent or rng.random() >= DUPLICATE_PROBABILITY:
             return None
         order = self._recent.pop()
-        return conflicting_order(order) if order.way == "undone" and chance.random() < KEY_REUSE_PROBABILITY else order
+        return conflicting_order(order) if order.way == "undone" and rng.random() < KEY_REUSE_PROBABILITY else order
 
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stopped.wait(), seconds)
 
-    async def _submit(self, do: str, via: str, order: ShopOrder) -> bool:
-        """Whether this is the end of it: somebody has it, or it contradicts another."""
+    async def _submit(self, action: str, via: str, order: ShopOrder) -> bool:
+        """Submit the order and return whether the outcome is final: accepted, or rejected for key reuse."""
         self.attempted.add(order)
         invoked_ns = time.monotonic_ns()
-        answer = PeerResponse(0, UNKNOWN, "the run ended before an answer came", 0.0)
-        path = "/v1/tasks?accept=local" if do == PUT else "/v1/tasks"
+        response = PeerResponse(0, UNKNOWN, "the run ended before an answer came", 0.0)
+        path = "/v1/tasks?accept=local" if action == PUT else "/v1/tasks"
         try:
-            answer = await self._http.request(via, "POST", path, order.task, timeout_s=DEADLINE_S)
+            response = await self._http.request(via, "POST", path, order.task, timeout_s=DEADLINE_S)
         finally:
-            self._record(do, via, order, invoked_ns, answer)
-        return answer.outcome == DONE or answer.status == KEY_REUSED
+            self._record(action, via, order, invoked_ns, response)
+        return response.outcome == DONE or response.status == KEY_REUSED
 
-    def _record(self, do: str, via: str, order: ShopOrder, invoked_ns: int, answer: PeerResponse) -> None:
-        told = answer.body if answer.outcome == DONE and isinstance(answer.body, dict) else {}
-        task = str(told["id"]) if answer.status == ACCEPTED else ""
-        if answer.outcome == DONE:
-            self.receipts.append(OrderReceipt(order, via, task, 0 if task else int(told["number"])))
+    def _record(self, action: str, via: str, order: ShopOrder, invoked_ns: int, response: PeerResponse) -> None:
+        data = response.body if response.outcome == DONE and isinstance(response.body, dict) else {}
+        task = str(data["id"]) if response.status == ACCEPTED else ""
+        if response.outcome == DONE:
+            self.receipts.append(OrderReceipt(order, via, task, 0 if task else int(data["number"])))
         request = RecordedRequest(
             process=next(self._processes),
             via=via,
-            do=SUBMIT if task else do,  # a 201 says the same, whoever asked for it
+            do=SUBMIT if task else action,  # A 201 means the same with or without `accept=local`.
             key=order.key,
             invoked_ns=invoked_ns,
             ended_ns=time.monotonic_ns(),
-            outcome=answer.outcome,
-            status=answer.status,
+            outcome=response.outcome,
+            status=response.status,
             task=task,
-            words="" if answer.outcome == DONE else answer.error_text,
+            words="" if response.outcome == DONE else response.error_text,
         )
         self.requests.append(request)

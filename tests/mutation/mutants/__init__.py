@@ -1,7 +1,6 @@
-"""Bugs made on purpose, in memory, and the proof that each is noticed.
+"""Mutants: deliberate bugs that are patched into the code in memory to prove that the checks detect them.
 
-Law: a mistake somebody could make, not sabotage; its name says what the broken program does. A check that stays green
-while its promise is broken checks nothing.
+Each mutant is a plausible programming mistake, and its name describes what the broken code does.
 """
 
 from tests.mutation.mutants.registry import MUTANTS, Mutant

@@ -1,4 +1,4 @@
-"""Mistakes in what operators ask for, and in what spares them asking."""
+"""Mutants of leadership transfer, draining, backup and disaster recovery."""
 
 from collections.abc import Iterable
 
@@ -21,90 +21,89 @@ from tests.mutation.patch import Patcher
 
 
 def overlook_a_slow_disk(patch: Patcher) -> None:
-    """Every disk is said to be quick."""
+    """Report zero disk latency in leader health."""
     patch.setattr(TimedDisk, "take_flush_ms", always(0))
 
 
 def overlook_a_starved_loop(patch: Patcher) -> None:
-    """Only disks are looked at."""
-    heard = TransferPolicy.record_health
+    """Ignore event-loop lag in leader health."""
+    original = TransferPolicy.record_health
 
-    def half_deaf(self: TransferPolicy, peer: PeerId, fitness: LeaderHealth, now: float) -> None:
-        heard(self, peer, replace(fitness, loop_lag_ms=0), now)
+    def mutated(self: TransferPolicy, peer: PeerId, fitness: LeaderHealth, now: float) -> None:
+        original(self, peer, replace(fitness, loop_lag_ms=0), now)
 
-    patch.setattr(TransferPolicy, "record_health", half_deaf)
+    patch.setattr(TransferPolicy, "record_health", mutated)
 
 
 def hand_on_without_rest(patch: Patcher) -> None:
-    """A new leader hands on as soon as he has a reason."""
+    """Transfer leadership automatically without waiting for the minimum tenure."""
     step = TransferPolicy.step
 
-    def restless(self: TransferPolicy, now: float) -> None:
+    def mutated(self: TransferPolicy, now: float) -> None:
         self._rules = LeadershipSettings(regions=self._rules.regions, min_tenure_s=0.0)
         step(self, now)
 
-    patch.setattr(TransferPolicy, "step", restless)
+    patch.setattr(TransferPolicy, "step", mutated)
 
 
 def forget_where_the_leader_should_be(patch: Patcher) -> None:
-    """One region is as good as another."""
+    """Ignore the preferred regions when choosing a leader."""
     patch.setattr(TransferPolicy, "_region_rank", always(0))
 
 
 def call_a_transfer_done_when_it_is_asked_for(patch: Patcher) -> None:
-    """Nobody waits for the new leader."""
+    """Report a leadership transfer as complete before the target leads."""
 
-    def hasty(_self: ManualTransfers, _number: int, wish: PendingTransfer, _now: float) -> Outcome:
-        return Done([wish.to])
+    def mutated(_self: ManualTransfers, _number: int, request: PendingTransfer, _now: float) -> Outcome:
+        return Done([request.to])
 
-    patch.setattr(ManualTransfers, "_advance", hasty)
+    patch.setattr(ManualTransfers, "_advance", mutated)
 
 
 def lead_on_while_drained(patch: Patcher) -> None:
-    """Only who stops hands on leadership."""
+    """Transfer leadership on shutdown, but not on drain."""
     patch.setattr(Peer, "leaving", property(lambda self: self.stopping))
 
 
 def keep_what_runs_on_a_drained_peer(patch: Patcher) -> None:
-    """However long it takes."""
+    """Keep attempts running after the drain timeout."""
     patch.setattr(AttemptManager, "requeue_all", always(None))
 
 
 def drop_a_snapshot_that_is_read(patch: Patcher) -> None:
-    """Only transfers to other peers keep one."""
+    """Delete a snapshot while a backup is reading it."""
     patch.setattr(Compaction, "hold", always(_nothing))
 
 
 def copy_whatever_snapshot_there_is(patch: Patcher) -> None:
-    """However old it is."""
-    ask = BackupService.request
+    """Back up the latest snapshot even if it predates the request."""
+    original = BackupService.request
 
-    def hasty(self: BackupService, deadline: float, reply: BackupCallback) -> None:
-        ask(self, deadline, reply)
+    def mutated(self: BackupService, deadline: float, reply: BackupCallback) -> None:
+        original(self, deadline, reply)
         self._pending = [(1, deadline, reply) for _, deadline, reply in self._pending]
 
-    patch.setattr(BackupService, "request", hasty)
+    patch.setattr(BackupService, "request", mutated)
 
 
-def _nothing() -> None:
-    """There is nothing to release."""
+def _nothing() -> None: ...
 
 
 def talk_to_the_cluster_of_before(patch: Patcher) -> None:
-    """A name is enough to belong together."""
-    hear = Bootstrap._record_status
+    """Accept any peer with the same cluster name, ignoring its bootstrap ID."""
+    original = Bootstrap._record_status
 
-    def trusting(self: Bootstrap, peer: PeerId, founding: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
+    def mutated(self: Bootstrap, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
         own = self._voters.identity.founding
-        return hear(self, peer, own if own and founding else founding, disk, claimed)
+        return original(self, peer, own if own and bootstrap_id else bootstrap_id, disk, claimed)
 
-    patch.setattr(Bootstrap, "_record_status", trusting)
+    patch.setattr(Bootstrap, "_record_status", mutated)
 
 
 def let_the_absent_vote_in_a_new_cluster(patch: Patcher) -> None:
-    """Whoever begins it waits for the votes of those who have yet to come."""
+    """Make all members voters in a restored cluster, although only one has the data."""
 
-    def together(me: PeerId, disk: str, members: Iterable[PeerId], _known: object) -> dict[PeerId, RaftMember]:
+    def all_voters(me: PeerId, disk: str, members: Iterable[PeerId], _known: object) -> dict[PeerId, RaftMember]:
         return {peer: RaftMember(disk if peer == me else "") for peer in sorted(members)}
 
-    patch.setattr(restore, "_single_voter_members", together)
+    patch.setattr(restore, "_single_voter_members", all_voters)

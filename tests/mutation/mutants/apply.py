@@ -1,4 +1,4 @@
-"""Mistakes in starting, reading files, applying entries and answering requests."""
+"""Mutants of startup, recovery, applying entries and replying to proposals."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,42 +25,40 @@ from quorate.consensus.storage.snapshot import SnapshotParser
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
-# --- starting (S3, S6, S12, L5) ---
+# --- startup (S3, S6, S12, L5) ---
 
 
 def forget_the_log_at_a_start(patch: Patcher) -> None:
-    """Recovery takes everything after the snapshot for a torn tail."""
+    """Treat every WAL entry as a torn write during recovery."""
     recover = wal_recovery.recover
 
-    def forgetful(*args: Any) -> Any:
+    def mutated(*args: Any) -> Any:
         log = recover(*args)
         log.entries = []
         return log
 
-    patch.setattr(recovery, "recover", forgetful)
+    patch.setattr(recovery, "recover", mutated)
 
 
 def drop_the_log_after_a_snapshot_at_a_start(patch: Patcher) -> None:
-    """Where there is a snapshot, the journal is not asked whether it goes on from it (S3)."""
+    """Ignore the WAL at startup if a snapshot exists (S3)."""
     patch.setattr(recovery, "_continues", always(False))
 
 
 def believe_changed_bytes(patch: Patcher) -> None:
-    """No record of the journal has a checksum (S12)."""
+    """Disable the checksums of WAL records (S12)."""
     patch.setattr(wal_format, "crc32", always(0))
 
 
 def believe_a_damaged_snapshot(patch: Patcher) -> None:
-    """No frame of a snapshot has a checksum, and neither the digest at its end nor the hash of the state in it is
-    compared (L5). Three guards: all fall.
-    """
+    """Disable all three snapshot checks: frame checksums, the file digest and the state hash (L5)."""
     take = SnapshotParser._frame
 
-    def credulous(self: SnapshotParser, kind: int, payload: bytes, chunks: list[bytes]) -> None:
+    def mutated(self: SnapshotParser, kind: int, payload: bytes, chunks: list[bytes]) -> None:
         take(self, kind, self._digest.digest() if kind == snapshot._END else payload, chunks)
 
     patch.setattr(snapshot, "crc32", always(0))
-    patch.setattr(SnapshotParser, "_frame", credulous)
+    patch.setattr(SnapshotParser, "_frame", mutated)
     patch.setattr(fsm_snapshot, "CorruptStateError", _IgnoredError)
     finish = StoreLoader.finish
 
@@ -74,22 +72,22 @@ def believe_a_damaged_snapshot(patch: Patcher) -> None:
 
 
 class _IgnoredError(Exception):
-    """In place of the word that a snapshot is damaged."""
+    """Replaces the corrupt-snapshot error so that the mutant can swallow it."""
 
 
 def live_again_under_the_same_number(patch: Patcher) -> None:
-    """A restarted process numbers its operations from one, as its last life did (S6)."""
-    next_life = components._next_identity
+    """Keep the incarnation across a restart, so that proposal numbers repeat (S6)."""
+    original = components._next_identity
 
     def same(found: Any, given: Any) -> Any:
-        identity = next_life(found, given)
+        identity = original(found, given)
         return identity if found is None else replace(identity, incarnation=found.incarnation)
 
     patch.setattr(components, "_next_identity", same)
 
 
 def begin_every_folder_as_life_1(patch: Patcher) -> None:
-    """A wiped disk begins to count its lives anew."""
+    """Start every empty data directory at incarnation 1."""
     patch.setattr(components, "_first_incarnation", always(1))
 
 
@@ -97,9 +95,7 @@ def begin_every_folder_as_life_1(patch: Patcher) -> None:
 
 
 def run_an_entry_again_after_an_error(patch: Patcher) -> None:
-    """An entry counts as applied when it has come through (S9, S10). Two guards stand here (it is counted before it
-    runs, the peer stops): both fall.
-    """
+    """Advance the applied index only on success, and keep running after an error (S9, S10)."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
         if command[:1] == REGULAR:
@@ -108,16 +104,16 @@ def run_an_entry_again_after_an_error(patch: Patcher) -> None:
 
     step = Raft.step
 
-    def undeterred(self: Raft) -> None:
+    def ignore_error(self: Raft) -> None:
         self._p.applier.running = None
         step(self)
 
     patch.setattr(Applier, "_run", run)
-    patch.setattr(Raft, "step", undeterred)
+    patch.setattr(Raft, "step", ignore_error)
 
 
 def pass_over_without_counting(patch: Patcher) -> None:
-    """What is no regular command is skipped, and all after it is counted one short (S11)."""
+    """Skip non-command entries without advancing the applied index (S11)."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
         if command[:1] == REGULAR:
@@ -128,64 +124,64 @@ def pass_over_without_counting(patch: Patcher) -> None:
 
 
 def raise_on_data(patch: Patcher) -> None:
-    """`apply` lets the decoder's exceptions out."""
+    """Let decoding errors escape from `apply`."""
     patch.setattr(codec, "_DECODE_ERRORS", ())
 
 
 def report_a_mark_that_was_not_crossed(patch: Patcher) -> None:
-    """A peer that started from a snapshot reports its hash for a mark before it."""
+    """After starting from a snapshot, report the current state hash for an earlier index."""
     applied = DivergenceDetector.on_applied
 
-    def hasty(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
+    def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, -1 if not self.latest[0] else before, index, machine)
 
-    patch.setattr(DivergenceDetector, "on_applied", hasty)
+    patch.setattr(DivergenceDetector, "on_applied", mutated)
 
 
-# --- asking again ---
+# --- retries ---
 
 
 def forget_what_was_answered(patch: Patcher) -> None:
-    """The deduplication record is not kept."""
-    patch.setattr(ProposalDedup, "apply_once", lambda _self, op, carry_out: carry_out(op))
+    """Apply a proposal again each time it is resent."""
+    patch.setattr(ProposalDedup, "apply_once", lambda _self, op, apply_command: apply_command(op))
 
 
 def forget_keys(patch: Patcher) -> None:
-    """A key of a live task is as good as new."""
+    """Ignore the idempotency keys of live tasks."""
     patch.setattr(tasks_submit, "_first_with_key", always(None))
 
 
 def forget_keys_of_history(patch: Patcher) -> None:
-    """A key of an ended task is as good as new."""
+    """Ignore the idempotency keys of finished tasks."""
     patch.setattr(history, "_find_by_key", always(None))
 
 
 def let_a_key_be_reused(patch: Patcher) -> None:
-    """Of an ended task's key nobody compares what it was used for."""
+    """Accept the key of a finished task without comparing the request bodies."""
     used_before = history._find_by_key
 
-    def lenient(peer: Any, task: Any) -> Any:
+    def mutated(peer: Any, task: Any) -> Any:
         first = used_before(peer, task)
         return None if first is None else replace(first, digest=task.digest)
 
-    patch.setattr(history, "_find_by_key", lenient)
+    patch.setattr(history, "_find_by_key", mutated)
 
 
 def look_into_old_history(patch: Patcher) -> None:
-    """How far the submitter had read makes no difference."""
+    """Accept a submission however old its history lookup is."""
     submit = tasks_submit.submit
 
-    def credulous(store: Store, command: Submit) -> Applied:
+    def mutated(store: Store, command: Submit) -> Applied:
         return submit(store, replace(command, lookup_index=store.now.index))
 
-    patch.setitem(dispatch.APPLY, Submit, credulous)
+    patch.setitem(dispatch.APPLY, Submit, mutated)
 
 
-# --- what is told ---
+# --- reported outcomes ---
 
 
 def answer_before_it_is_applied(patch: Patcher) -> None:
-    """Sent to the leader is told as done."""
+    """Report success as soon as a proposal is sent to the leader."""
     sent = Proposer.mark_sent
 
     def sent_and_done(self: Proposer, pending: PendingOp, now: float) -> None:
@@ -198,47 +194,47 @@ def answer_before_it_is_applied(patch: Patcher) -> None:
 
 
 def tell_unknown_as_refused(patch: Patcher) -> None:
-    """What may stand in a log is told as surely not done."""
+    """Report a definite rejection for a proposal that may still commit."""
     expire = Proposer.expire
 
-    def optimistic(self: Proposer, now: float) -> None:
+    def mutated(self: Proposer, now: float) -> None:
         for pending in self.pending.values():
             pending.sends_in_doubt = 0
         expire(self, now)
 
-    patch.setattr(Proposer, "expire", optimistic)
+    patch.setattr(Proposer, "expire", mutated)
 
 
 def tell_refused_as_done(patch: Patcher) -> None:
-    """What the state refused is told as done."""
+    """Report success for a command that the state machine rejected."""
     applied = Proposer.on_applied
 
-    def cheerful(self: Proposer, number: int, outcome: Applied, index: int) -> None:
+    def mutated(self: Proposer, number: int, outcome: Applied, index: int) -> None:
         applied(self, number, outcome if isinstance(outcome, Done) else Done(["0" * 26]), index)
 
-    patch.setattr(Proposer, "on_applied", cheerful)
+    patch.setattr(Proposer, "on_applied", mutated)
 
 
 def never_answer(patch: Patcher) -> None:
-    """What is not done by its deadline is forgotten without a word."""
+    """Drop expired proposals without replying to the caller."""
     expire = Proposer.expire
 
-    def silent(self: Proposer, now: float) -> None:
+    def mutated(self: Proposer, now: float) -> None:
         for pending in self.pending.values():
             pending.reply = always(None)
         expire(self, now)
 
-    patch.setattr(Proposer, "expire", silent)
+    patch.setattr(Proposer, "expire", mutated)
 
 
 def take_one_refusal_for_all(patch: Patcher) -> None:
-    """A leader that turned an operation away clears what was sent to another one before."""
+    """Treat one rejection as covering every copy of a resent proposal."""
     not_taken = Proposer.on_rejected
 
-    def hasty(self: Proposer, numbers: Sequence[int], why: str, now: float) -> None:
+    def mutated(self: Proposer, numbers: Sequence[int], reason: str, now: float) -> None:
         for number in numbers:
             if number in self.pending:
                 self.pending[number].sends_in_doubt = 1
-        not_taken(self, numbers, why, now)
+        not_taken(self, numbers, reason, now)
 
-    patch.setattr(Proposer, "on_rejected", hasty)
+    patch.setattr(Proposer, "on_rejected", mutated)

@@ -1,4 +1,4 @@
-"""Mistakes in attempts, leases, dependants, history and reads."""
+"""Mutants of attempts, leases, dependencies, history and reads."""
 
 from typing import Any
 
@@ -25,11 +25,11 @@ from quorate.scheduling.model.task import Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
-# --- one result, all or nothing, fences that rise ---
+# --- atomic results and fencing ---
 
 
 def forget_the_fence_check(patch: Patcher) -> None:
-    """A completion ends whatever attempt is running."""
+    """Accept a result without checking its fencing token."""
     finish = attempts.finish
 
     def finish_any(store: Store, command: Finish) -> Applied:
@@ -40,7 +40,7 @@ def forget_the_fence_check(patch: Patcher) -> None:
 
 
 def quarantine_at_the_first_death(patch: Patcher) -> None:
-    """Whatever ran on a peer that died is taken to have killed it."""
+    """Quarantine a task the first time that its peer fails."""
     patch.setattr(
         poison,
         "recover_lost_attempt",
@@ -49,7 +49,7 @@ def quarantine_at_the_first_death(patch: Patcher) -> None:
 
 
 def claim_without_compare(patch: Patcher) -> None:
-    """Whatever the claimant saw, it gets the task."""
+    """Grant a claim even if another peer has already claimed the task."""
     claim = attempts.claim
 
     def claim_any(store: Store, command: Claim) -> Applied:
@@ -64,7 +64,7 @@ def claim_without_compare(patch: Patcher) -> None:
 
 
 def give_out_a_fence_again(patch: Patcher) -> None:
-    """The counter of fences stands still."""
+    """Do not increment the fencing token when an attempt starts."""
     start = transitions.start
 
     def start_without_counting(store: Store, *rest: Any) -> None:
@@ -75,18 +75,18 @@ def give_out_a_fence_again(patch: Patcher) -> None:
 
 
 def commit_the_result_without_what_was_staged(patch: Patcher) -> None:
-    """What cannot be carried out is left out, and the attempt succeeds."""
+    """Commit a result although its staged tasks were rejected."""
     examine = submit.plan_submission
 
-    def examine_leniently(*args: Any) -> Any:
+    def mutated(*args: Any) -> Any:
         plan = examine(*args)
         return submit.SubmissionPlan() if isinstance(plan, Refused) else plan
 
-    patch.setattr(effects, "plan_submission", examine_leniently)
+    patch.setattr(effects, "plan_submission", mutated)
 
 
 def release_a_dependant_early(patch: Patcher) -> None:
-    """Nothing is waited for."""
+    """Make a task ready without waiting for its dependencies."""
     place = transitions.enqueue
 
     def place_at_once(store: Store, task: Task, kind: str) -> None:
@@ -97,22 +97,22 @@ def release_a_dependant_early(patch: Patcher) -> None:
 
 
 def run_after_every_failure(patch: Patcher) -> None:
-    """A task that needs the success of another runs when that one has failed."""
+    """Run a task although a dependency that must succeed has failed."""
     patch.setattr(dependencies, "fails_dependant", always(False))
 
 
 def recall_no_dependant(patch: Patcher) -> None:
-    """A failed task gets another round, and who has heard of its end does not wait for the next one."""
+    """Do not block dependants again when a failed task is retried manually."""
     patch.setattr(submit, "retract_notifications", always(None))
 
 
 def tell_no_dependant(patch: Patcher) -> None:
-    """Who waits for an ended task is not told."""
+    """Do not unblock dependants when a task finishes."""
     patch.setattr(dependencies, "unblock", always(None))
 
 
 def drop_the_row_of_an_ended_task(patch: Patcher) -> None:
-    """What has ended leaves the table and never arrives in history."""
+    """Remove a finished task without writing it to the history."""
     end = transitions._end
 
     def end_without_a_row(store: Store, task: Task, *rest: Any) -> None:
@@ -123,7 +123,7 @@ def drop_the_row_of_an_ended_task(patch: Patcher) -> None:
 
 
 def drop_a_timer(patch: Patcher) -> None:
-    """The pause before the next attempt never ends."""
+    """Never fire the backoff timer of a retry."""
     add, remove = TaskTimers.add, TaskTimers.remove
 
     def add_others(self: TaskTimers, task: Task) -> None:
@@ -139,23 +139,23 @@ def drop_a_timer(patch: Patcher) -> None:
 
 
 def lose_a_wakeup(patch: Patcher) -> None:
-    """Who waits for a task is not told of its end."""
+    """Do not wake waiters when their task finishes."""
     patch.setattr(Reactor, "_wake", always(None))
 
 
 def start_nothing_while_a_completion_is_on_its_way(patch: Patcher) -> None:
-    """Attempts granted inside a snapshot wait until nothing is being reported, and nobody looks again."""
+    """Never start attempts that were granted inside a snapshot if a completion is in flight."""
     compare = AttemptManager.resync
 
-    def timid(self: AttemptManager, machine: StateMachine) -> None:
+    def mutated(self: AttemptManager, machine: StateMachine) -> None:
         if not self._finishing:
             compare(self, machine)
 
-    patch.setattr(AttemptManager, "resync", timid)
+    patch.setattr(AttemptManager, "resync", mutated)
 
 
 def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
-    """The claim that belongs to a submission has room of its own, ahead of it."""
+    """Send a claim through the reserved proposal queue, ahead of its submission."""
     claim = AttemptManager._claim
 
     def reserved(self: AttemptManager, wanted: list[tuple[TaskId, int]], _offer: Any, *then: Any) -> None:
@@ -164,27 +164,27 @@ def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
     patch.setattr(AttemptManager, "_claim", reserved)
 
 
-# --- the holder stops first ---
+# --- lease safety ---
 
 
 def trust_the_session_twice_as_long(patch: Patcher) -> None:
-    """A renewal is good for two."""
-    answered = Proctor._on_outcome
+    """Treat each session renewal as valid for twice the TTL."""
+    original = Proctor._on_outcome
 
-    def trusting(self: Proctor, outcome: Outcome, sent_at: float, *rest: Any) -> None:
-        answered(self, outcome, sent_at, *rest)
+    def mutated(self: Proctor, outcome: Outcome, sent_at: float, *rest: Any) -> None:
+        original(self, outcome, sent_at, *rest)
         if isinstance(outcome, Done):
             self._trusted_until += self._settings.session_ttl_s
 
-    patch.setattr(Proctor, "_on_outcome", trusting)
+    patch.setattr(Proctor, "_on_outcome", mutated)
 
 
 def ignore_the_clock_rate_bound(patch: Patcher) -> None:
-    """All clocks run alike."""
-    answered = Proctor._on_outcome
+    """Compute the local lease expiry without a margin for clock drift."""
+    original = Proctor._on_outcome
 
     def exact(self: Proctor, outcome: Outcome, sent_at: float, *rest: Any) -> None:
-        answered(self, outcome, sent_at, *rest)
+        original(self, outcome, sent_at, *rest)
         if isinstance(outcome, Done):
             self._trusted_until = sent_at + self._settings.session_ttl_s
 
@@ -192,17 +192,17 @@ def ignore_the_clock_rate_bound(patch: Patcher) -> None:
 
 
 def trust_from_the_answer_on(patch: Patcher) -> None:
-    """Counted from when the renewal was answered, not from when it was sent."""
-    answered = Proctor._on_outcome
+    """Measure the lease from the renewal's reply instead of from its send time."""
+    original = Proctor._on_outcome
 
     def late(self: Proctor, outcome: Outcome, _sent_at: float, *rest: Any) -> None:
-        answered(self, outcome, self._peer.ports.clock.monotonic(), *rest)
+        original(self, outcome, self._peer.ports.clock.monotonic(), *rest)
 
     patch.setattr(Proctor, "_on_outcome", late)
 
 
 def count_leases_by_the_wall_clock(patch: Patcher) -> None:
-    """Leases and timers of the state run by the leader's wall clock."""
+    """Drive leases and timers with the leader's wall clock."""
 
     def elapsed(self: LeaderClock, _now: float) -> int:
         since: int = vars(self).setdefault("_since_wall", self._clock.wall_ms())
@@ -212,19 +212,19 @@ def count_leases_by_the_wall_clock(patch: Patcher) -> None:
 
 
 def expire_sessions_early(patch: Patcher) -> None:
-    """The cluster gives away what a session holds after three quarters of its time."""
+    """Expire a session after three quarters of its TTL."""
     first = leases.first_to_expire
 
-    def impatient(store: Store) -> Any:
+    def mutated(store: Store) -> Any:
         session = first(store)
         return session and replace(session, expires_elapsed=session.expires_elapsed - session.ttl_ms // 4)
 
-    patch.setattr(leases, "first_to_expire", impatient)
-    patch.setattr(housekeeping, "first_to_expire", impatient)
+    patch.setattr(leases, "first_to_expire", mutated)
+    patch.setattr(housekeeping, "first_to_expire", mutated)
 
 
 def never_expire_a_session(patch: Patcher) -> None:
-    """What a dead peer held stays its own."""
+    """Never expire the session of a dead peer."""
     patch.setattr(leases, "first_to_expire", always(None))
 
 
@@ -232,22 +232,22 @@ def never_expire_a_session(patch: Patcher) -> None:
 
 
 def read_without_confirming_leadership(patch: Patcher) -> None:
-    """A leader takes itself for one as long as nobody tells it otherwise."""
+    """Serve a read index without confirming leadership with a quorum."""
     patch.setattr(Replication, "echoed_by_majority", lambda self: self.probe)
 
 
 def take_any_answer_for_an_echo(patch: Patcher) -> None:
-    """Whatever a follower answers confirms the newest question too."""
-    heard = Replication._record_response
+    """Treat any follower reply as confirmation of the newest leadership probe."""
+    original = Replication._record_response
 
-    def heard_all(self: Replication, frm: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
-        heard(self, frm, progress, voter=voter, probe=max(probe, self.probe))
+    def mutated(self: Replication, sender: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
+        original(self, sender, progress, voter=voter, probe=max(probe, self.probe))
 
-    patch.setattr(Replication, "_record_response", heard_all)
+    patch.setattr(Replication, "_record_response", mutated)
 
 
 def read_the_own_replica(patch: Patcher) -> None:
-    """Nobody is asked."""
+    """Use the local commit index as the read index, without contacting the leader."""
 
     def read_index(self: ReadIndexTracker, reply: IndexReply) -> None:
         reply(self._state.commit_index)
@@ -256,34 +256,34 @@ def read_the_own_replica(patch: Patcher) -> None:
 
 
 def read_before_the_replica_has_it(patch: Patcher) -> None:
-    """The read point is given out when it is known."""
+    """Serve a read before the replica has applied the read index."""
     step = LinearizableReads.step
     patch.setattr(LinearizableReads, "step", lambda self, now, _: step(self, now, 1 << 60))
 
 
 def read_before_the_own_term_has_committed(patch: Patcher) -> None:
-    """A new leader believes its own commit index."""
+    """Let a new leader serve reads before it commits an entry of its term."""
     patch.setattr(RaftState, "first_of_term", property(always(0), always(None)), raising=False)
 
 
 def number_questions_from_one(patch: Patcher) -> None:
-    """Each life of a follower numbers its questions anew: an answer to an earlier life is taken for its own (S6)."""
-    begin = ReadIndexTracker.__init__
+    """Restart ReadIndex request IDs in each incarnation, so that old replies match new requests (S6)."""
+    original_init = ReadIndexTracker.__init__
 
     def from_one(self: ReadIndexTracker, *args: Any) -> None:
-        begin(self, *args)
+        original_init(self, *args)
         self._next_request = 0
 
     patch.setattr(ReadIndexTracker, "__init__", from_one)
 
 
 def claim_a_stale_answer_is_fresh(patch: Patcher) -> None:
-    """The age of an answer is told as nothing."""
+    """Always report the age of a stale read as zero."""
     patch.setattr(RaftView, "leader_contact", property(lambda self: self.clock.monotonic()))
 
 
 def read_with_a_gap_in_history(patch: Patcher) -> None:
-    """A peer answers though it has not yet got back what it had lost."""
+    """Serve reads before the history backfill is complete."""
     refresh = HistoryBackfill.refresh
 
     def refresh_and_answer(self: HistoryBackfill) -> None:
@@ -294,7 +294,7 @@ def read_with_a_gap_in_history(patch: Patcher) -> None:
 
 
 def take_an_older_answer(patch: Patcher) -> None:
-    """A read asked for while a question is out is answered with it."""
+    """Attach a new read to a ReadIndex request that is already in flight."""
 
     def join(self: LinearizableReads, deadline: float, reply: Any) -> None:
         self.open += 1
@@ -304,12 +304,12 @@ def take_an_older_answer(patch: Patcher) -> None:
 
 
 def join_a_probe_that_is_out(patch: Patcher) -> None:
-    """A read is confirmed by a probe that was sent before it was asked for."""
+    """Confirm a read with a leadership probe that was sent before the read arrived."""
     lead = ReadIndexTracker._step_leader
 
-    def joining(self: ReadIndexTracker, now: float) -> None:
+    def mutated(self: ReadIndexTracker, now: float) -> None:
         if self._rounds:
             self._rounds[-1].replies.extend(self._take_waiting())
         lead(self, now)
 
-    patch.setattr(ReadIndexTracker, "_step_leader", joining)
+    patch.setattr(ReadIndexTracker, "_step_leader", mutated)

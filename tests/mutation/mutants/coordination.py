@@ -1,4 +1,4 @@
-"""Mistakes about locks and their like, the sessions they hang on, barriers, votes, rates and counters."""
+"""Mutants of locks, client sessions, barriers, votes, rate limiters and counters."""
 
 from collections.abc import Callable
 
@@ -21,38 +21,37 @@ FENCE_MODULUS = 7
 
 
 def _replace_housekeeping_step(patch: Patcher, step: Callable[[Store], bool], other: Callable[[Store], bool]) -> None:
-    """Of derived work."""
     parts = tuple([part._replace(step=other) if part.step is step else part for part in housekeeping.JOBS])
     assert parts != housekeeping.JOBS, "there is no such step"
     patch.setattr(housekeeping, "JOBS", parts)
 
 
 def grant_without_a_new_fence(patch: Patcher) -> None:
-    """Who is given a lock gets the fence that was given out last."""
+    """Grant a lock with the previous fencing token."""
     grant = wait_queues.grant
 
-    def grant_again(store: Store, place: LockTicket) -> None:
+    def grant_again(store: Store, ticket: LockTicket) -> None:
         store.now.fence = max(0, store.now.fence - 1)
-        grant(store, place)
+        grant(store, ticket)
 
     patch.setattr(wait_queues, "grant", grant_again)
 
 
 def begin_fences_anew(patch: Patcher) -> None:
-    """After a few grants of locks their fences begin with 1 again."""
+    """Restart lock fencing tokens at 1 after a few grants."""
     grant = wait_queues.grant
 
-    def grant_low(store: Store, place: LockTicket) -> None:
+    def grant_low(store: Store, ticket: LockTicket) -> None:
         fence = store.now.fence
         store.now.fence = fence % FENCE_MODULUS
-        grant(store, place)
+        grant(store, ticket)
         store.now.fence = fence + 1
 
     patch.setattr(wait_queues, "grant", grant_low)
 
 
 def expire_programs_by_the_wall_clock(patch: Patcher) -> None:
-    """The sessions of programs last until a time of day."""
+    """Expire client sessions by the wall clock instead of monotonic time."""
     expire_one = sessions.expire_one
 
     def renew(store: Store, session: ClientSession, ttl_ms: int) -> None:
@@ -73,16 +72,16 @@ def expire_programs_by_the_wall_clock(patch: Patcher) -> None:
 
 
 def renew_no_program_after_an_outage(patch: Patcher) -> None:
-    """A new leader's first entry renews the sessions of peers only."""
+    """Renew only peer sessions, not client sessions, when a new leader takes over."""
     patch.setattr(leases, "renew_clients", lambda _store: None)
 
 
 def release_under_any_fence(patch: Patcher) -> None:
-    """A release that comes late lets go of what its owner was given since."""
+    """Let a late release free a newer grant of the same owner."""
 
     def held(store: Store, command: Release | Proclaim) -> LockTicket | Refused:
-        line = store.lock_index.queues.get((command.kind, command.namespace, command.name))
-        for number in () if line is None else line.held:
+        queue = store.lock_index.queues.get((command.kind, command.namespace, command.name))
+        for number in () if queue is None else queue.held:
             if store.tickets.records[number].party == (command.lease, command.owner):
                 return store.tickets.records[number]
         return Refused("not_held", "it is not held by you")
@@ -91,20 +90,20 @@ def release_under_any_fence(patch: Patcher) -> None:
 
 
 def serve_who_came_last(patch: Patcher) -> None:
-    """The line is served from its end."""
+    """Grant a lock to the newest waiter instead of the oldest."""
 
-    def last_in_line(store: Store, address: Address) -> LockTicket | None:
-        line, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
-        if line is None or primitive is None or line.waiting is None or primitive.delayed_until:
+    def last_waiter(store: Store, address: Address) -> LockTicket | None:
+        queue, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
+        if queue is None or primitive is None or queue.waiting is None or primitive.delayed_until:
             return None
-        place = store.tickets.records[line.waiting[-1][1]]
-        return place if wait_queues._fits(primitive, line, place.share) else None
+        ticket = store.tickets.records[queue.waiting[-1][1]]
+        return ticket if wait_queues._fits(primitive, queue, ticket.share) else None
 
-    patch.setattr(wait_queues, "next_grantable", last_in_line)
+    patch.setattr(wait_queues, "next_grantable", last_waiter)
 
 
 def forget_to_serve_the_next(patch: Patcher) -> None:
-    """Somebody lets go, and nobody looks who waits."""
+    """Do not grant a released lock to the next waiter."""
     close_if_idle = wait_queues.close_if_idle
 
     def close(store: Store, primitive: Primitive) -> None:
@@ -115,7 +114,7 @@ def forget_to_serve_the_next(patch: Patcher) -> None:
 
 
 def keep_the_places_of_the_dead(patch: Patcher) -> None:
-    """A session ends, and what hung on it stays."""
+    """Keep the locks of a session after it ends."""
 
     def keep(store: Store) -> bool:
         if store.lock_index.orphans:
@@ -126,47 +125,47 @@ def keep_the_places_of_the_dead(patch: Patcher) -> None:
 
 
 def give_everybody_room(patch: Patcher) -> None:
-    """However much is taken, the next one fits."""
-    patch.setattr(wait_queues, "_fits", lambda _primitive, _line, _share: True)
+    """Grant a lock or semaphore however many holders it has."""
+    patch.setattr(wait_queues, "_fits", lambda _primitive, _queue, _share: True)
 
 
 def lose_the_timers_of_a_snapshot(patch: Patcher) -> None:
-    """A peer that starts from a snapshot does not know when sessions end."""
+    """Do not rebuild client session timers when a snapshot is restored."""
     patch.setitem(snapshot._INDEXERS, ClientSession, lambda _store, _session: None)
 
 
 def forget_what_was_done_once(patch: Patcher) -> None:
-    """A wish that is repeated under its key is carried out again."""
-    patch.setattr(idempotency, "_store_result", lambda _store, _key, _digest, _told: None)
+    """Apply a command again when it is repeated with the same idempotency key."""
+    patch.setattr(idempotency, "_store_result", lambda _store, _key, _digest, _result: None)
 
 
 def count_an_arrival_as_often_as_it_comes(patch: Patcher) -> None:
-    """A party that says again that it is there counts for another one."""
-    told_again = barriers._replay_result
+    """Count a repeated barrier arrival as another party."""
+    original = barriers._replay_result
 
     def count_again(store: Store, known: BarrierArrival, key: str) -> Applied:
-        round_ = store.generations.records[known.generation]
-        if round_.state == "open":
-            store.generations.touch(round_.number)
-            barriers._count(store, round_)
-        return told_again(store, known, key)
+        generation = store.generations.records[known.generation]
+        if generation.state == "open":
+            store.generations.touch(generation.number)
+            barriers._count(store, generation)
+        return original(store, known, key)
 
     patch.setattr(barriers, "_replay_result", count_again)
 
 
 def let_whoever_is_ready_leave(patch: Patcher) -> None:
-    """The second door of a barrier opens for the first who wants to go."""
-    open_way_out = barriers._open_exit
+    """Open the exit of a double barrier for the first party that leaves."""
+    original = barriers._open_exit
 
-    def open_wide(store: Store, entered: BarrierGeneration) -> None:
-        open_way_out(store, entered)
+    def mutated(store: Store, entered: BarrierGeneration) -> None:
+        original(store, entered)
         store.generations.records[entered.exit_generation].parties = 1
 
-    patch.setattr(barriers, "_open_exit", open_wide)
+    patch.setattr(barriers, "_open_exit", mutated)
 
 
 def decide_by_the_first_votes(patch: Patcher) -> None:
-    """Who votes when enough have voted is too late."""
+    """Close a vote as soon as the quorum has voted, ignoring the remaining voters."""
 
     def decide(rule: VoteRule, quorum: int, tally: Tally, *, is_over: bool) -> VoteDecision | None:
         return decide_vote(rule, quorum, tally, is_over=is_over or tally.voted >= quorum)
@@ -175,7 +174,7 @@ def decide_by_the_first_votes(patch: Patcher) -> None:
 
 
 def forget_what_was_let_through(patch: Patcher) -> None:
-    """A rate limiter is forgotten in the entry in which it was used."""
+    """Discard a rate limiter's state in the entry that used it."""
 
     def forget(store: Store) -> bool:
         if not store.limiter_expiry:
@@ -189,36 +188,36 @@ def forget_what_was_let_through(patch: Patcher) -> None:
 
 
 def serve_a_ring_like_a_line(patch: Patcher) -> None:
-    """The token always goes to the highest priority."""
+    """Always pass a ring's token to the member with the highest priority."""
     patch.setattr(wait_queues, "RING", "")
 
 
 def take_a_part_for_the_whole(patch: Patcher) -> None:
-    """Whoever asks for several things is told that it has them when it has the first."""
-    tell = wait_queues.emit
+    """Report a multi-lock request as granted when only its first lock is."""
+    original = wait_queues.emit
 
-    def tell_early(store: Store, kind: str, place: LockTicket, detail: str = "") -> None:
-        tell(store, kind, msgspec.structs.replace(place, remaining=()), detail)
+    def mutated(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:
+        original(store, kind, msgspec.structs.replace(ticket, remaining=()), detail)
 
-    patch.setattr(wait_queues, "emit", tell_early)
+    patch.setattr(wait_queues, "emit", mutated)
 
 
 def wake_nobody_whose_turn_has_come(patch: Patcher) -> None:
-    """Who waits at a peer hears nothing of it."""
+    """Do not wake a waiter when its lock is granted."""
     patch.setattr(CoordinationWaiters, "on_events", lambda _self, _events: None)
 
 
 def tell_a_loss_twice(patch: Patcher) -> None:
-    """What is gone with its session is told to be gone, and again."""
-    tell = wait_queues.emit
+    """Emit the `lost` event twice when a session ends."""
+    original = wait_queues.emit
 
-    def tell_more(store: Store, kind: str, place: LockTicket, detail: str = "") -> None:
+    def mutated(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:
         for _ in range(1 + (kind == "lost")):
-            tell(store, kind, place, detail)
+            original(store, kind, ticket, detail)
 
-    patch.setattr(wait_queues, "emit", tell_more)
+    patch.setattr(wait_queues, "emit", mutated)
 
 
 def wait_for_the_most_patient(patch: Patcher) -> None:
-    """Life signs that share an operation are all answered when the last of their deadlines has passed."""
+    """Time out batched keepalives only at the latest of their deadlines."""
     patch.setattr(keepalive.KeepaliveBatcher, "wake_at", lambda _self: float("inf"))

@@ -1,4 +1,4 @@
-"""Mistakes about what is kept beside tasks: staged effects, checkpoints, values, and what was forgotten."""
+"""Mutants of staged effects, checkpoints, key-value entries and purging."""
 
 from collections.abc import Sequence
 
@@ -19,33 +19,33 @@ LATE_S = 3.0
 
 
 def keep_values_of_an_attempt_that_was_refused(patch: Patcher) -> None:
-    """The values that an attempt staged are put before its other operations are looked at."""
+    """Apply an attempt's staged key-value writes before validating its other effects."""
     commit = effects.commit
 
-    def hasty(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
-        changes = kv.plan_changes(store, [one for one in staged if isinstance(one, PutValue | DeleteValue)])
+    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
+        changes = kv.plan_changes(store, [item for item in staged if isinstance(item, PutValue | DeleteValue)])
         if not isinstance(changes, Refused):
             kv.apply_changes(store, changes, task.id, task.principal)
         return commit(store, task, staged)
 
-    patch.setattr(effects, "commit", hasty)
+    patch.setattr(effects, "commit", mutated)
 
 
 def tell_events_that_were_not_committed(patch: Patcher) -> None:
-    """The events of an attempt are told whatever becomes of the rest."""
+    """Emit an attempt's staged events even if its commit fails."""
     commit = effects.commit
 
-    def talkative(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
-        why_not = commit(store, task, staged)
-        if isinstance(why_not, TaskError):
+    def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
+        error = commit(store, task, staged)
+        if isinstance(error, TaskError):
             transitions.record_custom_event(store, task, "staged", "")
-        return why_not
+        return error
 
-    patch.setattr(effects, "commit", talkative)
+    patch.setattr(effects, "commit", mutated)
 
 
 def save_under_any_fence(patch: Patcher) -> None:
-    """Whoever still runs an attempt of a task saves for it."""
+    """Accept a checkpoint from a stale attempt."""
 
     def save_any(store: Store, command: SaveCheckpoint) -> Applied:
         task = store.tasks.records.get(command.task)
@@ -55,18 +55,18 @@ def save_under_any_fence(patch: Patcher) -> None:
 
 
 def begin_from_the_oldest_checkpoint(patch: Patcher) -> None:
-    """The first of those that are kept is handed out first."""
-    handed_out = checkpoint_retention.resume_candidates
-    patch.setattr(checkpoint_retention, "resume_candidates", lambda store, task: handed_out(store, task)[::-1])
+    """Resume an attempt from the oldest checkpoint instead of the newest."""
+    original = checkpoint_retention.resume_candidates
+    patch.setattr(checkpoint_retention, "resume_candidates", lambda store, task: original(store, task)[::-1])
 
 
 def count_versions_by_key(patch: Patcher) -> None:
-    """A value that was deleted and written again begins with version 1."""
-    carry_out = kv.apply_changes
+    """Restart a key's version at 1 when it is deleted and written again."""
+    apply_command = kv.apply_changes
 
     def by_key(store: Store, changes: kv.KvChanges, task: str, principal: str) -> None:
         before = {key: store.values.records[key].version for key in changes.after if key in store.values.records}
-        carry_out(store, changes, task, principal)
+        apply_command(store, changes, task, principal)
         for key in changes.after:
             record = store.values.records.get(key)
             if record is not None:
@@ -76,34 +76,34 @@ def count_versions_by_key(patch: Patcher) -> None:
 
 
 def put_values_without_compare(patch: Patcher) -> None:
-    """Whatever version was expected."""
+    """Write a key without checking the expected version."""
     patch.setattr(kv, "_check_version", lambda _store, _change: None)
 
 
 def keep_the_key_of_what_is_forgotten(patch: Patcher) -> None:
-    """A forgotten task still answers for its key."""
+    """Keep the idempotency key of a purged task."""
     drop = tombstones.drop
 
-    def drop_but_for_its_key(store: Store, stub: Tombstone) -> None:
-        drop(store, stub)
-        if stub.key:
-            store.keys[stub.namespace, stub.key] = stub.id
-            store.tombstones.put(stub.id, stub)
+    def drop_but_for_its_key(store: Store, tombstone: Tombstone) -> None:
+        drop(store, tombstone)
+        if tombstone.key:
+            store.keys[tombstone.namespace, tombstone.key] = tombstone.id
+            store.tombstones.put(tombstone.id, tombstone)
 
     patch.setattr(actions, "drop", drop_but_for_its_key)
 
 
 def forget_in_words_only(patch: Patcher) -> None:
-    """It is told as done, and nothing is forgotten."""
+    """Report a purge as successful without removing the task."""
     patch.setattr(actions, "_purge_one", lambda _store, _task, _end_seq: "")
 
 
 def let_history_forget_later(patch: Patcher) -> None:
-    """A peer goes on finding for a while what the state has forgotten."""
+    """Keep serving a purged task from the history for a few seconds."""
     forget, step = HistoryBackfill.purge, HistoryBackfill.step
     late: dict[HistoryBackfill, list[tuple[float, int, Sequence[int]]]] = {}
 
-    def note(self: HistoryBackfill, index: int, ends: Sequence[int]) -> None:
+    def defer(self: HistoryBackfill, index: int, ends: Sequence[int]) -> None:
         late.setdefault(self, []).append((self._peer.now() + LATE_S, index, ends))
 
     def step_and_forget(self: HistoryBackfill, now: float) -> None:
@@ -112,5 +112,5 @@ def let_history_forget_later(patch: Patcher) -> None:
             forget(self, index, ends)
         step(self, now)
 
-    patch.setattr(HistoryBackfill, "purge", note)
+    patch.setattr(HistoryBackfill, "purge", defer)
     patch.setattr(HistoryBackfill, "step", step_and_forget)

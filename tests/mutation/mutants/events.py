@@ -1,4 +1,4 @@
-"""Mistakes in what followers of the event stream and late waiters are told."""
+"""Mutants of the event stream and of waiting for tasks."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -11,63 +11,63 @@ from tests.mutation.patch import Patcher
 
 
 def keep_quiet_about_a_gap(patch: Patcher) -> None:
-    """Who resumes behind what is kept is told nothing of what is missing."""
+    """Do not report a gap when a subscriber resumes before the oldest retained event."""
     subscribe = Reactor.subscribe
 
-    def without_a_word(self: Reactor, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
+    def mutated(self: Reactor, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
         subscription = subscribe(self, after, sink)
         subscription.gap = False
         return subscription
 
-    patch.setattr(Reactor, "subscribe", without_a_word)
+    patch.setattr(Reactor, "subscribe", mutated)
 
 
 def keep_quiet_about_an_install(patch: Patcher) -> None:
-    """Who follows while a snapshot takes the place of events is told nothing of it."""
+    """Do not report a gap to subscribers when a snapshot is installed."""
     restart = Reactor.restart
 
-    def without_a_word(self: Reactor, index: int) -> None:
+    def mutated(self: Reactor, index: int) -> None:
         subscriptions, self._subscriptions = self._subscriptions, []
         restart(self, index)
         self._subscriptions = subscriptions
 
-    patch.setattr(Reactor, "restart", without_a_word)
+    patch.setattr(Reactor, "restart", mutated)
 
 
 def tell_a_reader_again(patch: Patcher) -> None:
-    """Who resumes at a replica that is behind hears its past as well."""
+    """Deliver events again when a subscriber resumes on a lagging replica."""
 
-    def all_of_it(self: Subscription, stamped: list[IndexedEvent]) -> None:
+    def mutated(self: Subscription, stamped: list[IndexedEvent]) -> None:
         self.sink(stamped)
 
-    patch.setattr(Subscription, "deliver", all_of_it)
+    patch.setattr(Subscription, "deliver", mutated)
 
 
 def resume_at_the_next_entry(patch: Patcher) -> None:
-    """The rest of the entry in which a reader stopped is left out."""
+    """Skip the remaining events of the log entry in which a subscriber stopped."""
     subscribe = Reactor.subscribe
 
-    def behind_the_entry(self: Reactor, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
+    def mutated(self: Reactor, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
         def only_others(stamped: Sequence[IndexedEvent]) -> None:
-            others = [each for each in stamped if after is None or after[0] != each.at or after == (0, 0)]
+            others = [event for event in stamped if after is None or after[0] != event.at or after == (0, 0)]
             if others or not stamped:
                 sink(others)
 
         return subscribe(self, after, only_others)
 
-    patch.setattr(Reactor, "subscribe", behind_the_entry)
+    patch.setattr(Reactor, "subscribe", mutated)
 
 
 def let_late_waiters_sleep(patch: Patcher) -> None:
-    """Who asks for a task that has ended waits for its end."""
+    """Do not wake a waiter if its task has already finished."""
     wait: Callable[..., Any] = Peer.wait
 
-    def for_the_next_end(self: Peer, task: TaskId, woken: TaskCallback) -> Callable[[], None]:
-        find, self.find = self.find, always(None)  # type: ignore[method-assign]  # for this one call
+    def mutated(self: Peer, task: TaskId, woken: TaskCallback) -> Callable[[], None]:
+        find, self.find = self.find, always(None)  # type: ignore[method-assign]
         try:
             stop: Callable[[], None] = wait(self, task, woken)
         finally:
-            self.find = find  # type: ignore[method-assign]  # as it was
+            self.find = find  # type: ignore[method-assign]
         return stop
 
-    patch.setattr(Peer, "wait", for_the_next_end)
+    patch.setattr(Peer, "wait", mutated)

@@ -1,4 +1,4 @@
-"""Mistakes about groups of tasks: sagas, counts, bags."""
+"""Mutants of task groups: sagas, member counters and work queues."""
 
 from collections.abc import Mapping
 
@@ -21,7 +21,7 @@ from tests.mutation.patch import Patcher
 
 
 def undo_from_the_first_step(patch: Patcher) -> None:
-    """What was done is undone in the order in which it was done."""
+    """Compensate saga steps in execution order instead of reverse order."""
 
     def first_owed(self: GroupIndex, group: TaskId) -> TaskId | None:
         owed = self.uncompensated.get(group)
@@ -31,7 +31,7 @@ def undo_from_the_first_step(patch: Patcher) -> None:
 
 
 def undo_everything_at_once(patch: Patcher) -> None:
-    """No compensation waits for the one before."""
+    """Start all compensations at once."""
     undo_one = groups._compensate_one
 
     def undo_all(store: Store, group: GroupRecord) -> None:
@@ -44,18 +44,18 @@ def undo_everything_at_once(patch: Patcher) -> None:
 
 
 def undo_while_steps_live(patch: Patcher) -> None:
-    """Undoing begins before what still lives is cancelled."""
+    """Start compensating before the running steps are cancelled."""
     work_of = GroupIndex.next_action
 
-    def hasty(self: GroupIndex, group: GroupRecord) -> str:
+    def mutated(self: GroupIndex, group: GroupRecord) -> str:
         work = work_of(self, group)
         return "undo" if work == "cancel" and group.phase == "undoing" and group.id in self.uncompensated else work
 
-    patch.setattr(GroupIndex, "next_action", hasty)
+    patch.setattr(GroupIndex, "next_action", mutated)
 
 
 def leave_what_was_interrupted(patch: Patcher) -> None:
-    """Only steps that succeeded are undone."""
+    """Compensate only the steps that succeeded."""
 
     def has_succeeded(task: Task) -> bool:
         return task.state is State.SUCCEEDED
@@ -64,23 +64,23 @@ def leave_what_was_interrupted(patch: Patcher) -> None:
 
 
 def undo_what_never_began(patch: Patcher) -> None:
-    """Every step that ended is undone."""
+    """Compensate steps that never started."""
     patch.setattr(group_members, "may_have_effects", always(True))
 
 
 def pass_over_what_cannot_be_undone(patch: Patcher) -> None:
-    """A compensation that has failed for good is as good as one that succeeded."""
+    """Count a permanently failed compensation as successful."""
     count = group_members._count_compensation
 
-    def lenient(store: Store, group: GroupRecord, member: GroupMember) -> None:
+    def mutated(store: Store, group: GroupRecord, member: GroupMember) -> None:
         member.outcome = "succeeded"
         count(store, group, member)
 
-    patch.setattr(group_members, "_count_compensation", lenient)
+    patch.setattr(group_members, "_count_compensation", mutated)
 
 
 def go_on_after_a_person_as_if_resolved(patch: Patcher) -> None:
-    """Whoever says that a compensation is to be tried again is taken to have undone the step himself."""
+    """Treat an operator's retry of a compensation as a manual resolution."""
 
     def assume(store: Store, command: ResumeSaga) -> Applied:
         return groups.resume_saga(store, replace(command, resolved=True))
@@ -92,7 +92,7 @@ def go_on_after_a_person_as_if_resolved(patch: Patcher) -> None:
 
 
 def tolerate_one_less(patch: Patcher) -> None:
-    """A group is called off when as many have failed as it tolerates."""
+    """Abort a group when its failures reach the tolerance, not when they exceed it."""
 
     def is_reached(failed: int, of: int, tolerance_percent: int) -> bool:
         return failed > 0 and failed * 100 >= tolerance_percent * of
@@ -102,12 +102,12 @@ def tolerate_one_less(patch: Patcher) -> None:
 
 
 def tolerate_everything(patch: Patcher) -> None:
-    """Failures never call a group off."""
+    """Never abort a group because of failures."""
     patch.setattr(group_members, "exceeds_tolerance", always(False))
 
 
 def count_what_is_tried_again_twice(patch: Patcher) -> None:
-    """What a member was counted as is not taken back when it gets a fresh round."""
+    """Keep a member in the failed and cancelled counts when it is retried."""
     revive = group_members.revive_member
 
     def keep(store: Store, task: Task) -> None:
@@ -121,52 +121,52 @@ def count_what_is_tried_again_twice(patch: Patcher) -> None:
 
 
 def let_children_join_what_has_ended(patch: Patcher) -> None:
-    """What a member submits joins its group whatever has become of that."""
+    """Let child tasks join a group that has finished."""
     takes = group_members._accepts
 
-    def welcome(group: GroupRecord, stage: str) -> bool:
+    def mutated(group: GroupRecord, stage: str) -> bool:
         return stage == group_members.STAGE_OF_CHILD or takes(group, stage)
 
-    patch.setattr(group_members, "_accepts", welcome)
+    patch.setattr(group_members, "_accepts", mutated)
 
 
 def run_one_more_than_allowed(patch: Patcher) -> None:
-    """The limit of members at once is off by one."""
+    """Run one member more than `max_parallel` allows."""
 
-    def roomy(key: str, running: int) -> Throttle:
+    def mutated(key: str, running: int) -> Throttle:
         return Throttle(key, running + 1)
 
-    patch.setattr(group_members, "Throttle", roomy)
+    patch.setattr(group_members, "Throttle", mutated)
 
 
 def forget_what_follows_at_a_restore(patch: Patcher) -> None:
-    """A restored state does not know which groups have something to be done."""
+    """Do not rebuild the list of groups with pending work when a snapshot is restored."""
     settle_in = GroupIndex.finish_restore
 
-    def forgetful(self: GroupIndex, records: Mapping[TaskId, GroupRecord], of: Mapping[TaskId, GroupMember]) -> None:
+    def mutated(self: GroupIndex, records: Mapping[TaskId, GroupRecord], of: Mapping[TaskId, GroupMember]) -> None:
         settle_in(self, records, of)
         for group in records.values():
             if group.seq in self._due:
                 self.due.remove(group.seq)
                 self._due.discard(group.seq)
 
-    patch.setattr(GroupIndex, "finish_restore", forgetful)
+    patch.setattr(GroupIndex, "finish_restore", mutated)
 
 
 def count_the_cancelled_as_failed(patch: Patcher) -> None:
-    """A member that was cancelled stands among those that failed."""
+    """Count cancelled members as failed."""
     count = group_members._count
 
-    def confused(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
+    def mutated(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
         count(store, group, member, task)
         if task.state is State.CANCELLED:
             group.cancelled, group.failed = group.cancelled - 1, group.failed + 1
 
-    patch.setattr(group_members, "_count", confused)
+    patch.setattr(group_members, "_count", mutated)
 
 
 def never_end_a_group(patch: Patcher) -> None:
-    """A group whose members have all ended goes on."""
+    """Leave a group running after all its members have finished."""
     work_of = GroupIndex.next_action
 
     def idle(self: GroupIndex, group: GroupRecord) -> str:
@@ -177,30 +177,30 @@ def never_end_a_group(patch: Patcher) -> None:
 
 
 def end_while_members_live(patch: Patcher) -> None:
-    """A group that is called off has ended at once."""
+    """End a cancelled group without waiting for its members."""
     work_of = GroupIndex.next_action
 
-    def hasty(self: GroupIndex, group: GroupRecord) -> str:
+    def mutated(self: GroupIndex, group: GroupRecord) -> str:
         return "end" if group.phase == "cancelling" else work_of(self, group)
 
-    patch.setattr(GroupIndex, "next_action", hasty)
+    patch.setattr(GroupIndex, "next_action", mutated)
 
 
-# --- bags ---
+# --- work queues ---
 
 
 def never_give_back_an_item(patch: Patcher) -> None:
-    """What a worker held when its attempt ended stays with it."""
+    """Keep a work item assigned after its worker's attempt ends."""
     patch.setattr(transitions, "requeue_item", always(None))
 
 
 def count_a_lost_item_as_done(patch: Patcher) -> None:
-    """An item whose worker is lost is taken for done."""
+    """Mark a work item as done when its worker is lost."""
     patch.setattr(transitions, "requeue_item", work_queues.finish_item)
 
 
 def count_an_item_twice(patch: Patcher) -> None:
-    """Every second item is counted twice when it is done."""
+    """Count every second completed work item twice."""
     finish = work_queues.finish_item
 
     def counted(store: Store, task: Task) -> None:
@@ -214,7 +214,7 @@ def count_an_item_twice(patch: Patcher) -> None:
 
 
 def hand_an_item_to_two(patch: Patcher) -> None:
-    """An item that a worker holds still waits to be given out."""
+    """Leave a work item in the queue while a worker holds it."""
     leave = GroupIndex.remove_item
 
     def stay(self: GroupIndex, item: WorkItem) -> None:

@@ -1,4 +1,4 @@
-"""Mistakes in what handlers are given and told."""
+"""Mutants of starting, stopping and passing data to handlers."""
 
 from collections.abc import Sequence
 
@@ -21,21 +21,21 @@ from tests.mutation.patch import Patcher
 
 
 def begin_without_a_trusted_session(patch: Patcher) -> None:
-    """What was granted is begun, however long ago."""
+    """Start a granted attempt without checking that the session is still valid."""
     start = AttemptManager._start
 
     def start_trusting(self: AttemptManager, task: Task, fence: int) -> None:
         trusted = Proctor.trusted
-        lies = iter([True])  # to the first who asks: the world, which asks next, hears the truth
-        Proctor.trusted = lambda self, now: next(lies, False) or trusted(self, now)  # type: ignore[method-assign]  # for this one call
+        overrides = iter([True])  # Only the first call is overridden, so the checker sees the real value.
+        Proctor.trusted = lambda self, now: next(overrides, False) or trusted(self, now)  # type: ignore[method-assign]
         start(self, task, fence)
-        Proctor.trusted = trusted  # type: ignore[method-assign]  # as it was
+        Proctor.trusted = trusted  # type: ignore[method-assign]
 
     patch.setattr(AttemptManager, "_start", start_trusting)
 
 
 def begin_an_attempt_twice(patch: Patcher) -> None:
-    """A grant that is seen again is begun again."""
+    """Start the handler twice for one grant."""
     start = AttemptManager._start
 
     def twice(self: AttemptManager, task: Task, fence: int) -> None:
@@ -47,22 +47,22 @@ def begin_an_attempt_twice(patch: Patcher) -> None:
 
 
 def let_what_was_taken_away_run_on(patch: Patcher) -> None:
-    """A handler is not told that its attempt counts no more."""
+    """Do not signal a handler when its attempt is revoked."""
     follow = AttemptManager.on_events
 
-    def unmoved(self: AttemptManager, events: Sequence[Event]) -> None:
+    def mutated(self: AttemptManager, events: Sequence[Event]) -> None:
         follow(self, [event for event in events if event.kind == "running"])
 
-    patch.setattr(AttemptManager, "on_events", unmoved)
+    patch.setattr(AttemptManager, "on_events", mutated)
 
 
 def keep_the_loss_of_a_session_secret(patch: Patcher) -> None:
-    """Handlers are not told that what they hold may be given away."""
+    """Do not signal handlers when the peer's session is lost."""
     patch.setattr(AttemptManager, "on_lease_lost", always(None))
 
 
 def never_take_an_attempt_away(patch: Patcher) -> None:
-    """A handler that does not end is waited for."""
+    """Never time out a running attempt."""
     add, remove = TaskTimers.add, TaskTimers.remove
 
     def add_others(self: TaskTimers, task: Task) -> None:
@@ -78,22 +78,22 @@ def never_take_an_attempt_away(patch: Patcher) -> None:
 
 
 def forget_a_result_somebody_waits_for(patch: Patcher) -> None:
-    """What has ended goes when its time has passed, whoever still depends on it."""
+    """Drop a finished task's result on schedule, even if a dependant still needs it."""
 
-    def is_spent(store: Store, stub: Tombstone) -> bool:
-        return stub.until_elapsed <= store.now.elapsed
+    def is_spent(store: Store, tombstone: Tombstone) -> bool:
+        return tombstone.until_elapsed <= store.now.elapsed
 
     patch.setattr(tombstones, "is_unused", is_spent)
     patch.setattr(housekeeping, "is_unused", is_spent)
 
 
 def hand_over_no_results(patch: Patcher) -> None:
-    """A handler is not given what its task has waited for."""
+    """Do not pass dependency results to the handler."""
     patch.setattr(StateMachine, "results_for", always({}))
 
 
 def never_try_again(patch: Patcher) -> None:
-    """The first failure is the last."""
+    """Fail a task on its first error, ignoring its retry policy."""
     plan = RecoveryPlanner.plan
 
     def give_up(self: RecoveryPlanner, machine: StateMachine, task: Task, ending: Failed) -> PlannedRecovery:
@@ -103,12 +103,12 @@ def never_try_again(patch: Patcher) -> None:
 
 
 def cry_wolf(patch: Patcher) -> None:
-    """A peer believes that its state differs from the others', which it does not."""
+    """Quarantine a peer although its state matches the other replicas."""
     applied = DivergenceDetector.on_applied
 
-    def mistaken(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
+    def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, before, index, machine)
         if index == 100 and self._settings.me == "b":
             self._quarantine("a slip")
 
-    patch.setattr(DivergenceDetector, "on_applied", mistaken)
+    patch.setattr(DivergenceDetector, "on_applied", mutated)

@@ -1,4 +1,4 @@
-"""Mistakes of peers that reach no majority."""
+"""Mutants of peer behaviour in an island (a minority partition)."""
 
 from msgspec.structs import replace
 
@@ -13,12 +13,12 @@ from tests.mutation.patch import Patcher
 
 
 def keep_letters_in_memory(patch: Patcher) -> None:
-    """What a site gives to its peer is written nowhere."""
+    """Do not write outbox entries to disk."""
     patch.setattr(outbox, "_write_entry", always([]))
 
 
 def let_everybody_lead(patch: Patcher) -> None:
-    """Each peer of an island gives out the work of its own outbox."""
+    """Let each peer of an island assign its own outbox tasks, without a coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
         sought = self.assignments.unassigned(self._island.is_runnable)
@@ -29,29 +29,29 @@ def let_everybody_lead(patch: Patcher) -> None:
 
 
 def trust_the_session_while_it_lasts(patch: Patcher) -> None:
-    """Nobody on an island is told before the whole time of the session is over."""
+    """Do not signal handlers in an island until the full session TTL has passed."""
     patch.setattr(Proctor, "distrust", always(None))
 
 
 def call_every_silence_an_island(patch: Patcher) -> None:
-    """A heartbeat or two are late, and the peer goes on without the log."""
-    look = Island._check_quorum
+    """Enter island mode after a few missed heartbeats."""
+    original = Island._check_quorum
 
-    def hasty(self: Island, now: float) -> None:
-        look(self, now)
+    def mutated(self: Island, now: float) -> None:
+        original(self, now)
         if not self.active and self._peer.raft.bootstrapped and self.without_quorum_s > 0.3:
             self._enter(now)
         self._check_at = now + 0.1
 
-    patch.setattr(Island, "_check_quorum", hasty)
+    patch.setattr(Island, "_check_quorum", mutated)
 
 
 def begin_with_a_fence(patch: Patcher) -> None:
-    """Attempts on an island bear a number that a guard could take for a fence."""
-    begin = OfflineRunner._start
+    """Give a fencing token to attempts that were not granted through the log."""
+    original = OfflineRunner._start
 
     def fenced(self: OfflineRunner, order: OfflineJob) -> None:
         order.attempt = replace(order.attempt, fence=1)
-        begin(self, order)
+        original(self, order)
 
     patch.setattr(OfflineRunner, "_start", fenced)

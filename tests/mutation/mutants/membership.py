@@ -1,4 +1,4 @@
-"""Mistakes in who belongs to the cluster, and who of them decides."""
+"""Mutants of cluster membership and quorum calculation."""
 
 from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.tasks import transitions
@@ -12,57 +12,57 @@ from tests.mutation.patch import Patcher
 
 
 def change_two_things_at_once(patch: Patcher) -> None:
-    """The next configuration does not wait until the last one is committed (S5)."""
+    """Start a membership change before the previous one is committed (S5)."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: commit_index >= self._state.first_of_term)
 
 
 def change_before_anything_of_the_term_is_committed(patch: Patcher) -> None:
-    """A new leader changes the members at once (Ongaro's correction of 2015)."""
+    """Let a new leader change membership before it commits an entry of its term (Ongaro's 2015 correction)."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: self._roster.config.index <= commit_index)
 
 
 def vote_without_learning(patch: Patcher) -> None:
-    """Whoever is connected is made a voter, whatever it lacks."""
+    """Promote any connected learner to voter, however far behind it is."""
     patch.setattr(ConfChanger, "_has_caught_up", lambda _self, progress: progress.connected)
 
 
 def count_who_has_no_vote(patch: Patcher) -> None:
-    """What a follower without a vote holds counts for a voter that lacks it."""
+    """Count a non-voter's match index in place of a lagging voter's."""
     show_matches = Replication.publish_match_indexes
 
-    def generous(self: Replication) -> None:
+    def mutated(self: Replication) -> None:
         show_matches(self)
         own, others = self._state.flushed_index, self._roster.others
-        spare = [min(one.match, own) for peer, one in self.progress.items() if peer not in others]
+        spare = [min(item.match, own) for peer, item in self.progress.items() if peer not in others]
         for peer, match in zip(others, sorted(spare, reverse=True), strict=False):
             self._engine.set_match_index(peer, max(match, min(self.progress[peer].match, own)))
 
-    patch.setattr(Replication, "publish_match_indexes", generous)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked
+    patch.setattr(Replication, "publish_match_indexes", mutated)
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
 
 
 def commit_with_the_old_majority(patch: Patcher) -> None:
-    """As many as were enough before a voter was added are enough for ever."""
+    """Keep the old quorum size after a voter is added."""
     follow = Engine._sync_voters
 
-    def backward(self: Engine) -> None:
+    def mutated(self: Engine) -> None:
         before = len(self._counted)
         follow(self)
         if before and len(self._counted) > before:
             self._counted = self._counted[:before]
             self._sync._SyncObj__otherNodes = set(self._counted)
 
-    patch.setattr(Engine, "_sync_voters", backward)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked
+    patch.setattr(Engine, "_sync_voters", mutated)
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
 
 
 def lead_on_without_a_vote(patch: Patcher) -> None:
-    """A leader that was removed does not hand on."""
+    """Let a leader stay in office after it is removed."""
     patch.setattr(ConfChanger, "_transfer_leadership", always(None))
 
 
 def swap_two_voters_in_one_change(patch: Patcher) -> None:
-    """Whoever is away goes in the same entry in which another one comes in."""
+    """Demote an offline voter and promote its replacement in a single entry."""
 
     def swap(self: VoterReplacer, gone: PeerId) -> None:
         raft = self._peer.raft
@@ -77,5 +77,5 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
 
 
 def forget_who_runs_again(patch: Patcher) -> None:
-    """What was lost with a peer counts as lost for ever."""
+    """Never record that a task lost with its peer is running again."""
     patch.setattr(transitions, "record_recovery", always(None))

@@ -1,4 +1,4 @@
-"""Mistakes in what the log makes of the deeds of islands."""
+"""Mutants of reconciling offline results after a partition."""
 
 from typing import Any
 
@@ -7,18 +7,18 @@ from tests.mutation.patch import Patcher
 
 
 def drop_what_is_in_conflict(patch: Patcher) -> None:
-    """What an island did against the cluster's word leaves no trace."""
-    hear = upload._reconcile_one
+    """Discard an offline result that conflicts with the cluster's, without recording the conflict."""
+    original = upload._reconcile_one
 
-    def in_silence(store: Any, branch: Any, deed: Any) -> str:
-        met = lookup.match_task(store, deed)
-        return "conflict" if met.cause is not None and not met.is_duplicate else hear(store, branch, deed)
+    def mutated(store: Any, episode: Any, result: Any) -> str:
+        match = lookup.match_task(store, result)
+        return "conflict" if match.cause is not None and not match.is_duplicate else original(store, episode, result)
 
-    patch.setattr(upload, "_reconcile_one", in_silence)
+    patch.setattr(upload, "_reconcile_one", mutated)
 
 
 def let_the_first_to_tell_win(patch: Patcher) -> None:
-    """Whose result stands hangs on who healed first."""
+    """Resolve a conflict by upload order instead of completion time."""
 
     def for_the_cluster(store: Any, conflict: Any, *_: Any) -> None:
         conflicts.settle(store, conflict, "cluster")
@@ -27,29 +27,29 @@ def let_the_first_to_tell_win(patch: Patcher) -> None:
 
 
 def merge_without_compare(patch: Patcher) -> None:
-    """A merged result replaces whatever stands by then, also what was not part of it."""
+    """Commit a merged result even if the task's result changed during the merge."""
     commit = conflict_policies._commit_merged
 
-    def blind(store: Any, conflict: Any, merged: Any) -> None:
+    def mutated(store: Any, conflict: Any, merged: Any) -> None:
         task = conflict_policies.current_task(store, conflict)
         conflict.merge_base = 0 if task is None else task.end_seq
         commit(store, conflict, merged)
 
-    patch.setattr(conflict_policies, "_commit_merged", blind)
+    patch.setattr(conflict_policies, "_commit_merged", mutated)
 
 
 def hear_every_deed_anew(patch: Patcher) -> None:
-    """The state neither remembers how far it has heard a branch, nor knows an end when it hears it again."""
-    hear, meet = upload._reconcile_one, lookup.match_task
+    """Process an offline result again each time it is uploaded."""
+    original, original_match = upload._reconcile_one, lookup.match_task
 
-    def forgetful(store: Any, branch: Any, deed: Any) -> str:
-        heard: str = hear(store, branch, deed)
-        branch.told = -1  # and one more is none
-        return heard
+    def mutated(store: Any, episode: Any, result: Any) -> str:
+        outcome: str = original(store, episode, result)
+        episode.told = -1  # The caller increments this to 0.
+        return outcome
 
-    def as_if_new(store: Any, deed: Any) -> Any:
-        met = meet(store, deed)
-        return lookup.TaskMatch(met.task, met.cause)
+    def as_if_new(store: Any, result: Any) -> Any:
+        match = original_match(store, result)
+        return lookup.TaskMatch(match.task, match.cause)
 
-    patch.setattr(upload, "_reconcile_one", forgetful)
+    patch.setattr(upload, "_reconcile_one", mutated)
     patch.setattr(upload, "match_task", as_if_new)

@@ -1,7 +1,7 @@
-"""Every mutant, and what catches it.
+"""The registry of mutants, with the scenarios and seeds that catch each one.
 
-Law: each is caught by at least one directed scenario or profile, or the hunt fails. A seed that is named is one known
-to show it; when it no longer does, the others of that profile are tried.
+Every mutant must be caught by at least one directed scenario or profile. If a listed seed no longer catches it, other
+seeds of the same profile are tried.
 """
 
 from collections.abc import Callable
@@ -28,8 +28,13 @@ from tests.mutation.patch import Patcher
 
 
 class Mutant(NamedTuple):
-    """`hole`: of the table in consensus/DESIGN.md ("" if none). `scenarios`: directed ones, by name. `seeds`: profiles,
-    each with a seed known to show it.
+    """A deliberate bug and the runs that detect it.
+
+    Attributes:
+        apply: Installs the bug.
+        defect: IDs of the PySyncObj defects that the mutant reintroduces, such as "S1", or "".
+        scenarios: Names of the directed scenarios that catch it.
+        seeds: Pairs of a profile and a seed that is known to catch it.
     """
 
     apply: Callable[[Patcher], None]
@@ -43,7 +48,7 @@ class Mutant(NamedTuple):
 
     @property
     def breaks(self) -> str:
-        """In words."""
+        """The mutant's docstring on one line."""
         return " ".join((self.apply.__doc__ or "").split())
 
 
@@ -265,4 +270,4 @@ _ALL = (
 )
 
 MUTANTS: dict[str, Mutant] = {mutant.name: mutant for mutant in _ALL}
-"""By name."""
+"""All mutants by name."""

@@ -1,4 +1,4 @@
-"""Mistakes in replication: what counts as held, what is cut, what is installed."""
+"""Mutants of log replication, commit and snapshot installation."""
 
 from collections.abc import Callable
 from typing import Any
@@ -17,33 +17,33 @@ from tests.mutation.patch import Patcher
 
 
 def always(value: Any) -> Callable[..., Any]:
-    """A function that says so whatever it is asked."""
+    """Return a function that ignores its arguments and returns `value`."""
     return lambda *_: value
 
 
-# --- flushed before promised (S12) ---
+# --- flush before acknowledging (S12) ---
 
 
 def open_the_gate(patch: Patcher) -> None:
-    """A batch counts as durable when it is handed to the disk."""
+    """Treat a batch as durable as soon as it is submitted to the disk."""
     flush = FlushGate.flush
 
-    def flush_and_believe(self: FlushGate) -> None:
+    def mutated(self: FlushGate) -> None:
         flush(self)
         if self.flushing:
             self.flushed(self._ticket)
 
-    patch.setattr(FlushGate, "flush", flush_and_believe)
+    patch.setattr(FlushGate, "flush", mutated)
 
 
 def acknowledge_unflushed(patch: Patcher) -> None:
-    """What is in memory counts as flushed."""
-    believed = property(lambda self: self.last_index, always(None))
-    patch.setattr(RaftState, "flushed_index", believed, raising=False)
+    """Treat entries in memory as flushed."""
+    unflushed = property(lambda self: self.last_index, always(None))
+    patch.setattr(RaftState, "flushed_index", unflushed, raising=False)
 
 
 def count_an_unflushed_leader(patch: Patcher) -> None:
-    """A leader counts its own disk before it has flushed."""
+    """Count the leader's own copy towards the quorum before it is flushed."""
 
     def flushed_index(self: RaftState) -> int:
         return self.last_index if self.leading else vars(self)["_flushed"]
@@ -55,44 +55,44 @@ def count_an_unflushed_leader(patch: Patcher) -> None:
 
 
 def commit_alone(patch: Patcher) -> None:
-    """Every follower counts as if it held everything."""
+    """Treat every follower as if it had the leader's whole log."""
 
     def show_matches(self: Replication) -> None:
         for peer in self.progress:
             self._engine.set_match_index(peer, self._state.flushed_index)
 
     patch.setattr(Replication, "publish_match_indexes", show_matches)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
 
 
-# --- what is committed, what is cut (S1, S2) ---
+# --- commit and truncation (S1, S2) ---
 
 
 def commit_what_was_not_verified(patch: Patcher) -> None:
-    """A follower believes the leader's commit index about entries it has never compared."""
+    """Apply the leader's commit index to entries that the follower has not matched against the leader's log."""
     accepts = RaftFollower.accept_leader
 
-    def credulous(self: RaftFollower, frm: str, term: int) -> bool:
-        accepted = accepts(self, frm, term)
+    def mutated(self: RaftFollower, sender: str, term: int) -> bool:
+        accepted = accepts(self, sender, term)
         self._verified = max(self._verified, self._state.last_index)
         return accepted
 
-    patch.setattr(RaftFollower, "accept_leader", credulous)
+    patch.setattr(RaftFollower, "accept_leader", mutated)
 
 
 def commit_on_a_slice_of_a_snapshot(patch: Patcher) -> None:
-    """The announcement of a snapshot commits whatever the receiver has (S1)."""
+    """Commit the follower's own entries when a snapshot chunk arrives (S1)."""
     on_chunk = SnapshotReceiver.on_chunk
 
-    def commit_first(self: SnapshotReceiver, frm: str, message: Any) -> None:
+    def commit_first(self: SnapshotReceiver, sender: str, message: Any) -> None:
         self._engine.commit_to(min(message.index, self._state.last_index))
-        on_chunk(self, frm, message)
+        on_chunk(self, sender, message)
 
     patch.setattr(SnapshotReceiver, "on_chunk", commit_first)
 
 
 def cut_what_matches(patch: Patcher) -> None:
-    """Whatever stands behind the entry before an append gives way to it, equal or not (S2)."""
+    """Truncate the log on every append, even if the existing entries match (S2)."""
 
     def take(self: RaftFollower, message: Any) -> bool:
         log = self._log
@@ -111,7 +111,7 @@ def cut_what_matches(patch: Patcher) -> None:
 
 
 class _ZeroCommitState:
-    """A state in which nothing is committed."""
+    """A view of the Raft state whose commit index is always 0."""
 
     commit_index = 0
 
@@ -123,15 +123,13 @@ class _ZeroCommitState:
 
 
 def go_back_to_an_old_snapshot(patch: Patcher) -> None:
-    """A snapshot older than what is committed here is installed all the same (S8). Two guards stand here (when it
-    arrives, when it is put into place): both fall.
-    """
+    """Install a snapshot older than the commit index, skipping the checks on arrival and on completion (S8)."""
     on_chunk, finish = SnapshotReceiver.on_chunk, SnapshotReceiver._finish
 
-    def on_any_chunk(self: SnapshotReceiver, frm: str, message: Any) -> None:
+    def on_any_chunk(self: SnapshotReceiver, sender: str, message: Any) -> None:
         state = self._state
-        self._state = _ZeroCommitState(state)  # type: ignore[assignment]  # stands in for the state
-        on_chunk(self, frm, message)
+        self._state = _ZeroCommitState(state)  # type: ignore[assignment]
+        on_chunk(self, sender, message)
         self._state = state
 
     def finish_any(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
@@ -145,7 +143,7 @@ def go_back_to_an_old_snapshot(patch: Patcher) -> None:
 
 
 def drop_the_log_behind_a_snapshot(patch: Patcher) -> None:
-    """What the log holds beyond an installed snapshot is thrown away though it matches (S8)."""
+    """Discard matching entries that follow an installed snapshot (S8)."""
     finish = SnapshotReceiver._finish
 
     def finish_and_drop(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
@@ -157,7 +155,7 @@ def drop_the_log_behind_a_snapshot(patch: Patcher) -> None:
 
 
 def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
-    """The log is dropped when a snapshot is begun (S4)."""
+    """Compact the log as soon as a snapshot is started (S4)."""
     start = Compaction._start
 
     def start_and_drop(self: Compaction) -> None:
@@ -171,14 +169,14 @@ def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
 
 
 def keep_the_snapshot_in_memory(patch: Patcher) -> None:
-    """The file never gets its name, and the log is dropped nevertheless (S13)."""
+    """Compact the log without renaming the snapshot file into place (S13)."""
     slice_ = Compaction._write_chunk
 
     def slice_without_rename(self: Compaction, taking: Any) -> None:
         written = self._gate.write
-        self._gate.write = lambda ops: written([op for op in ops if type(op).__name__ != "Rename"])  # type: ignore[method-assign]  # for this one call
+        self._gate.write = lambda ops: written([op for op in ops if type(op).__name__ != "Rename"])  # type: ignore[method-assign]
         slice_(self, taking)
-        self._gate.write = written  # type: ignore[method-assign]  # as it was
+        self._gate.write = written  # type: ignore[method-assign]
 
     patch.setattr(Compaction, "_write_chunk", slice_without_rename)
 
@@ -187,40 +185,40 @@ def keep_the_snapshot_in_memory(patch: Patcher) -> None:
 
 
 def count_a_stale_acknowledgement(patch: Patcher) -> None:
-    """Whatever a follower once acknowledged counts now. Two guards stand here (the term, the flight): both fall."""
+    """Accept an append reply from an earlier term, skipping both the term and the epoch check (S14)."""
     on_append_reply = Replication.on_append_reply
 
-    def credulous(self: Replication, frm: str, message: Any) -> bool:
+    def mutated(self: Replication, sender: str, message: Any) -> bool:
         if message.ok and message.term < self._state.term and self._state.leading:
-            message = replace(message, term=self._state.term, epoch=self.progress[frm].epoch)
-        return on_append_reply(self, frm, message)
+            message = replace(message, term=self._state.term, epoch=self.progress[sender].epoch)
+        return on_append_reply(self, sender, message)
 
-    patch.setattr(Replication, "on_append_reply", credulous)
+    patch.setattr(Replication, "on_append_reply", mutated)
 
 
 def keep_a_log_that_contradicts_a_snapshot(patch: Patcher) -> None:
-    """Whatever stands in the log where a snapshot ends is taken for what it ends with."""
+    """Keep the log on snapshot install without comparing the term at the snapshot's index."""
     reset = RaftLog.reset
 
-    def lenient(self: RaftLog, index: int, term: int, config: RaftConfig) -> None:
+    def mutated(self: RaftLog, index: int, term: int, config: RaftConfig) -> None:
         if self.has(index):
             self.covered_to(index)
         else:
             reset(self, index, term, config)
 
-    patch.setattr(RaftLog, "reset", lenient)
+    patch.setattr(RaftLog, "reset", mutated)
 
 
 def count_entries_of_earlier_terms(patch: Patcher) -> None:
-    """What a majority holds is committed, whatever its term (Raft, figure 8)."""
+    """Commit any entry that a majority stores, regardless of its term (Raft paper, figure 8)."""
     show_matches = Replication.publish_match_indexes
 
     def count(self: Replication) -> None:
         show_matches(self)
         if self._state.leading:
             own = self._state.flushed_index
-            held = [min(one.match, own) if self.counts(peer) else 0 for peer, one in self.progress.items()]
+            held = [min(item.match, own) if self.counts(peer) else 0 for peer, item in self.progress.items()]
             self._engine.commit_to(sorted([own, *held], reverse=True)[self._roster.majority - 1])
 
     patch.setattr(Replication, "publish_match_indexes", count)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # else the commit rule is not asked
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.

@@ -1,9 +1,9 @@
-"""Looking for each mutant with what is said to catch it.
+"""Run each mutant against the scenarios and profiles that are expected to catch it.
 
-Laws:
-- A directed scenario counts only if it passes on the sound code, and so does a seed. One whose moment did not come
-  about has caught nothing.
-- Whatever a mutant breaks is taken back before the next one is looked for, also when its run raised.
+Invariants:
+- A scenario or seed counts only if it passes on unmodified code, which `test_mutants.py` verifies. A scenario that
+  fails during its setup does not count.
+- Each mutant is reverted before the next run, even if its run raised an exception.
 """
 
 import time
@@ -23,12 +23,17 @@ from tests.mutation.scenarios import SCENARIOS
 from tests.mutation.scenarios.harness import SETUP, detect_busy_loop
 
 SEEDS = 20
-"""Tried of each profile before the next way to catch a mutant."""
+"""Number of seeds to try for each profile."""
 
 
 class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of one mutant. `caught_by`: a profile, or the name of a directed scenario; "" for a survivor.
-    `check`: what noticed. `seed`: of the profile. `seeds`: runs until then.
+    """The result of testing one mutant.
+
+    Attributes:
+        caught_by: The profile or scenario that caught the mutant, or "" if it survived.
+        check: The check that failed.
+        seed: The failing seed, if a profile caught the mutant.
+        seeds: Number of runs performed.
     """
 
     mutant: str
@@ -52,37 +57,38 @@ def search_all(
     jobs: int = 1,
     progress: Callable[[MutantResult], None] | None = None,
 ) -> list[MutantResult]:
-    """One row for each mutant named (None: all), in the order of the table; `progress` gets each as it comes. Random
-    search comes first, from seed 0 of each profile that is said to catch the mutant; then the directed scenarios.
-    Raises KeyError for an unknown name.
+    """Run `search` for the named mutants (default: all) and pass each result to `progress`.
+
+    Raises:
+        KeyError: A name is not a registered mutant.
     """
-    wanted = list(MUTANTS) if names is None else [MUTANTS[name].name for name in names]
-    rows = []
-    for row in _search_each(wanted, seeds, jobs):
-        rows.append(row)
+    selected = list(MUTANTS) if names is None else [MUTANTS[name].name for name in names]
+    results = []
+    for result in _search_each(selected, seeds, jobs):
+        results.append(result)
         if progress is not None:
-            progress(row)
-    return rows
+            progress(result)
+    return results
 
 
-def _search_each(wanted: list[str], seeds: int, jobs: int) -> Iterator[MutantResult]:
+def _search_each(selected: list[str], seeds: int, jobs: int) -> Iterator[MutantResult]:
     if jobs == 1:
-        for name in wanted:
+        for name in selected:
             yield search(name, seeds)
         return
     with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
-        yield from pool.map(search, wanted, [seeds] * len(wanted))
+        yield from pool.map(search, selected, [seeds] * len(selected))
 
 
 def search(name: str, seeds: int) -> MutantResult:
-    """From the first seed on, as if nothing were known of where the mutant shows."""
+    """Try each of the mutant's profiles from seed 0, ignoring known seeds, and then its directed scenarios."""
     mutant = MUTANTS[name]
-    ways = [(profile, seed) for profile, _ in mutant.seeds for seed in range(seeds)]
-    return _run_until_caught(mutant, [*ways, *((scenario, None) for scenario in mutant.scenarios)])
+    candidates = [(profile, seed) for profile, _ in mutant.seeds for seed in range(seeds)]
+    return _run_until_caught(mutant, [*candidates, *((scenario, None) for scenario in mutant.scenarios)])
 
 
 def catch(name: str, seeds: int = SEEDS) -> MutantResult:
-    """The quick way: directed scenarios and the seeds known to show it first."""
+    """Catch a mutant quickly: try its directed scenarios and known seeds before other seeds."""
     mutant = MUTANTS[name]
     known: list[tuple[str, int | None]] = [(scenario, None) for scenario in mutant.scenarios]
     known += mutant.seeds
@@ -90,42 +96,42 @@ def catch(name: str, seeds: int = SEEDS) -> MutantResult:
     return _run_until_caught(mutant, [*known, *others])
 
 
-def _run_until_caught(mutant: Mutant, ways: Sequence[tuple[str, int | None]]) -> MutantResult:
-    began = time.perf_counter()
-    for tried, (way, seed) in enumerate(ways, 1):
-        broken = run(mutant, way, seed)
-        if broken is not None and broken.check != SETUP:
+def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None]]) -> MutantResult:
+    started_at = time.perf_counter()
+    for tried, (scenario_or_profile, seed) in enumerate(candidates, 1):
+        violation_found = run(mutant, scenario_or_profile, seed)
+        if violation_found is not None and violation_found.check != SETUP:
             return MutantResult(
                 mutant=mutant.name,
                 hole=mutant.hole,
                 breaks=mutant.breaks,
-                caught_by=way,
-                check=broken.check,
-                text=broken.text,
+                caught_by=scenario_or_profile,
+                check=violation_found.check,
+                text=violation_found.text,
                 seed=seed,
                 seeds=tried,
-                seconds=time.perf_counter() - began,
+                seconds=time.perf_counter() - started_at,
             )
     return MutantResult(
         mutant=mutant.name,
         hole=mutant.hole,
         breaks=mutant.breaks,
-        seeds=len(ways),
-        seconds=time.perf_counter() - began,
+        seeds=len(candidates),
+        seconds=time.perf_counter() - started_at,
     )
 
 
-def run(mutant: Mutant | None, way: str, seed: int | None) -> Violation | None:
-    """One run with that mutant (None: of the sound code); what was found."""
+def run(mutant: Mutant | None, scenario_or_profile: str, seed: int | None) -> Violation | None:
+    """Run one scenario or seed with the mutant (None for unmodified code) and return the violation, if any."""
     with Patch() as patch:
         if mutant is not None:
             mutant.apply(patch)
         if seed is not None:
-            return play(generate_scenario(seed, PROFILES[way]), observers=[detect_busy_loop]).violation
+            return play(generate_scenario(seed, PROFILES[scenario_or_profile]), observers=[detect_busy_loop]).violation
         try:
-            SCENARIOS[way]()
+            SCENARIOS[scenario_or_profile]()
         except Violation as violation:
             return violation
-        except Exception as error:  # noqa: BLE001 - whatever a peer raises is what is looked for
+        except Exception as error:  # noqa: BLE001 - any exception from a peer counts as a detection
             return Violation("no_exception", f"{type(error).__name__}: {error}")
         return None

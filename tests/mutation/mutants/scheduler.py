@@ -1,4 +1,4 @@
-"""Mistakes about order, places, times and failures of tasks."""
+"""Mutants of task ordering, placement, timers, failure handling and rollouts."""
 
 from collections.abc import Callable, Iterator
 from heapq import merge
@@ -27,8 +27,8 @@ from tests.mutation.patch import Patcher
 Step = Callable[[Store], bool]
 
 
-def _remove_eligibility_check(patch: Patcher, gate: Callable[..., str]) -> None:
-    patch.setattr(eligibility, "_CHECKS", tuple([one for one in eligibility._CHECKS if one is not gate]))
+def _remove_eligibility_check(patch: Patcher, check: Callable[..., str]) -> None:
+    patch.setattr(eligibility, "_CHECKS", tuple([item for item in eligibility._CHECKS if item is not check]))
 
 
 def _replace_housekeeping_step(patch: Patcher, old: Step, new: Step) -> None:
@@ -40,79 +40,79 @@ def _replace_housekeeping_step(patch: Patcher, old: Step, new: Step) -> None:
 
 
 def serve_the_first_namespace_first(patch: Patcher) -> None:
-    """A grant does not move the virtual time of its namespace on."""
+    """Do not advance a namespace's virtual time when it receives a grant."""
     patch.setattr(fair_share.FairScheduler, "charge", always(None))
 
 
 def serve_who_came_first(patch: Patcher) -> None:
-    """Ready tasks stand in one line, whoever they belong to."""
+    """Put the ready tasks of all namespaces in one queue."""
 
-    def in_one_line(self: Any, keys_of: Any, _weight_of: Any) -> Iterator[int]:
+    def mutated(self: Any, keys_of: Any, _weight_of: Any) -> Iterator[int]:
         return merge(*[keys_of(member) for member in self.members.values()])
 
-    patch.setattr(fair_share.FairScheduler, "iter_keys", in_one_line)
+    patch.setattr(fair_share.FairScheduler, "iter_keys", mutated)
 
 
 def grant_under_a_pause(patch: Patcher) -> None:
-    """Nobody asks whether anything is paused."""
+    """Grant tasks that are paused."""
     _remove_eligibility_check(patch, pauses.blocking_reason)
 
 
 def run_more_than_the_quota(patch: Patcher) -> None:
-    """Nobody counts how many run in a namespace."""
+    """Ignore a namespace's limit on running tasks."""
     _remove_eligibility_check(patch, namespaces.blocking_reason)
 
 
 def accept_more_than_the_quota(patch: Patcher) -> None:
-    """What a request asks is not added to what lives already."""
-    refusal = namespaces._check_quota
-    patch.setattr(namespaces, "_check_quota", lambda store, space, count: refusal(store, space, min(count, 0)))
+    """Leave the submitted tasks out of the namespace quota check."""
+    original = namespaces._check_quota
+    patch.setattr(namespaces, "_check_quota", lambda store, space, count: original(store, space, min(count, 0)))
 
 
 def let_everybody_into_a_throttle(patch: Patcher) -> None:
-    """What runs already is not counted."""
-    room = throttles._capacity
+    """Leave running tasks out of the throttle's concurrency check."""
+    original = throttles._capacity
 
-    def roomy(state: Any, line: Any) -> int:
-        running, line.running = line.running, 0
-        found = room(state, line)
-        line.running = running
+    def mutated(state: Any, queue: Any) -> int:
+        running, queue.running = queue.running, 0
+        found = original(state, queue)
+        queue.running = running
         return found
 
-    patch.setattr(throttles, "_capacity", roomy)
+    patch.setattr(throttles, "_capacity", mutated)
 
 
 def keep_the_places_of_a_throttle(patch: Patcher) -> None:
-    """A place is not given back when an attempt ends."""
+    """Do not free a throttle slot when an attempt ends."""
     patch.setattr(ThrottleIndex, "leave_running", always(None))
 
 
 def forget_the_starts_of_a_throttle(patch: Patcher) -> None:
-    """A start does not count towards the rate."""
+    """Do not count task starts towards the throttle's rate."""
     patch.setattr(ThrottleIndex, "start", always(None))
 
 
-# --- places ---
+# --- placement ---
 
 
 def place_anywhere(patch: Patcher) -> None:
-    """Neither planners nor the gate look at `where` and at what a peer has at all."""
+    """Ignore constraints and resource capacity in both the planner and the eligibility check."""
     patch.setattr(capacity, "is_suitable", always(True))
     patch.setattr(placement, "is_suitable", always(True))
 
 
 def hand_out_more_than_there_is(patch: Patcher) -> None:
-    """What running attempts hold is not counted."""
+    """Do not track the resources that running attempts hold."""
     patch.setattr(ResourceUsage, "allocate", always(None))
     patch.setattr(ResourceUsage, "release", always(None))
 
 
 def keep_resources_when_a_session_ends(patch: Patcher) -> None:
-    """What an attempt held is lost with its peer."""
+    """Leak an attempt's resources when its peer is lost."""
     put_back, give_back = transitions.requeue, ResourceUsage.release
     lost: list[TaskId] = []
 
-    def put_back_what_is_lost(store: Store, task: Task, kind: str, detail: str) -> None:
+    def track_lost_task(store: Store, task: Task, kind: str, detail: str) -> None:
         if kind == "requeued":
             lost.append(task.id)
         put_back(store, task, kind, detail)
@@ -122,8 +122,8 @@ def keep_resources_when_a_session_ends(patch: Patcher) -> None:
         if task.id not in lost:
             give_back(self, task)
 
-    patch.setattr(leases, "requeue", put_back_what_is_lost)
-    patch.setattr(transitions, "requeue", put_back_what_is_lost)
+    patch.setattr(leases, "requeue", track_lost_task)
+    patch.setattr(transitions, "requeue", track_lost_task)
     patch.setattr(ResourceUsage, "release", keep)
 
 
@@ -131,22 +131,22 @@ def keep_resources_when_a_session_ends(patch: Patcher) -> None:
 
 
 def believe_the_own_wall_clock(patch: Patcher) -> None:
-    """A leader stamps by its wall clock, whatever those of the others show."""
+    """Timestamp entries with the leader's wall clock, without correcting for skew."""
     patch.setattr(SkewTracker, "own_from_median_ms", lambda *_: 0)
 
 
 def set_the_life_of_the_cluster_back(patch: Patcher) -> None:
-    """A new leader counts from a second before."""
-    begin = LeaderClock.__init__
+    """Move cluster monotonic time back by a second when a new leader starts."""
+    original_init = LeaderClock.__init__
 
     def early(self: LeaderClock, clock: Any, elapsed: int, *rest: Any) -> None:
-        begin(self, clock, max(0, elapsed - 1_000), *rest)
+        original_init(self, clock, max(0, elapsed - 1_000), *rest)
 
     patch.setattr(LeaderClock, "__init__", early)
 
 
 def count_deadlines_by_the_life_of_the_cluster(patch: Patcher) -> None:
-    """A deadline is compared with the time since the cluster was founded."""
+    """Compare wall-clock deadlines with cluster monotonic time."""
 
     def by_elapsed(store: Store) -> bool:
         seq = due_seq(store.timers.deadlines, store.now.elapsed)
@@ -156,7 +156,7 @@ def count_deadlines_by_the_life_of_the_cluster(patch: Patcher) -> None:
 
 
 def cancel_a_second_before_the_deadline(patch: Patcher) -> None:
-    """Half a second of rounding, twice."""
+    """Cancel a task one second before its deadline."""
 
     def early(store: Store) -> bool:
         seq = due_seq(store.timers.deadlines, store.wall_ms + 1_000)
@@ -172,25 +172,25 @@ def cancel_a_second_before_the_deadline(patch: Patcher) -> None:
 
 
 def begin_the_total_time_anew_with_a_retry(patch: Patcher) -> None:
-    """Each attempt has as long as all of them should have together."""
+    """Restart the total timeout for each retry."""
     reschedule = transitions.reschedule
 
-    def generous(store: Store, task: Task, delay_ms: int, detail: str) -> None:
+    def mutated(store: Store, task: Task, delay_ms: int, detail: str) -> None:
         reschedule(store, task, delay_ms, detail)
         if task.options is not None and task.runtime is not None and task.runtime.total_due:
             store.timers.unwatch(task)
             deadlines.start_total_timeout(store, task)
             store.timers.watch(task)
 
-    patch.setattr(transitions, "reschedule", generous)
+    patch.setattr(transitions, "reschedule", mutated)
 
 
 def lose_the_occasions_of_an_election(patch: Patcher) -> None:
-    """A leader begins with the next occasion from now on: what came while nobody led is passed over unseen."""
-    reckon = CronScheduler._build_command
+    """Silently skip the schedule occurrences that fell due while there was no leader."""
+    original = CronScheduler._build_command
 
     def from_now_on(self: CronScheduler, schedule: Any, wall_ms: int) -> FireSchedule:
-        fire = reckon(self, schedule, wall_ms)
+        fire = original(self, schedule, wall_ms)
         if not fire.next_ms or fire.next_ms > wall_ms:
             return fire
         every_ms = fire.next_ms - fire.due_ms
@@ -209,10 +209,10 @@ def lose_the_occasions_of_an_election(patch: Patcher) -> None:
 
 
 def fire_without_looking_at_the_occasion(patch: Patcher) -> None:
-    """A proposal is accepted whichever occasion is next."""
+    """Leave a schedule on the same occurrence after firing it."""
     fire = schedules.fire
 
-    def credulous(store: Store, command: FireSchedule) -> Applied:
+    def mutated(store: Store, command: FireSchedule) -> Applied:
         outcome = fire(store, command)
         schedule = store.schedules.records.get((command.namespace, command.name))
         if schedule is not None and not isinstance(outcome, Refused) and command.fires_ms:
@@ -222,19 +222,19 @@ def fire_without_looking_at_the_occasion(patch: Patcher) -> None:
             store.attach_schedule(schedule)
         return outcome
 
-    patch.setitem(dispatch.APPLY, FireSchedule, credulous)
+    patch.setitem(dispatch.APPLY, FireSchedule, mutated)
 
 
 def accept_any_version_of_a_configuration(patch: Patcher) -> None:
-    """Nobody looks whether it has changed meanwhile."""
+    """Accept a task that was built from an outdated task config."""
     patch.setattr(configs, "validate_config_reference", always(None))
 
 
-# --- failing ---
+# --- failure handling ---
 
 
 def let_the_failure_handler_succeed_for_the_task(patch: Patcher) -> None:
-    """What the failure handler returns is taken for the result of the task."""
+    """Mark a task as succeeded when its failure handler returns."""
 
     def succeed(store: Store, task: Task, result: bytes) -> None:
         breakers.record_success(store, task)
@@ -245,12 +245,12 @@ def let_the_failure_handler_succeed_for_the_task(patch: Patcher) -> None:
 
 
 def fail_without_the_failure_handler(patch: Patcher) -> None:
-    """A task whose attempts are used up fails at once."""
+    """Fail a task without running its failure handler."""
     patch.setattr(failures, "_has_failure_handler", always(False))
 
 
 def forget_what_was_decided_beforehand(patch: Patcher) -> None:
-    """What the state finds follows the built-in rule, whatever a strategy has decided."""
+    """Use the built-in recovery rule instead of the task's precomputed decision."""
 
     def by_rule(_task: Task, failure: FailureType, action: RecoveryAction) -> PlannedRecovery:
         return PlannedRecovery(failure, action, BUILT_IN)
@@ -259,7 +259,7 @@ def forget_what_was_decided_beforehand(patch: Patcher) -> None:
 
 
 def never_half_open(patch: Patcher) -> None:
-    """A breaker that has opened stays open."""
+    """Keep a circuit breaker open forever."""
 
     def stay_open(store: Store) -> bool:
         breaking = store.breaker_index.timers.head
@@ -277,34 +277,34 @@ def never_half_open(patch: Patcher) -> None:
 
 
 def grant_while_a_breaker_is_open(patch: Patcher) -> None:
-    """Nobody asks whether it is."""
+    """Grant tasks whose circuit breaker is open."""
     _remove_eligibility_check(patch, breakers.blocking_reason)
 
 
 def end_an_attempt_whatever_was_refused(patch: Patcher) -> None:
-    """What was staged is dropped when a part of it is refused, and the attempt succeeds."""
+    """Drop the staged effects and commit the result when one effect is rejected."""
     commit = effects.commit
 
-    def lenient(store: Store, task: Task, staged: list[Any]) -> Refused | TaskError | None:
-        why_not = commit(store, task, staged)
-        return None if isinstance(why_not, TaskError) else why_not
+    def mutated(store: Store, task: Task, staged: list[Any]) -> Refused | TaskError | None:
+        error = commit(store, task, staged)
+        return None if isinstance(error, TaskError) else error
 
-    patch.setattr(effects, "commit", lenient)
+    patch.setattr(effects, "commit", mutated)
 
 
 # --- rollouts ---
 
 
 def give_any_version_to_any_peer(patch: Patcher) -> None:
-    """Nobody asks which versions of a handler a peer has."""
+    """Grant a task without checking which handler versions the peer has."""
     patch.setattr(versions, "version_for", always(""))
 
 
 def go_on_with_what_was_rolled_back(patch: Patcher) -> None:
-    """A rollout that is settled still goes by its share."""
+    """Keep splitting tasks by percentage after a rollout is promoted or rolled back."""
 
-    def stubborn(rollout: Any, task: Any, peer: str) -> str:
+    def mutated(rollout: Any, task: Any, peer: str) -> str:
         return select_variant(replace(rollout, state="under_way"), task, peer)
 
-    patch.setattr(versions, "select_variant", stubborn)
-    patch.setattr(rollouts, "select_variant", stubborn)
+    patch.setattr(versions, "select_variant", mutated)
+    patch.setattr(rollouts, "select_variant", mutated)

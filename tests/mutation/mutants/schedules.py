@@ -1,4 +1,4 @@
-"""Mistakes about recurring tasks."""
+"""Mutants of cron schedules."""
 
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
@@ -8,9 +8,9 @@ from tests.mutation.patch import Patcher
 
 
 def decide_an_occasion_as_often_as_it_is_proposed(patch: Patcher) -> None:
-    """Whoever proposes an occasion is believed that it is the next one."""
+    """Fire a proposed occurrence without checking that it is the schedule's next one."""
 
-    def credulous(store: Store, command: FireSchedule) -> Applied:
+    def mutated(store: Store, command: FireSchedule) -> Applied:
         schedule = store.schedules.records.get((command.namespace, command.name))
         if schedule is not None:
             store.schedules.touch(schedule.address)
@@ -19,4 +19,4 @@ def decide_an_occasion_as_often_as_it_is_proposed(patch: Patcher) -> None:
             store.attach_schedule(schedule)
         return schedules.fire(store, command)
 
-    patch.setitem(dispatch.APPLY, FireSchedule, credulous)
+    patch.setitem(dispatch.APPLY, FireSchedule, mutated)

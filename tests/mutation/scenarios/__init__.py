@@ -1,5 +1,7 @@
-"""Directed scenarios in Python: moments that random runs seldom meet, each a function that raises Violation when the
-law it names is broken, and passes on the sound code.
+"""Directed scenarios: scripted simulations of interleavings that random runs rarely reach.
+
+Each public function in these modules is a scenario. It passes on correct code and raises `Violation` if an invariant is
+broken.
 """
 
 import inspect
@@ -54,6 +56,6 @@ SCENARIOS: dict[str, Callable[[], None]] = {
     )
     for name, function in _public_functions(module).items()
 }
-"""By name."""
+"""All scenarios by name."""
 
 __all__ = ["SCENARIOS"]

@@ -1,4 +1,4 @@
-"""What operators ask for, and what a cluster does on its own so that they need not."""
+"""Scenarios for leadership transfer, draining, backup and disaster recovery."""
 
 from io import BytesIO
 
@@ -22,223 +22,239 @@ SLOW_S = 0.4
 
 
 def _start_with_tenured_leader(seed: int, rules: LeadershipSettings) -> tuple[ScenarioCluster, PeerId]:
-    """A leader who may hand on if he has a reason."""
-    stage = ScenarioCluster(seed, leadership=rules)
-    leader = stage.leader()
-    stage.run(rules.min_tenure_s + 1.0)
-    require(stage.leader() == leader, SETUP, "leadership changed for no reason")
-    return stage, leader
+    """Start a cluster and wait until its leader has served the minimum tenure."""
+    cluster = ScenarioCluster(seed, leadership=rules)
+    leader = cluster.leader()
+    cluster.run(rules.min_tenure_s + 1.0)
+    require(cluster.leader() == leader, SETUP, "leadership changed for no reason")
+    return cluster, leader
 
 
 def the_leaders_disk_becomes_slow() -> None:
-    """Another leads within seconds, and it stays with him: his disk is well."""
-    stage, slow = _start_with_tenured_leader(131, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
-    stage.host(slow).disk.added_s.append(SLOW_S)
-    stage.run(12.0)
-    require(stage.leader() != slow, TRANSFER_CHECK, f"{slow} leads on a disk that takes {SLOW_S} s for each flush")
-    term = stage.peer(stage.leader()).raft.term
-    stage.run(2 * MIN_TENURE_S)
+    """Slow down the leader's disk. Leadership must move to a healthy peer and stay there."""
+    cluster, slow = _start_with_tenured_leader(131, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    cluster.host(slow).disk.added_s.append(SLOW_S)
+    cluster.run(12.0)
+    require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} leads on a disk that takes {SLOW_S} s for each flush")
+    term = cluster.peer(cluster.leader()).raft.term
+    cluster.run(2 * MIN_TENURE_S)
     require(
-        stage.peer(stage.leader()).raft.term == term, TRANSFER_CHECK, "leadership went on although nothing was wrong"
+        cluster.peer(cluster.leader()).raft.term == term,
+        TRANSFER_CHECK,
+        "leadership went on although nothing was wrong",
     )
-    stage.host(slow).disk.added_s.clear()
-    stage.finish()
+    cluster.host(slow).disk.added_s.clear()
+    cluster.finish()
 
 
 def the_leaders_loop_is_starved() -> None:
-    """Its turns come late, yet not so late that the others would elect another."""
-    stage, slow = _start_with_tenured_leader(132, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
-    stage.host(slow).step_delays_s.append(SLOW_S)
-    stage.run(15.0)
-    require(stage.leader() != slow, TRANSFER_CHECK, f"{slow} leads though each of its turns comes {SLOW_S} s late")
-    stage.host(slow).step_delays_s.clear()
-    stage.finish()
+    """Delay the leader's event loop by less than the election timeout. Leadership must still move."""
+    cluster, slow = _start_with_tenured_leader(132, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    cluster.host(slow).step_delays_s.append(SLOW_S)
+    cluster.run(15.0)
+    require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} leads though each of its turns comes {SLOW_S} s late")
+    cluster.host(slow).step_delays_s.clear()
+    cluster.finish()
 
 
 def whoever_leads_gets_a_slow_disk() -> None:
-    """Leadership does not flap, whatever the disks do."""
-    stage, _ = _start_with_tenured_leader(133, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
-    first = stage.peer(stage.leader()).raft.term
-    turns = 10
-    for _ in range(turns):
-        disk = stage.host(stage.leader()).disk
+    """Slow down the disk of each new leader. The minimum tenure must limit how often leadership moves."""
+    cluster, _ = _start_with_tenured_leader(133, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
+    first = cluster.peer(cluster.leader()).raft.term
+    rounds = 10
+    for _ in range(rounds):
+        disk = cluster.host(cluster.leader()).disk
         disk.added_s.append(SLOW_S)
-        stage.run(MIN_TENURE_S * 0.7)
+        cluster.run(MIN_TENURE_S * 0.7)
         disk.added_s.clear()
-    changes = stage.peer(stage.leader()).raft.term - first
-    most = turns * 0.7 + 1
-    require(0 < changes <= most, "leadership rests", f"{changes} leaders followed each other, at most {most:g} may")
-    stage.finish()
+    changes = cluster.peer(cluster.leader()).raft.term - first
+    max_changes = rounds * 0.7 + 1
+    require(
+        0 < changes <= max_changes,
+        "leadership rests",
+        f"{changes} leaders followed each other, at most {max_changes:g} may",
+    )
+    cluster.finish()
 
 
 def a_region_is_preferred() -> None:
-    """Its peer leads, and again after it was away; not before it has been well for a while."""
-    stage, _ = _start_with_tenured_leader(134, LeadershipSettings(min_tenure_s=MIN_TENURE_S, regions=("west",)))
-    wanted = stage.others(stage.leader())[0]
-    info = replace(stage.world.info, region="west")
-    stage.peer(wanted).describe(info)
+    """Put one peer in the preferred region. It must become leader, and again after a restart."""
+    cluster, _ = _start_with_tenured_leader(134, LeadershipSettings(min_tenure_s=MIN_TENURE_S, regions=("west",)))
+    target = cluster.others(cluster.leader())[0]
+    info = replace(cluster.world.info, region="west")
+    cluster.peer(target).describe(info)
     for _ in range(2):
-        stage.run(2 * MIN_TENURE_S + 5.0)
+        cluster.run(2 * MIN_TENURE_S + 5.0)
         require(
-            stage.leader() == wanted, TRANSFER_CHECK, f"{stage.leader()} leads, not {wanted} of the preferred region"
+            cluster.leader() == target,
+            TRANSFER_CHECK,
+            f"{cluster.leader()} leads, not {target} of the preferred region",
         )
-        stage.world.kill(wanted)
-        stage.run(3.0)
-        stage.world.start(wanted).describe(info)
-    stage.finish()
+        cluster.world.kill(target)
+        cluster.run(3.0)
+        cluster.world.start(target).describe(info)
+    cluster.finish()
 
 
 def somebody_wants_another_leader() -> None:
-    """Asked through a follower; when it is answered, that one leads. One that cannot take over is refused."""
-    stage = ScenarioCluster(135)
-    leader = stage.leader()
-    through, wanted = stage.others(leader)
-    asked = _transfer(stage, through, wanted)
-    stage.run_until(asked.answered, 5.0, "the transfer is answered")
-    led = stage.peer(through).raft.leader
-    require(asked.done and led == wanted, "done means done", f"answered {asked.outcome}, and {led} leads")
-    with stage.partition(leader):
-        stage.run_until(lambda: leader not in stage.peer(wanted).raft.connected_peers(), 10.0, "the cut is noticed")
-        refused = _transfer(stage, through, leader)
-        stage.run_until(refused.answered, 5.0, "the transfer is answered")
-        require(refused.rejected, "done means done", f"{leader} is cut off, and the answer was {refused.outcome}")
-    stage.finish()
+    """Request a transfer through a follower. It must succeed only once the target leads, and fail if it is offline."""
+    cluster = ScenarioCluster(135)
+    leader = cluster.leader()
+    via, target = cluster.others(leader)
+    reply = _transfer(cluster, via, target)
+    cluster.run_until(reply.answered, 5.0, "the transfer is answered")
+    current_leader = cluster.peer(via).raft.leader
+    require(
+        reply.done and current_leader == target,
+        "done means done",
+        f"answered {reply.outcome}, and {current_leader} leads",
+    )
+    with cluster.partition(leader):
+        cluster.run_until(lambda: leader not in cluster.peer(target).raft.connected_peers(), 10.0, "the cut is noticed")
+        rejected_reply = _transfer(cluster, via, leader)
+        cluster.run_until(rejected_reply.answered, 5.0, "the transfer is answered")
+        require(
+            rejected_reply.rejected,
+            "done means done",
+            f"{leader} is cut off, and the answer was {rejected_reply.outcome}",
+        )
+    cluster.finish()
 
 
-def _transfer(stage: ScenarioCluster, through: PeerId, to: PeerId) -> ReplyRecorder:
-    asked, peer = ReplyRecorder(), stage.peer(through)
-    peer.transfers.request(to, peer.now() + 10.0, asked)
-    stage.world.wake(through)
-    return asked
+def _transfer(cluster: ScenarioCluster, via: PeerId, to: PeerId) -> ReplyRecorder:
+    reply, peer = ReplyRecorder(), cluster.peer(via)
+    peer.transfers.request(to, peer.now() + 10.0, reply)
+    cluster.world.wake(via)
+    return reply
 
 
 def a_leader_is_drained() -> None:
-    """It hands on leadership, ends what it can, gives back the rest, and takes on nothing until it is resumed, though
-    it is killed and started meanwhile.
-    """
-    stage = ScenarioCluster(136)
-    drained = stage.leader()
-    other = stage.others(drained)[0]
-    long_work = [replace(stage.new_task(drained), args=b'{"run_s":60.0,"failures":0}') for _ in range(9)]
-    stage.submit(drained, long_work)
-    stage.run_until(lambda: stage.peer(drained).attempts.held > 0, 5.0, "it runs something")
-    _call(stage, other, Pause("peer", drained, "a new disk", drain_ms=3_000))
-    stage.run_until(lambda: _peer_state(stage, other, drained) == "drained", 10.0, f"{drained} is drained")
-    require(stage.leader() != drained, DRAIN_CHECK, f"{drained} leads")
-    stage.world.kill(drained)
-    stage.world.start(drained)
-    stage.submit(drained, [stage.new_task(drained) for _ in range(50)])
+    """Drain the leader. It must transfer leadership, requeue its tasks and stay idle, even across a restart."""
+    cluster = ScenarioCluster(136)
+    drained = cluster.leader()
+    other = cluster.others(drained)[0]
+    long_work = [replace(cluster.new_task(drained), args=b'{"run_s":60.0,"failures":0}') for _ in range(9)]
+    cluster.submit(drained, long_work)
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 5.0, "it runs something")
+    _call(cluster, other, Pause("peer", drained, "a new disk", drain_ms=3_000))
+    cluster.run_until(lambda: _peer_state(cluster, other, drained) == "drained", 10.0, f"{drained} is drained")
+    require(cluster.leader() != drained, DRAIN_CHECK, f"{drained} leads")
+    cluster.world.kill(drained)
+    cluster.world.start(drained)
+    cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
     for _ in range(40):
-        stage.run(0.25)
-        require(stage.peer(drained).attempts.held == 0, DRAIN_CHECK, f"{drained} runs something")
-        require(stage.leader() != drained, DRAIN_CHECK, f"{drained} leads")
-    _call(stage, other, Resume("peer", drained))
-    stage.run_until(lambda: _peer_state(stage, other, drained) == "serving", 5.0, f"{drained} takes on tasks again")
-    stage.submit(drained, [stage.new_task(drained) for _ in range(50)])
-    stage.run_until(lambda: stage.peer(drained).attempts.held > 0, 10.0, "it runs something again")
-    stage.finish()
+        cluster.run(0.25)
+        require(cluster.peer(drained).attempts.held == 0, DRAIN_CHECK, f"{drained} runs something")
+        require(cluster.leader() != drained, DRAIN_CHECK, f"{drained} leads")
+    _call(cluster, other, Resume("peer", drained))
+    cluster.run_until(lambda: _peer_state(cluster, other, drained) == "serving", 5.0, f"{drained} takes on tasks again")
+    cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 10.0, "it runs something again")
+    cluster.finish()
 
 
-def _peer_state(stage: ScenarioCluster, seen_by: PeerId, peer: PeerId) -> str:
-    return next(member.duty for member in stage.peer(seen_by).status().members if member.id == peer)
+def _peer_state(cluster: ScenarioCluster, seen_by: PeerId, peer: PeerId) -> str:
+    return next(member.duty for member in cluster.peer(seen_by).status().members if member.id == peer)
 
 
-def _call(stage: ScenarioCluster, through: PeerId, command: Command) -> None:
-    asked, peer = ReplyRecorder(), stage.peer(through)
-    peer.propose(command, peer.now() + 10.0, asked)
-    stage.world.wake(through)
-    stage.run_until(asked.answered, 5.0, "the command is answered")
-    require(asked.done, SETUP, f"answered {asked.outcome}")
+def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
+    reply, peer = ReplyRecorder(), cluster.peer(via)
+    peer.propose(command, peer.now() + 10.0, reply)
+    cluster.world.wake(via)
+    cluster.run_until(reply.answered, 5.0, "the command is answered")
+    require(reply.done, SETUP, f"answered {reply.outcome}")
 
 
 def a_copy_is_read_slowly() -> None:
-    """It has all that was acknowledged before, though newer snapshots have come meanwhile."""
-    stage = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
-    peer_id = stage.others(stage.leader())[0]
-    before = stage.write(peer_id, 40)
-    copies: list[BackupStream | None] = []
-    stage.run_until(lambda: not stage.peer(peer_id).raft.unapplied, 5.0, "all of it is applied")
-    stage.peer(peer_id).backups.request(stage.peer(peer_id).now() + 10.0, copies.append)
-    stage.world.wake(peer_id)
-    stage.run_until(lambda: bool(copies), 11.0, "the copy is ready")
-    copy = copies[0]
-    assert copy is not None
-    pieces = copy.chunks()
+    """Read a backup while newer snapshots are taken. It must contain every task acknowledged before it started."""
+    cluster = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
+    peer_id = cluster.others(cluster.leader())[0]
+    before = cluster.write(peer_id, 40)
+    backups: list[BackupStream | None] = []
+    cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all of it is applied")
+    cluster.peer(peer_id).backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
+    cluster.world.wake(peer_id)
+    cluster.run_until(lambda: bool(backups), 11.0, "the copy is ready")
+    backup = backups[0]
+    assert backup is not None
+    pieces = backup.chunks()
     read = [next(pieces), next(pieces)]
-    stage.write(peer_id, 80)
-    stage.run(2.0)
+    cluster.write(peer_id, 80)
+    cluster.run(2.0)
     try:
         found = verify_backup(BytesIO(b"".join([*read, *pieces])))
     except (OSError, InvalidBackupError) as error:
         raise Violation("a copy is whole", f"it was taken away while it was read: {error}") from error
     lost = [task for task in before if task not in found.machine.tasks]
     require(not lost, "a copy is whole", f"{len(lost)} tasks are missing that were acknowledged before")
-    copy.close()
-    stage.finish()
+    backup.close()
+    cluster.finish()
 
 
 def a_majority_is_lost_for_ever() -> None:
-    """The survivor goes on with all it holds, the others return on new disks; an old one that comes back with its old
-    disk is talked to by nobody.
-    """
-    stage = ScenarioCluster(138)
-    survivor = stage.leader()
-    gone, returns = stage.others(survivor)
-    kept = stage.write(survivor, 20)
-    stage.run(1.0)
-    for peer in stage.ids:
-        stage.world.kill(peer)
-    disk = stage.host(survivor).disk
+    """Force a new cluster from one survivor. It must keep its data and reject peers that return with old disks."""
+    cluster = ScenarioCluster(138)
+    survivor = cluster.leader()
+    gone, returning = cluster.others(survivor)
+    written = cluster.write(survivor, 20)
+    cluster.run(1.0)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+    disk = cluster.host(survivor).disk
     identity = read_identity(disk, "sim", survivor)
     assert identity is not None
     for batch in force_new_cluster(disk, identity, "0" * 32):
         disk.apply_offline(batch)
-    old_files = dict(stage.host(returns).disk.files)
-    stage.world.start(survivor)
-    stage.run_until(lambda: stage.has_session(survivor), 10.0, f"{survivor} works alone")
-    lost = [task for task in kept if stage.find(survivor, task) is None]
+    old_files = dict(cluster.host(returning).disk.files)
+    cluster.world.start(survivor)
+    cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} works alone")
+    lost = [task for task in written if cluster.find(survivor, task) is None]
     require(not lost, "a survivor keeps what it holds", f"{len(lost)} tasks are lost")
-    stage.world.start(returns)
-    stage.run(5.0)
-    require(not stage.has_session(returns), OLD_CLUSTER_CHECK, f"{returns} works with the new cluster, on its old disk")
+    cluster.world.start(returning)
+    cluster.run(5.0)
     require(
-        old_files.keys() <= stage.host(returns).disk.files.keys(),
+        not cluster.has_session(returning),
         OLD_CLUSTER_CHECK,
-        f"the old disk of {returns} changed",
+        f"{returning} works with the new cluster, on its old disk",
     )
-    for peer in (returns, gone):
-        stage.world.kill(peer)
-        stage.world.wipe(peer)
-        stage.world.start(peer)
-    stage.run_until(
-        lambda: all(stage.peer(survivor).raft.is_voter(peer) for peer in stage.ids), 30.0, "all of them vote"
+    require(
+        old_files.keys() <= cluster.host(returning).disk.files.keys(),
+        OLD_CLUSTER_CHECK,
+        f"the old disk of {returning} changed",
     )
-    stage.finish()
+    for peer in (returning, gone):
+        cluster.world.kill(peer)
+        cluster.world.wipe(peer)
+        cluster.world.start(peer)
+    cluster.run_until(
+        lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all of them vote"
+    )
+    cluster.finish()
 
 
 def a_copy_begins_a_new_cluster() -> None:
-    """One peer begins with it, the others join with empty disks; all is there, and works on."""
-    stage = ScenarioCluster(139)
-    leader = stage.leader()
-    before = stage.write(leader, 30)
-    copies: list[BackupStream | None] = []
-    stage.peer(leader).backups.request(stage.peer(leader).now() + 10.0, copies.append)
-    stage.world.wake(leader)
-    stage.run_until(lambda: bool(copies), 11.0, "the copy is ready")
-    assert copies[0] is not None
-    file = b"".join(copies[0].chunks())
+    """Restore a backup on one peer and let the others join with empty disks. Every task must be present."""
+    cluster = ScenarioCluster(139)
+    leader = cluster.leader()
+    before = cluster.write(leader, 30)
+    backups: list[BackupStream | None] = []
+    cluster.peer(leader).backups.request(cluster.peer(leader).now() + 10.0, backups.append)
+    cluster.world.wake(leader)
+    cluster.run_until(lambda: bool(backups), 11.0, "the copy is ready")
+    assert backups[0] is not None
+    file = b"".join(backups[0].chunks())
     header = verify_backup(BytesIO(file)).snapshot
     state = [part.data for part in read(BytesIO(file)) if isinstance(part, BackupState)]
-    for peer in stage.ids:
-        stage.world.kill(peer)
-        stage.world.wipe(peer)
-    first = stage.ids[0]
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+        cluster.world.wipe(peer)
+    first = cluster.ids[0]
     identity = DiskIdentity("sim", first, "d" * 32, 1 << 47, "", {}, "", 0, 0)
-    for batch in restore_from_backup(header, state, identity, stage.ids, "0" * 32):
-        stage.host(first).disk.apply_offline(batch)
-    for peer in stage.ids:
-        stage.world.start(peer)
-    stage.run_until(lambda: all(stage.has_session(peer) for peer in stage.ids), 30.0, "all of them work")
-    lost = [task for task in before if stage.find(stage.ids[1], task) is None]
+    for batch in restore_from_backup(header, state, identity, cluster.ids, "0" * 32):
+        cluster.host(first).disk.apply_offline(batch)
+    for peer in cluster.ids:
+        cluster.world.start(peer)
+    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "all of them work")
+    lost = [task for task in before if cluster.find(cluster.ids[1], task) is None]
     require(not lost, "a copy is whole", f"{len(lost)} tasks are missing in the new cluster")
-    stage.finish()
+    cluster.finish()

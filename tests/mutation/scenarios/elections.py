@@ -1,4 +1,4 @@
-"""Votes and configurations: one promise in a term, kept by the disk, counted once (holes S5, S7, S15, L3)."""
+"""Scenarios for vote persistence, vote counting and configuration changes (PySyncObj defects S5, S7, S15 and L3)."""
 
 from collections.abc import Callable
 
@@ -10,172 +10,170 @@ from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor
 
 
 def two_candidates_of_one_term() -> None:
-    """Both ask the same voter at the same moment: one of them leads."""
-    stage, tap, asked = _two_candidates(41)
-    for one in asked:
-        tap.deliver(one)
-    stage.run(0.5)
-    _heal(stage, tap)
+    """Let two candidates ask the same voter at the same time. At most one may become leader."""
+    cluster, interceptor, vote_requests = _two_candidates(41)
+    for item in vote_requests:
+        interceptor.deliver(item)
+    cluster.run(0.5)
+    _heal(cluster, interceptor)
 
 
 def a_voter_that_loses_its_power_after_the_vote() -> None:
-    """What it promised and had not flushed it has forgotten: nobody may have heard of it (S12)."""
-    for seed in range(42, 46):  # whether an unflushed sector survives is up to chance
-        stage, tap, (first, second) = _two_candidates(seed)
-        voter = stage.host(first.target)
+    """Cut a voter's power before its vote is flushed. No candidate may have received that vote (S12)."""
+    for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
+        cluster, interceptor, (first, second) = _two_candidates(seed)
+        voter = cluster.host(first.target)
         usual, voter.disk.flush_s = voter.disk.flush_s, (0.5, 0.6)
-        tap.deliver(first)
-        stage.run(0.01)
-        stage.world.lose_power(voter.id)
+        interceptor.deliver(first)
+        cluster.run(0.01)
+        cluster.world.lose_power(voter.id)
         voter.disk.flush_s = usual
-        stage.world.start(voter.id)
-        raft = stage.peer(voter.id).raft
-        stage.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - waits in this turn
-        tap.deliver(second)
-        stage.run(0.1)
-        _heal(stage, tap)
+        cluster.world.start(voter.id)
+        raft = cluster.peer(voter.id).raft
+        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - called within this iteration
+        interceptor.deliver(second)
+        cluster.run(0.1)
+        _heal(cluster, interceptor)
 
 
 def a_voter_that_is_restarted_after_the_vote() -> None:
-    """What it promised it still knows."""
+    """Restart a voter after it has voted. It must not vote again in the same term."""
     for seed in range(42, 46):
-        stage, tap, (first, second) = _two_candidates(seed)
-        tap.rule = _votes_only
-        tap.deliver(first)
-        stage.run(0.1)
-        stage.world.kill(first.target)
-        stage.world.start(first.target)
-        raft = stage.peer(first.target).raft
-        stage.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - waits in this turn
-        tap.deliver(second)
-        stage.run(0.1)
-        _heal(stage, tap)
+        cluster, interceptor, (first, second) = _two_candidates(seed)
+        interceptor.rule = _votes_only
+        interceptor.deliver(first)
+        cluster.run(0.1)
+        cluster.world.kill(first.target)
+        cluster.world.start(first.target)
+        raft = cluster.peer(first.target).raft
+        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - called within this iteration
+        interceptor.deliver(second)
+        cluster.run(0.1)
+        _heal(cluster, interceptor)
 
 
 def _votes_only(_source: PeerId, _target: PeerId, message: Message) -> Message | None:
-    """Nobody hears of entries by which he would see that another lacks them."""
+    """Hold back appends and new vote requests, so that all logs stay equally up to date."""
     return None if isinstance(message, RequestVote | PreVote | AppendEntries) else message
 
 
 def _two_candidates(seed: int) -> tuple[ScenarioCluster, MessageInterceptor, list[HeldMessage]]:
-    """Two peers that cannot hear each other are candidates of one term; their requests to the third are kept."""
-    stage = ScenarioCluster(seed)
-    tap = MessageInterceptor(stage.world)
-    voter = stage.leader()
-    one, other = stage.others(voter)
-    links = stage.isolate(*stage.ids)
-    stage.peer(voter).raft.stand_down()
-    stage.run(3.0)
-    tap.rule = lambda _source, _target, message: None if isinstance(message, RequestVote) else message
-    stage.world.unblock_links([link for link in links if voter in link])
+    """Make two disconnected peers candidates in the same term, and hold their vote requests to the third peer."""
+    cluster = ScenarioCluster(seed)
+    interceptor = MessageInterceptor(cluster.world)
+    voter = cluster.leader()
+    peer_a, peer_b = cluster.others(voter)
+    links = cluster.isolate(*cluster.ids)
+    cluster.peer(voter).raft.stand_down()
+    cluster.run(3.0)
+    interceptor.rule = lambda _source, _target, message: None if isinstance(message, RequestVote) else message
+    cluster.world.unblock_links([link for link in links if voter in link])
 
     def both() -> bool:
-        first, second = stage.peer(one).raft, stage.peer(other).raft
-        return (first.role, second.role, first.term) == ("candidate", "candidate", second.term) and len(_asked()) == 2
+        first, second = cluster.peer(peer_a).raft, cluster.peer(peer_b).raft
+        return (first.role, second.role, first.term) == ("candidate", "candidate", second.term) and len(
+            held_requests()
+        ) == 2
 
-    def _asked() -> list[HeldMessage]:
-        term = stage.peer(one).raft.term
-        asked = {kept.source: kept for kept in tap.held if _is_request(kept, voter, term)}
-        return [asked[peer] for peer in sorted(asked)]
+    def held_requests() -> list[HeldMessage]:
+        term = cluster.peer(peer_a).raft.term
+        vote_requests = {held.source: held for held in interceptor.held if _is_request(held, voter, term)}
+        return [vote_requests[peer] for peer in sorted(vote_requests)]
 
-    stage.run_until(both, 60.0, "two candidates of one term")
-    tap.rule = lambda _source, _target, message: None if isinstance(message, RequestVote | PreVote) else message
-    return stage, tap, _asked()
-
-
-def _is_request(kept: HeldMessage, voter: PeerId, term: int) -> bool:
-    return isinstance(kept.message, RequestVote) and kept.target == voter and kept.message.term == term
+    cluster.run_until(both, 60.0, "two candidates of one term")
+    interceptor.rule = lambda _source, _target, message: None if isinstance(message, RequestVote | PreVote) else message
+    return cluster, interceptor, held_requests()
 
 
-def _heal(stage: ScenarioCluster, tap: MessageInterceptor) -> None:
-    tap.rule = pass_through
-    for peer in stage.ids:
-        stage.world.kill(peer)
-    stage.finish()
+def _is_request(held: HeldMessage, voter: PeerId, term: int) -> bool:
+    return isinstance(held.message, RequestVote) and held.target == voter and held.message.term == term
+
+
+def _heal(cluster: ScenarioCluster, interceptor: MessageInterceptor) -> None:
+    interceptor.rule = pass_through
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+    cluster.finish()
 
 
 def one_voter_answers_again_and_again() -> None:
-    """Of five, one voter's answer arrives five times and nobody else is asked: two are no majority (S15)."""
-    stage = ScenarioCluster(43, peers=5)
-    tap = MessageInterceptor(stage.world)
+    """Deliver one vote five times in a five-peer cluster. It must be counted once (S15)."""
+    cluster = ScenarioCluster(43, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
 
     def rule(source: PeerId, target: PeerId, message: Message) -> Message | None:
         if isinstance(message, RequestVote):
             return message if target == min(peer for peer in alive if peer != source) else None
         if isinstance(message, RequestVoteReply) and message.granted:
             for _ in range(4):
-                stage.world.after(0.01, lambda: tap.deliver(HeldMessage(source, target, message)))
+                cluster.world.after(0.01, lambda: interceptor.deliver(HeldMessage(source, target, message)))
         return message
 
-    gone = stage.leader()
-    alive = stage.others(gone)
-    tap.rule = rule
-    stage.world.kill(gone)
-    stage.run(5.0)
-    leads = [peer for peer in alive if stage.peer(peer).raft.role == "leader"]
+    gone = cluster.leader()
+    alive = cluster.others(gone)
+    interceptor.rule = rule
+    cluster.world.kill(gone)
+    cluster.run(5.0)
+    leads = [peer for peer in alive if cluster.peer(peer).raft.role == "leader"]
     require(not leads, "a leader has a majority of votes", f"{leads} lead with the vote of one other of five")
-    tap.rule = pass_through
-    stage.finish()
+    interceptor.rule = pass_through
+    cluster.finish()
 
 
 def a_candidate_that_lacks_entries() -> None:
-    """The only one that campaigns missed what the other two acknowledged: it gets no vote."""
-    stage = ScenarioCluster(44)
-    leader = stage.leader()
-    behind, holder = stage.others(leader)
-    with stage.partition(behind):
-        stage.run(0.5)
-        stage.write(leader, 5)
-        stage.peer(holder).raft.stand_down()
-        stage.world.kill(leader)
-    stage.run(5.0)
-    stage.world.kill(holder)
-    stage.finish()
+    """Let only a peer that lacks committed entries campaign. It must not be elected."""
+    cluster = ScenarioCluster(44)
+    leader = cluster.leader()
+    lagging, holder = cluster.others(leader)
+    with cluster.partition(lagging):
+        cluster.run(0.5)
+        cluster.write(leader, 5)
+        cluster.peer(holder).raft.stand_down()
+        cluster.world.kill(leader)
+    cluster.run(5.0)
+    cluster.world.kill(holder)
+    cluster.finish()
 
 
 def a_wiped_disk_is_asked_for_its_vote() -> None:
-    """Of the two that had acknowledged, one is away and the other has lost its disk: with the third, which has missed
-    it all, they are no majority.
-    """
-    stage = ScenarioCluster(45)
-    leader = stage.leader()
-    behind, holder = stage.others(leader)
-    with stage.partition(behind):
-        stage.run(0.5)
-        stage.write(leader, 5)
-        stage.world.kill(leader)
-        stage.world.wipe(holder)
-    stage.world.start(holder)
-    stage.run(5.0)
-    stage.finish()
+    """Kill one holder of the committed entries and wipe the other. The wiped peer must not elect the lagging peer."""
+    cluster = ScenarioCluster(45)
+    leader = cluster.leader()
+    lagging, holder = cluster.others(leader)
+    with cluster.partition(lagging):
+        cluster.run(0.5)
+        cluster.write(leader, 5)
+        cluster.world.kill(leader)
+        cluster.world.wipe(holder)
+    cluster.world.start(holder)
+    cluster.run(5.0)
+    cluster.finish()
 
 
 def a_restart_with_a_disk_that_was_taken_back() -> None:
-    """A replaced disk was taken back into the configuration; after everything stopped, it and one other are a majority
-    (S7).
-    """
-    stage = ScenarioCluster(46)
-    leader = stage.leader()
-    replaced, other = stage.others(leader)
-    stage.world.wipe(replaced)
-    stage.world.start(replaced)
-    stage.run_until(
-        lambda: all(stage.peer(p).raft.is_voter(replaced) for p in stage.ids), 20.0, "the disk is taken back"
+    """Restart a peer whose new disk was admitted as a voter. It must form a quorum with one other peer (S7)."""
+    cluster = ScenarioCluster(46)
+    leader = cluster.leader()
+    replaced, other = cluster.others(leader)
+    cluster.world.wipe(replaced)
+    cluster.world.start(replaced)
+    cluster.run_until(
+        lambda: all(cluster.peer(p).raft.is_voter(replaced) for p in cluster.ids), 20.0, "the disk is taken back"
     )
-    stage.write(stage.leader(), 3)
-    stage.run(1.0)
-    for peer in stage.ids:
-        stage.world.kill(peer)
-    stage.world.start(replaced)
-    stage.world.start(other)
-    stage.leader()
-    stage.finish()
+    cluster.write(cluster.leader(), 3)
+    cluster.run(1.0)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+    cluster.world.start(replaced)
+    cluster.world.start(other)
+    cluster.leader()
+    cluster.finish()
 
 
 def two_disks_replaced_at_once() -> None:
-    """Of five, two come back on empty disks: they are taken back one after the other (S5)."""
-    stage = ScenarioCluster(47, peers=5)
-    tap = MessageInterceptor(stage.world)
+    """Wipe two of five disks. The peers must be readmitted in separate, sequential configuration changes (S5)."""
+    cluster = ScenarioCluster(47, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
     configs: dict[int, set[int]] = {}
 
     def rule(_source: PeerId, _target: PeerId, message: Message) -> Message:
@@ -188,36 +186,36 @@ def two_disks_replaced_at_once() -> None:
             )
         return message
 
-    tap.rule = rule
-    leader = stage.leader()
-    lost = stage.others(leader)[:2]
+    interceptor.rule = rule
+    leader = cluster.leader()
+    lost = cluster.others(leader)[:2]
     for peer in lost:
-        stage.world.wipe(peer)
-    stage.run(0.5)
-    usual = stage.world.network.delay_s
-    stage.world.network.delay_s = (0.02, 0.04)
+        cluster.world.wipe(peer)
+    cluster.run(0.5)
+    usual = cluster.world.network.delay_s
+    cluster.world.network.delay_s = (0.02, 0.04)
     for peer in lost:
-        stage.world.start(peer)
-    stage.run_until(_are_voters(stage, lost), 30.0, "both disks are taken back")
-    stage.world.network.delay_s = usual
+        cluster.world.start(peer)
+    cluster.run_until(_are_voters(cluster, lost), 30.0, "both disks are taken back")
+    cluster.world.network.delay_s = usual
     require(any(configs.values()), "directed", "no configuration was changed")
-    stage.finish()
+    cluster.finish()
 
 
-def _are_voters(stage: ScenarioCluster, lost: list[PeerId]) -> Callable[[], bool]:
-    return lambda: all(stage.peer(peer).raft.is_voter(one) for peer in stage.ids for one in lost)
+def _are_voters(cluster: ScenarioCluster, lost: list[PeerId]) -> Callable[[], bool]:
+    return lambda: all(cluster.peer(peer).raft.is_voter(item) for peer in cluster.ids for item in lost)
 
 
 def a_leader_that_hears_nobody() -> None:
-    """It steps down by itself: who asks it is told that there is no majority, not kept waiting (check-quorum: Raft
-    thesis, section 6.2).
-    """
-    stage = ScenarioCluster(67)
-    lonely = stage.leader()
-    links = stage.isolate(lonely)
-    stage.run(2.5)
+    """Isolate the leader. It must step down on its own (check-quorum, Raft thesis section 6.2)."""
+    cluster = ScenarioCluster(67)
+    isolated = cluster.leader()
+    links = cluster.isolate(isolated)
+    cluster.run(2.5)
     require(
-        not stage.peer(lonely).raft.leading, "a leader has a majority", f"{lonely} leads after 2.5 s without anybody"
+        not cluster.peer(isolated).raft.leading,
+        "a leader has a majority",
+        f"{isolated} leads after 2.5 s without anybody",
     )
-    stage.world.unblock_links(links)
-    stage.finish()
+    cluster.world.unblock_links(links)
+    cluster.finish()

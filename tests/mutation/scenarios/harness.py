@@ -1,10 +1,8 @@
-"""A watched world for one directed scenario.
+"""A simulated cluster with helpers for writing directed scenarios.
 
-Laws:
-- Every checker that watches random runs watches a directed one too, but the one that asks every task to end: many a
-  task here is held, so that nothing but its submission happens.
-- A scenario that ends in order ends with `finish`: everything heals, all replicas are equal, all that was acknowledged
-  is there.
+All checkers of the random runs are active, except the one that requires every task to finish, because scenarios often
+submit held tasks. A scenario normally ends with `finish`, which heals the cluster and checks convergence and
+durability.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -24,19 +22,19 @@ from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
-"""The check of a scenario that could not bring about its moment: it says nothing about any promise."""
+"""The check name for a scenario that failed to reach its intended state. It does not count as catching a mutant."""
 BUSY_LOOP_STEPS = 5_000
-"""More steps of all peers in a tenth of a virtual second: somebody wakes himself without end."""
+"""More steps than this within 100 ms of virtual time indicate a busy loop."""
 
 
 def require(condition: object, check: str, text: str) -> None:
-    """Raises Violation unless it holds. `check`: the promise, in a few words."""
+    """Raise a `Violation` of the named check unless the condition holds."""
     if not condition:
         raise Violation(check, text)
 
 
 def detect_busy_loop(world: World) -> None:
-    """Raises Violation when a peer steps on and on while time hardly passes."""
+    """Make the simulation raise `Violation` if peers keep stepping while virtual time barely advances."""
     slot, steps = 0, 0
 
     def count(_machine: SimHost) -> None:
@@ -49,7 +47,7 @@ def detect_busy_loop(world: World) -> None:
 
 
 class ReplyRecorder:
-    """A request and what was answered."""
+    """A reply callback that records the outcome of a request."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | None = None
@@ -78,7 +76,7 @@ class ReplyRecorder:
 
 
 class ScenarioCluster:
-    """`peers` peers, started, founded and each with a session. Settings are those of `PeerSettings`."""
+    """A bootstrapped cluster in which every peer has a session. `settings` overrides fields of `PeerSettings`."""
 
     def __init__(self, seed: int, peers: int = 3, **settings: int | LeadershipSettings) -> None:
         world = self.world = World(seed, peers)
@@ -87,11 +85,11 @@ class ScenarioCluster:
             voters=world.ids,
             cluster="sim",
             levels=(OLDEST, world.hosts[peer].newest_level),
-            **settings,  # type: ignore[arg-type]  # each by its name
+            **settings,  # type: ignore[arg-type]
         )
         self.replies: list[ReplyRecorder] = []
         self.record = ClientRecord()
-        """For what checkers cannot see by themselves."""
+        """Client-side facts that the checkers cannot observe directly."""
         self._checkers = InvariantMonitor(world, checkers_for_partial_run(world, self.record))
         world.watchers.append(self._checkers.step)
         detect_busy_loop(world)
@@ -101,7 +99,7 @@ class ScenarioCluster:
             lambda: all(self.has_session(peer) for peer in world.ids), STARTUP_TIMEOUT_S, "every peer has a session"
         )
 
-    # --- looking
+    # --- queries
 
     @property
     def ids(self) -> tuple[PeerId, ...]:
@@ -125,7 +123,7 @@ class ScenarioCluster:
         return peer is not None and peer.proctor.trusted(peer.now())
 
     def leader(self) -> PeerId:
-        """Waits for one."""
+        """Wait for a leader and return its ID."""
         self.run_until(lambda: self.world.leader() is not None, STARTUP_TIMEOUT_S, "there is a leader")
         leader = self.world.leader()
         assert leader is not None
@@ -142,10 +140,10 @@ class ScenarioCluster:
     def run(self, seconds: float) -> None:
         self.world.run(seconds)
 
-    def run_until(self, condition: Callable[[], bool], within_s: float, what: str) -> None:
-        require(self.world.run_until(condition, within_s), "progress", f"not within {within_s} s: {what}")
+    def run_until(self, condition: Callable[[], bool], timeout_s: float, description: str) -> None:
+        require(self.world.run_until(condition, timeout_s), "progress", f"not within {timeout_s} s: {description}")
 
-    # --- asking
+    # --- requests
 
     def new_task(self, peer_id: PeerId, *, key: str = "", held: bool = False, after: Sequence[TaskId] = ()) -> NewTask:
         digest = key.encode().ljust(16, b".") if key else b""
@@ -160,33 +158,33 @@ class ScenarioCluster:
         )
 
     def submit(self, peer_id: PeerId, tasks: Iterable[NewTask] = (), deadline_s: float = 10.0) -> ReplyRecorder:
-        """Without tasks: one that is held, so that nothing but the submission happens."""
-        asked = ReplyRecorder()
+        """Submit tasks without waiting. The default is one held task, which never runs."""
+        reply = ReplyRecorder()
         peer = self.peer(peer_id)
-        peer.submit(tuple(tasks) or (self.new_task(peer_id, held=True),), peer.now() + deadline_s, asked)
+        peer.submit(tuple(tasks) or (self.new_task(peer_id, held=True),), peer.now() + deadline_s, reply)
         self.world.wake(peer_id)
-        self.replies.append(asked)
-        return asked
+        self.replies.append(reply)
+        return reply
 
     def write(self, peer_id: PeerId, count: int = 1) -> list[TaskId]:
-        """So many held tasks, one entry after the other, each acknowledged."""
+        """Submit `count` held tasks one at a time, waiting for each acknowledgement."""
         tasks = []
         for _ in range(count):
-            asked = self.submit(peer_id)
-            self.run_until(asked.answered, 10.0, "a request is answered")
-            tasks.append(asked.task)
+            reply = self.submit(peer_id)
+            self.run_until(reply.answered, 10.0, "a request is answered")
+            tasks.append(reply.task)
         return tasks
 
     def write_without_waiting(self, peer_id: PeerId, count: int, deadline_s: float = 10.0) -> list[ReplyRecorder]:
-        """So many held tasks in entries of their own, without waiting for answers."""
-        asked = []
+        """Submit `count` held tasks in separate log entries, without waiting for replies."""
+        replies = []
         for _ in range(count):
-            asked.append(self.submit(peer_id, deadline_s=deadline_s))
+            replies.append(self.submit(peer_id, deadline_s=deadline_s))
             self.run(0.003)
-        return asked
+        return replies
 
     def read(self, peer_id: PeerId, deadline_s: float = 5.0) -> list[int | None]:
-        """Gets its one element when the read is answered."""
+        """Start a linearizable read. The returned list receives the read index, or None on timeout."""
         seen: list[int | None] = []
         peer = self.peer(peer_id)
         peer.read(peer.now() + deadline_s, seen.append)
@@ -194,48 +192,48 @@ class ScenarioCluster:
         return seen
 
     def ended_everywhere(self, task: TaskId) -> bool:
-        found = [machine.peer.find(task) for machine in self.world.live() if machine.peer is not None]
-        return all(one is not None and one.state in TERMINAL_STATES for one in found)
+        found = [host.peer.find(task) for host in self.world.live() if host.peer is not None]
+        return all(item is not None and item.state in TERMINAL_STATES for item in found)
 
-    # --- trouble
+    # --- faults
 
     def partition(self, *side: PeerId) -> AbstractContextManager[None]:
         return self.world.partition(*side)
 
     def isolate(self, *peers: PeerId) -> list[tuple[PeerId, PeerId]]:
-        """Nobody of them reaches anybody. The links cut, for `World.heal`."""
+        """Disconnect each of the peers from all others, and return the links to pass to `World.heal`."""
         links = [(a, b) for a in self.ids for b in self.ids if a < b and (a in peers or b in peers)]
         self.world.block_links(links)
         return links
 
-    def abandon(self, asked: Iterable[ReplyRecorder]) -> None:
-        """Whatever becomes of these requests is not looked at in the end: their peer dies with them."""
-        for one in asked:
-            self.replies.remove(one)
+    def abandon(self, replies: Iterable[ReplyRecorder]) -> None:
+        """Exclude these requests from the final checks, because their peer is killed before it can reply."""
+        for reply in replies:
+            self.replies.remove(reply)
 
-    # --- the end
+    # --- final checks
 
     def finish(self) -> None:
-        """Raises Violation when the cluster does not recover, or recovers without something it had acknowledged."""
+        """Heal all faults. Raise `Violation` if the cluster does not converge or has lost an acknowledged task."""
         world = self.world
         world.heal_everything()
         self._settle()
         self.write(self.leader())
         self._settle()
         self._checkers.end()
-        for asked in self.replies:
+        for reply in self.replies:
             require(
-                asked.reply_count <= 1,
+                reply.reply_count <= 1,
                 "every request answered once",
-                f"a request was answered {asked.reply_count} times",
+                f"a request was answered {reply.reply_count} times",
             )
             for peer in self.ids:
-                kept = not asked.done or self.find(peer, asked.task) is not None
-                require(kept, "acknowledged never lost", f"{peer} has no task {asked.task if asked.done else ''}")
+                is_present = not reply.done or self.find(peer, reply.task) is not None
+                require(is_present, "acknowledged never lost", f"{peer} has no task {reply.task if reply.done else ''}")
 
     def _settle(self) -> None:
         self.run_until(self._has_settled, SETTLE_WITHIN_S, "all peers are equal after everything healed")
 
     def _has_settled(self) -> bool:
-        serves = any(machine.peer is not None and machine.peer.raft.ready_to_serve for machine in self.world.live())
+        serves = any(host.peer is not None and host.peer.raft.ready_to_serve for host in self.world.live())
         return serves and not self._checkers.outstanding()

@@ -1,7 +1,7 @@
-"""A hand on the wire of a directed scenario: frames are looked at, kept aside, changed, delivered late or again.
+"""Intercept simulated messages to inspect, hold, modify, delay or duplicate them.
 
-Law: only what a network may do to leftovers of old connections, or what the sender might as well have said a moment
-earlier, is done to a frame; nothing is invented.
+Scenarios must stay realistic. They may deliver a message late, as an old connection can, or change it into one that the
+sender could have sent a moment earlier.
 """
 
 from collections.abc import Callable
@@ -27,36 +27,36 @@ def pass_through(_source: PeerId, _target: PeerId, message: Message) -> Message 
 
 
 class MessageInterceptor:
-    """`rule(source, target, message)` says what is sent on in place of each message; None: it is kept aside."""
+    """Passes every message through `rule`, which returns the message to send, or None to hold it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._send = world.network.send
         self.rule: InterceptRule = pass_through
         self.held: list[HeldMessage] = []
-        world.network.send = self._intercept  # type: ignore[method-assign]  # this is what a tap is
+        world.network.send = self._intercept  # type: ignore[method-assign]
 
     def _intercept(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
         message = decode_message(frame)
-        instead = self.rule(source, target, message)
-        if instead is None:
+        replacement = self.rule(source, target, message)
+        if replacement is None:
             self.held.append(HeldMessage(source, target, message))
             return True
-        return self._send(source, target, frame if instead is message else encode_message(instead))
+        return self._send(source, target, frame if replacement is message else encode_message(replacement))
 
-    def deliver(self, kept: HeldMessage) -> None:
-        """It arrives now."""
-        peer = self._world.running(kept.target)
-        assert peer is not None, f"{kept.target} does not run"
-        peer.on_frame(kept.source, encode_message(kept.message))
-        self._world.wake(kept.target)
+    def deliver(self, held: HeldMessage) -> None:
+        """Deliver a held message immediately."""
+        peer = self._world.running(held.target)
+        assert peer is not None, f"{held.target} does not run"
+        peer.on_frame(held.source, encode_message(held.message))
+        self._world.wake(held.target)
 
     def take(self, kind: type, source: PeerId = "", target: PeerId = "") -> list[HeldMessage]:
-        """Of what is kept aside, and forget it."""
+        """Remove and return the held messages that match the type, source and target."""
         found = [
-            one
-            for one in self.held
-            if isinstance(one.message, kind) and source in ("", one.source) and target in ("", one.target)
+            item
+            for item in self.held
+            if isinstance(item.message, kind) and source in ("", item.source) and target in ("", item.target)
         ]
-        self.held = [one for one in self.held if one not in found]
+        self.held = [item for item in self.held if item not in found]
         return found

@@ -1,4 +1,4 @@
-"""Logs, snapshots and acknowledgements that come late, twice, or from another term (holes S1, S2, S8, S14)."""
+"""Scenarios with late, duplicated or stale replication messages (PySyncObj defects S1, S2, S8 and S14)."""
 
 from msgspec.structs import replace
 
@@ -12,74 +12,72 @@ ENTRY_COUNT = 60
 
 
 def a_snapshot_for_a_dead_tail() -> None:
-    """A leader is cut off with entries that nobody else has. When it is back it lags so far that it is sent a snapshot:
-    its own tail must not be taken for committed (S1).
-    """
-    stage = ScenarioCluster(31, snapshot_entries=20, keep_entries=5)
-    lost = stage.leader()
-    with stage.partition(lost):
-        dead = stage.write_without_waiting(lost, 5, deadline_s=2.0)
-        stage.run(3.0)
-        stage.write(stage.leader(), ENTRY_COUNT)
-    stage.run(3.0)
-    require(not any(asked.done for asked in dead), "acknowledged never lost", "what only one disk had was acknowledged")
-    stage.finish()
+    """Send a snapshot to a former leader that has uncommitted entries. It must not commit those entries (S1)."""
+    cluster = ScenarioCluster(31, snapshot_entries=20, keep_entries=5)
+    old_leader = cluster.leader()
+    with cluster.partition(old_leader):
+        uncommitted = cluster.write_without_waiting(old_leader, 5, deadline_s=2.0)
+        cluster.run(3.0)
+        cluster.write(cluster.leader(), ENTRY_COUNT)
+    cluster.run(3.0)
+    require(
+        not any(reply.done for reply in uncommitted),
+        "acknowledged never lost",
+        "what only one disk had was acknowledged",
+    )
+    cluster.finish()
 
 
 def a_snapshot_into_a_dead_tail() -> None:
-    """The tail is longer than what the snapshot covers: at its last index another entry stands, which has to go."""
-    stage = ScenarioCluster(35, snapshot_entries=20, keep_entries=5)
-    lost = stage.leader()
-    with stage.partition(lost):
-        stage.abandon(stage.write_without_waiting(lost, ENTRY_COUNT + 40, deadline_s=1.0))
-        stage.run(3.0)
-        stage.write(stage.leader(), ENTRY_COUNT)
-    own, covered = stage.peer(lost).raft, stage.peer(stage.leader()).raft.commit_index
+    """Install a snapshot on a peer whose diverged log extends beyond it. The peer must discard its log."""
+    cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=5)
+    old_leader = cluster.leader()
+    with cluster.partition(old_leader):
+        cluster.abandon(cluster.write_without_waiting(old_leader, ENTRY_COUNT + 40, deadline_s=1.0))
+        cluster.run(3.0)
+        cluster.write(cluster.leader(), ENTRY_COUNT)
+    own, covered = cluster.peer(old_leader).raft, cluster.peer(cluster.leader()).raft.commit_index
     require(own.last_index > covered, "directed", f"its tail ends at {own.last_index}, before {covered}")
-    leads = stage.peer(stage.leader()).raft
-    stage.run_until(lambda: own.last_index <= leads.last_index, 3.0, "what contradicts the snapshot is gone")
-    stage.finish()
+    leader_raft = cluster.peer(cluster.leader()).raft
+    cluster.run_until(lambda: own.last_index <= leader_raft.last_index, 3.0, "what contradicts the snapshot is gone")
+    cluster.finish()
 
 
 def a_heartbeat_over_a_dead_tail() -> None:
-    """A follower holds entries of a leader that is gone, beyond what the next leader's message speaks of: the commit
-    index of that message says nothing about them.
-    """
-    stage = ScenarioCluster(32, peers=5)
-    tap = MessageInterceptor(stage.world)
-    lost = stage.leader()
-    holder = stage.others(lost)[0]
-    common = stage.peer(holder).raft.last_index
-    with stage.partition(lost, holder):
-        stage.abandon(stage.write_without_waiting(lost, 5, deadline_s=1.0))
-        stage.run(0.05)
-        require(stage.peer(holder).raft.last_index > common, "directed", "the follower holds no dead entries")
-        stage.world.kill(lost)
-        stage.run(3.0)
-        stage.write(stage.leader(), 20)
-    tap.rule = lambda _source, target, message: _without_entries(message) if target == holder else message
-    stage.run(3.0)
-    tap.rule = pass_through
-    stage.finish()
+    """Send heartbeats to a follower with a diverged log. Their commit index must not commit the unverified entries."""
+    cluster = ScenarioCluster(32, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
+    old_leader = cluster.leader()
+    holder = cluster.others(old_leader)[0]
+    common = cluster.peer(holder).raft.last_index
+    with cluster.partition(old_leader, holder):
+        cluster.abandon(cluster.write_without_waiting(old_leader, 5, deadline_s=1.0))
+        cluster.run(0.05)
+        require(cluster.peer(holder).raft.last_index > common, "directed", "the follower holds no dead entries")
+        cluster.world.kill(old_leader)
+        cluster.run(3.0)
+        cluster.write(cluster.leader(), 20)
+    interceptor.rule = lambda _source, target, message: _without_entries(message) if target == holder else message
+    cluster.run(3.0)
+    interceptor.rule = pass_through
+    cluster.finish()
 
 
 def _without_entries(message: Message) -> Message:
-    """As a leader whose window is full sends it."""
+    """Strip the entries from an append, as a leader does when its window is full."""
     return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
 def a_leftover_of_entries_that_match() -> None:
-    """A message of an old connection brings entries again that the follower has acknowledged, and no more than some of
-    them: what it has beyond them stays (S2). Its leader dies at that moment.
-    """
-    stage = ScenarioCluster(33)
-    tap = MessageInterceptor(stage.world)
-    leader = stage.leader()
-    holder, other = stage.others(leader)
-    links = stage.isolate(other)
-    stage.run(0.5)
+    """Redeliver an old append and kill the leader. The follower must keep its later acknowledged entries (S2)."""
+    cluster = ScenarioCluster(33)
+    interceptor = MessageInterceptor(cluster.world)
+    leader = cluster.leader()
+    holder, other = cluster.others(leader)
+    links = cluster.isolate(other)
+    cluster.run(0.5)
     seen: list[HeldMessage] = []
-    commit = stage.peer(holder).raft.commit_index
+    commit = cluster.peer(holder).raft.commit_index
 
     def rule(source: PeerId, target: PeerId, message: Message) -> Message:
         if not isinstance(message, AppendEntries) or target != holder:
@@ -88,127 +86,126 @@ def a_leftover_of_entries_that_match() -> None:
             seen.append(HeldMessage(source, target, message))
         return replace(message, commit=min(message.commit, commit))
 
-    tap.rule = rule
-    stage.write(leader, 8)
-    tap.deliver(seen[0])
-    stage.world.kill(leader)
-    stage.run(0.05)
-    stage.world.unblock_links(links)
-    stage.write(stage.leader())
-    stage.finish()
+    interceptor.rule = rule
+    cluster.write(leader, 8)
+    interceptor.deliver(seen[0])
+    cluster.world.kill(leader)
+    cluster.run(0.05)
+    cluster.world.unblock_links(links)
+    cluster.write(cluster.leader())
+    cluster.finish()
 
 
 def a_leftover_of_an_old_snapshot() -> None:
-    """The slices of a snapshot that was installed long ago arrive once more: nothing goes back (S8)."""
-    stage = ScenarioCluster(34, snapshot_entries=20, keep_entries=5)
-    tap = MessageInterceptor(stage.world)
-    leader = stage.leader()
-    behind = stage.others(leader)[0]
-    slices: list[HeldMessage] = []
+    """Redeliver the chunks of an old snapshot. The follower's state must not move backwards (S8)."""
+    cluster = ScenarioCluster(34, snapshot_entries=20, keep_entries=5)
+    interceptor = MessageInterceptor(cluster.world)
+    leader = cluster.leader()
+    lagging = cluster.others(leader)[0]
+    chunks: list[HeldMessage] = []
 
     def rule(source: PeerId, target: PeerId, message: Message) -> Message:
-        if isinstance(message, SnapshotChunk) and target == behind and message.data:
-            slices.append(HeldMessage(source, target, message))
+        if isinstance(message, SnapshotChunk) and target == lagging and message.data:
+            chunks.append(HeldMessage(source, target, message))
         return message
 
-    tap.rule = rule
-    with stage.partition(behind):
-        stage.run(2.5)
-        stage.write(leader, ENTRY_COUNT)
-    stage.run_until(
-        lambda: stage.peer(behind).raft.counters["snapshots_installed"] > 0, 10.0, "a snapshot is installed"
+    interceptor.rule = rule
+    with cluster.partition(lagging):
+        cluster.run(2.5)
+        cluster.write(leader, ENTRY_COUNT)
+    cluster.run_until(
+        lambda: cluster.peer(lagging).raft.counters["snapshots_installed"] > 0, 10.0, "a snapshot is installed"
     )
-    sent = list(slices)
-    stage.write(leader, ENTRY_COUNT)
-    for one in sent:
-        tap.deliver(one)
-    stage.run(1.0)
-    stage.finish()
+    sent = list(chunks)
+    cluster.write(leader, ENTRY_COUNT)
+    for item in sent:
+        interceptor.deliver(item)
+    cluster.run(1.0)
+    cluster.finish()
 
 
 def a_snapshot_behind_a_longer_log() -> None:
-    """A follower holds, and has acknowledged, more than the snapshot covers that reaches it: the rest of its log is
-    needed still (S8). Its leader dies at that moment.
+    """Install a snapshot of a prefix of a follower's log, and kill the leader.
+
+    The rest of the log must be kept (S8).
     """
-    stage = ScenarioCluster(35, snapshot_entries=20, keep_entries=15)
-    tap = MessageInterceptor(stage.world)
-    leader = stage.leader()
-    holder, other = stage.others(leader)
-    links = stage.isolate(other)
-    stage.run(0.5)
-    commit = stage.peer(holder).raft.commit_index
-    tap.rule = lambda _source, target, message: (
+    cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=15)
+    interceptor = MessageInterceptor(cluster.world)
+    leader = cluster.leader()
+    holder, other = cluster.others(leader)
+    links = cluster.isolate(other)
+    cluster.run(0.5)
+    commit = cluster.peer(holder).raft.commit_index
+    interceptor.rule = lambda _source, target, message: (
         replace(message, commit=min(message.commit, commit))
         if isinstance(message, AppendEntries) and target == holder
         else message
     )
-    stage.write(leader, 30)
-    stage.run(0.2)
-    disk = stage.host(leader).disk
+    cluster.write(leader, 30)
+    cluster.run(0.2)
+    disk = cluster.host(leader).disk
     name = max(name for name in disk.names() if snapshot_index(name) is not None)
     index, data = snapshot_index(name), disk.read(name)
-    raft = stage.peer(holder).raft
+    raft = cluster.peer(holder).raft
     assert index is not None
     require(raft.commit_index < index < raft.last_index, "directed", "the snapshot is not in the middle of the log")
-    term = stage.peer(leader).raft.term
-    chunk = SnapshotChunk(term, index, _term_of(stage, holder, index), 0, len(data), data, 0, 0)
-    tap.deliver(HeldMessage(leader, holder, chunk))
-    stage.run(0.02)
-    stage.world.kill(leader)
-    stage.run_until(
-        lambda: stage.peer(holder).raft.counters["snapshots_installed"] > 0, 5.0, "the snapshot is installed"
+    term = cluster.peer(leader).raft.term
+    chunk = SnapshotChunk(term, index, _term_of(cluster, holder, index), 0, len(data), data, 0, 0)
+    interceptor.deliver(HeldMessage(leader, holder, chunk))
+    cluster.run(0.02)
+    cluster.world.kill(leader)
+    cluster.run_until(
+        lambda: cluster.peer(holder).raft.counters["snapshots_installed"] > 0, 5.0, "the snapshot is installed"
     )
-    stage.world.unblock_links(links)
-    stage.write(stage.leader())
-    stage.finish()
+    cluster.world.unblock_links(links)
+    cluster.write(cluster.leader())
+    cluster.finish()
 
 
-def _term_of(stage: ScenarioCluster, peer_id: PeerId, index: int) -> int:
-    return stage.peer(peer_id).raft._p.core.log.term_at(index)
+def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
+    return cluster.peer(peer_id).raft._p.core.log.term_at(index)
 
 
 def an_acknowledgement_of_another_term() -> None:
-    """Of five, a leader hears late what a follower acknowledged in an earlier term of its: those entries are void, and
-    the new ones at their places are on two disks only (S14).
-    """
-    stage = ScenarioCluster(36, peers=5)
-    tap = MessageInterceptor(stage.world)
-    first = stage.leader()
-    holder, fresh, *rest = stage.others(first)
-    tap.rule = lambda source, target, message: (
+    """Deliver append replies from a leader's earlier term. They must not count for its new entries (S14)."""
+    cluster = ScenarioCluster(36, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
+    first = cluster.leader()
+    holder, fresh, *rest = cluster.others(first)
+    interceptor.rule = lambda source, target, message: (
         None
         if isinstance(message, AppendEntriesReply) and message.match and (source, target) == (holder, first)
         else message
     )
-    with stage.partition(first, holder):
-        stage.write_without_waiting(first, 60, deadline_s=1.5)
-        stage.run(4.0)
-        stale = tap.take(AppendEntriesReply, holder, first)
-        stage.write(stage.leader())
-    tap.rule = pass_through
-    stage.run(3.0)
-    _make_leader(stage, first)
-    with stage.partition(first, fresh):
-        asked = stage.write_without_waiting(first, 90, deadline_s=1.0)
-        for one in stale:
-            tap.deliver(one)
-        stage.run(0.1)
-        stage.world.kill(first)
-        stage.world.kill(fresh)
-        stage.run(1.0)
-        stage.write(stage.leader())
-    del asked, rest
-    stage.finish()
+    with cluster.partition(first, holder):
+        cluster.write_without_waiting(first, 60, deadline_s=1.5)
+        cluster.run(4.0)
+        stale = interceptor.take(AppendEntriesReply, holder, first)
+        cluster.write(cluster.leader())
+    interceptor.rule = pass_through
+    cluster.run(3.0)
+    _make_leader(cluster, first)
+    with cluster.partition(first, fresh):
+        reply = cluster.write_without_waiting(first, 90, deadline_s=1.0)
+        for item in stale:
+            interceptor.deliver(item)
+        cluster.run(0.1)
+        cluster.world.kill(first)
+        cluster.world.kill(fresh)
+        cluster.run(1.0)
+        cluster.write(cluster.leader())
+    del reply, rest
+    cluster.finish()
 
 
-def _make_leader(stage: ScenarioCluster, wanted: PeerId) -> None:
-    """Leadership is handed on until it has got there."""
+def _make_leader(cluster: ScenarioCluster, target: PeerId) -> None:
+    """Transfer leadership until the target leads."""
     for _ in range(20):
-        leader = stage.world.leader()
-        if leader is not None and leader.id == wanted and leader.raft.ready_to_serve:
+        leader = cluster.world.leader()
+        if leader is not None and leader.id == target and leader.raft.ready_to_serve:
             return
-        if leader is not None and leader.id != wanted:
-            leader.raft.transfer(wanted)
-            stage.world.wake(leader.id)
-        stage.run(1.0)
-    require(False, "progress", f"{wanted} does not get to lead")
+        if leader is not None and leader.id != target:
+            leader.raft.transfer(target)
+            cluster.world.wake(leader.id)
+        cluster.run(1.0)
+    require(False, "progress", f"{target} does not get to lead")

@@ -1,4 +1,4 @@
-"""Moments in which the peers of a cluster have different versions of Quorate."""
+"""Scenarios for clusters that run mixed versions of Quorate."""
 
 from quorate.consensus.protocol.commands import Cancel, Command, Refused, RevokeJoinToken
 from quorate.consensus.protocol.levels import NEWEST
@@ -7,85 +7,91 @@ from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
 NEW_COMMAND = RevokeJoinToken("nobody")
-"""Older versions do not know it; the state has nothing to revoke and says so."""
+"""A command that older versions do not know. If it is applied, it is rejected and changes nothing."""
 FEATURE_LEVEL_CHECK = "what is new waits for all versions"
 
 
 def one_voter_has_the_version_before() -> None:
-    """What is new is refused, what is done otherwise is done as before, and tasks run, on all three; an operator cannot
-    raise the level before that peer is upgraded. Afterwards the version before is turned away, and the others go on.
+    """Run one voter on the previous version.
+
+    New commands and raising the feature level must be rejected until that voter is upgraded, and all replicas must keep
+    the old behaviour. After the level is raised, the previous version must be unable to rejoin.
     """
-    stage = ScenarioCluster(75, raises_level=False)
-    older, other, *_ = stage.ids
-    _install(stage, older, NEWEST - 1)
-    for peer in stage.ids:
-        _require_rejection(stage, peer, "feature_level")
-    gone, _ = stage.write(older, 2)
-    _submit_after_cancelled(stage, other, gone)
-    told = _raise_level(stage, other)
+    cluster = ScenarioCluster(75, raises_level=False)
+    older, other, *_ = cluster.ids
+    _install(cluster, older, NEWEST - 1)
+    for peer in cluster.ids:
+        _require_rejection(cluster, peer, "feature_level")
+    dependency, _ = cluster.write(older, 2)
+    _submit_after_cancelled(cluster, other, dependency)
+    reply = _raise_level(cluster, other)
     require(
-        _reason(told) == "voter_too_old",
+        _reason(reply) == "voter_too_old",
         FEATURE_LEVEL_CHECK,
-        f"with {older} still older, raising the level gave {told.outcome}",
+        f"with {older} still older, raising the level gave {reply.outcome}",
     )
 
-    _install(stage, older, NEWEST)
-    told = _raise_level(stage, other)
-    require(told.done, FEATURE_LEVEL_CHECK, f"all are upgraded, and raising the level gave {told.outcome}")
-    stage.run_until(
-        lambda: {stage.peer(peer).machine.level for peer in stage.ids} == {NEWEST}, 5.0, "all know the level"
+    _install(cluster, older, NEWEST)
+    reply = _raise_level(cluster, other)
+    require(reply.done, FEATURE_LEVEL_CHECK, f"all are upgraded, and raising the level gave {reply.outcome}")
+    cluster.run_until(
+        lambda: {cluster.peer(peer).machine.level for peer in cluster.ids} == {NEWEST}, 5.0, "all know the level"
     )
-    _require_rejection(stage, older, "no_invitation")
+    _require_rejection(cluster, older, "no_invitation")
 
-    stage.world.install(older, NEWEST - 1)
-    stage.world.start(older)
-    stage.write(other, 3)
-    stage.run(2.0)
+    cluster.world.install(older, NEWEST - 1)
+    cluster.world.start(older)
+    cluster.write(other, 3)
+    cluster.run(2.0)
     require(
-        not stage.has_session(older), FEATURE_LEVEL_CHECK, f"{older} is too old for the cluster and takes part in it"
+        not cluster.has_session(older), FEATURE_LEVEL_CHECK, f"{older} is too old for the cluster and takes part in it"
     )
-    _install(stage, older, NEWEST)
-    stage.finish()
+    _install(cluster, older, NEWEST)
+    cluster.finish()
 
 
-def _install(stage: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
-    stage.world.install(peer, newest_level)
-    stage.world.start(peer)
-    stage.run_until(lambda: stage.has_session(peer), 15.0, f"{peer} is back")
+def _install(cluster: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
+    cluster.world.install(peer, newest_level)
+    cluster.world.start(peer)
+    cluster.run_until(lambda: cluster.has_session(peer), 15.0, f"{peer} is back")
 
 
-def _submit_after_cancelled(stage: ScenarioCluster, peer: PeerId, gone: TaskId) -> None:
-    """What waits for a task that was cancelled fails at once, and versions leave it behind in different ways."""
-    require(_call(stage, peer, Cancel(gone, "enough")).done, FEATURE_LEVEL_CHECK, f"{gone} could not be cancelled")
-    late = stage.submit(peer, [stage.new_task(peer, after=[gone])])
-    stage.run_until(late.answered, 10.0, "a request is answered")
-    stage.run_until(lambda: stage.ended_everywhere(late.task), 5.0, "the task has failed on every peer")
-
-
-def _require_rejection(stage: ScenarioCluster, peer: PeerId, reason: str) -> None:
-    asked = _call(stage, peer, NEW_COMMAND)
+def _submit_after_cancelled(cluster: ScenarioCluster, peer: PeerId, dependency: TaskId) -> None:
+    """Submit a task that depends on a cancelled task. Feature levels record this failure differently."""
     require(
-        _reason(asked) == reason,
+        _call(cluster, peer, Cancel(dependency, "enough")).done,
         FEATURE_LEVEL_CHECK,
-        f"expected that {peer} refuses it as {reason}, got {asked.outcome}",
+        f"{dependency} could not be cancelled",
+    )
+    late = cluster.submit(peer, [cluster.new_task(peer, after=[dependency])])
+    cluster.run_until(late.answered, 10.0, "a request is answered")
+    cluster.run_until(lambda: cluster.ended_everywhere(late.task), 5.0, "the task has failed on every peer")
+
+
+def _require_rejection(cluster: ScenarioCluster, peer: PeerId, reason: str) -> None:
+    reply = _call(cluster, peer, NEW_COMMAND)
+    require(
+        _reason(reply) == reason,
+        FEATURE_LEVEL_CHECK,
+        f"expected that {peer} refuses it as {reason}, got {reply.outcome}",
     )
 
 
-def _call(stage: ScenarioCluster, peer: PeerId, command: Command) -> ReplyRecorder:
-    asked = ReplyRecorder()
-    stage.peer(peer).propose(command, stage.peer(peer).now() + 5.0, asked)
-    stage.world.wake(peer)
-    stage.run_until(asked.answered, 10.0, "a command is answered")
-    return asked
+def _call(cluster: ScenarioCluster, peer: PeerId, command: Command) -> ReplyRecorder:
+    reply = ReplyRecorder()
+    cluster.peer(peer).propose(command, cluster.peer(peer).now() + 5.0, reply)
+    cluster.world.wake(peer)
+    cluster.run_until(reply.answered, 10.0, "a command is answered")
+    return reply
 
 
-def _raise_level(stage: ScenarioCluster, peer: PeerId) -> ReplyRecorder:
-    asked = ReplyRecorder()
-    stage.peer(peer).upgrades.raise_level(NEWEST, stage.peer(peer).now() + 5.0, asked)
-    stage.world.wake(peer)
-    stage.run_until(asked.answered, 10.0, "raising the level is answered")
-    return asked
+def _raise_level(cluster: ScenarioCluster, peer: PeerId) -> ReplyRecorder:
+    reply = ReplyRecorder()
+    cluster.peer(peer).upgrades.raise_level(NEWEST, cluster.peer(peer).now() + 5.0, reply)
+    cluster.world.wake(peer)
+    cluster.run_until(reply.answered, 10.0, "raising the level is answered")
+    return reply
 
 
-def _reason(asked: ReplyRecorder) -> str:
-    return asked.outcome.reason if isinstance(asked.outcome, Refused) else ""
+def _reason(reply: ReplyRecorder) -> str:
+    return reply.outcome.reason if isinstance(reply.outcome, Refused) else ""

@@ -1,4 +1,4 @@
-"""The checker beside its dumb model, on the same histories."""
+"""Compare the linearizability checker with a brute-force reference."""
 
 import random
 
@@ -9,23 +9,23 @@ from tests.netsim.linearizability import brute_force, generators
 
 
 def disagreement(kind: str, operations: list[HistoryOperation]) -> str | None:
-    """Of every way to a verdict: what the checker says of all, and what its search says by itself. None: they agree."""
+    """Describe how the checker or its searches disagree with brute force, or return None if all agree."""
     model = MODELS[generators.KINDS[kind][0]]
     expected = brute_force.has_order(operations, model, [model.initial])
     whole = check(operations, model, SearchBudget()).result == "linearizable"
-    needed = counterexample.sort_by_call(model.prune(operations))
+    pruned = counterexample.sort_by_call(model.prune(operations))
     plain = search(operations, model, model.initial, SearchBudget()).order is not None
-    easier = search(needed, model.faster_model(needed) or model, model.initial, SearchBudget()).order is not None
-    if whole == plain == easier == expected:
+    faster = search(pruned, model.faster_model(pruned) or model, model.initial, SearchBudget()).order is not None
+    if whole == plain == faster == expected:
         return None
-    return f"{kind}: {whole=} {plain=} {easier=} {expected=} {[*map(str, operations)]}"
+    return f"{kind}: {whole=} {plain=} {faster=} {expected=} {[*map(str, operations)]}"
 
 
-def small_history(kind: str, chance: random.Random) -> list[HistoryOperation]:
-    """A few operations: imagined, real, or real with one answer changed."""
-    unknown = chance.choice([0.0, 0.25])
-    draw = chance.randrange(3)
+def small_history(kind: str, rng: random.Random) -> list[HistoryOperation]:
+    """Generate a short history that is arbitrary, valid, or valid except for one changed result."""
+    unknown = rng.choice([0.0, 0.25])
+    draw = rng.randrange(3)
     if draw == 0:
-        return generators.arbitrary_history(kind, chance, chance.randrange(1, 6), 3, unknown)
-    operations = generators.valid_history(kind, chance, chance.randrange(1, 7), 3, unknown)
-    return operations if draw == 1 else generators.mutate_result(operations, chance)
+        return generators.arbitrary_history(kind, rng, rng.randrange(1, 6), 3, unknown)
+    operations = generators.valid_history(kind, rng, rng.randrange(1, 7), 3, unknown)
+    return operations if draw == 1 else generators.mutate_result(operations, rng)

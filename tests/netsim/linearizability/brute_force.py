@@ -1,4 +1,4 @@
-"""The dumb model of the checker: try every order of every choice of what happened."""
+"""A brute-force linearizability checker that tries every order and every subset of the open operations."""
 
 from collections.abc import Sequence
 from itertools import chain, combinations, permutations
@@ -8,7 +8,7 @@ from quorate.netsim.linearizability.operation import HistoryOperation
 
 
 def has_order(operations: Sequence[HistoryOperation], model: SequentialModel, starts: Sequence[ModelState]) -> bool:
-    """From any of the states given."""
+    """Return whether the history is linearizable from any of the start states."""
     certain = [operation for operation in operations if not operation.is_open]
     maybe = [operation for operation in operations if operation.is_open]
     choices = chain.from_iterable(combinations(maybe, count) for count in range(len(maybe) + 1))

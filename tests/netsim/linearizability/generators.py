@@ -1,4 +1,4 @@
-"""Histories of objects that really exist, and histories of nothing at all."""
+"""Generate random valid and invalid histories for each model."""
 
 import random
 from collections import deque
@@ -11,24 +11,24 @@ from quorate.netsim.linearizability import NEVER, UNKNOWN, HistoryOperation
 from quorate.netsim.linearizability.operation import Value
 
 CallOutcome = tuple[bool, Value]
-"""Whether it was done, and what is told of it."""
+"""Whether a call succeeded, and its result."""
 
 
 class Register:
     def __init__(self) -> None:
         self.value: Value = None
 
-    def do(self, _process: int, f: str, given: Value) -> CallOutcome:
+    def do(self, _process: int, f: str, argument: Value) -> CallOutcome:
         if f == "read":
             return True, self.value
         if f == "write":
-            self.value = given
-            return True, given
-        assert isinstance(given, tuple)
-        if self.value != given[0]:
+            self.value = argument
+            return True, argument
+        assert isinstance(argument, tuple)
+        if self.value != argument[0]:
             return False, None
-        self.value = given[1]
-        return True, given
+        self.value = argument[1]
+        return True, argument
 
 
 class Lock:
@@ -36,7 +36,7 @@ class Lock:
         self.by: int | None = None
         self.fence = 0
 
-    def do(self, process: int, f: str, _given: Value) -> CallOutcome:
+    def do(self, process: int, f: str, _argument: Value) -> CallOutcome:
         if f == "acquire" and self.by is None:
             self.by, self.fence = process, self.fence + 1
             return True, self.fence
@@ -50,27 +50,27 @@ class Queue:
     def __init__(self) -> None:
         self.values: deque[Value] = deque()
 
-    def do(self, _process: int, f: str, given: Value) -> CallOutcome:
+    def do(self, _process: int, f: str, argument: Value) -> CallOutcome:
         if f == "enqueue":
-            self.values.append(given)
-            return True, given
+            self.values.append(argument)
+            return True, argument
         return True, self.values.popleft() if self.values else None
 
 
 class Submission:
-    def __init__(self, chance: random.Random) -> None:
-        self.rng = chance
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
         self.task: Value = None
         self.state = ""
         self.fence = 0
 
-    def do(self, _process: int, f: str, given: Value) -> CallOutcome:
+    def do(self, _process: int, f: str, argument: Value) -> CallOutcome:
         if self.state in ("ready", "running") and self.rng.random() < 0.5:
             self.fence += 1
             self.state = self.rng.choice(["running", "ready", "succeeded", "failed"])
         if f == "submit":
             if self.task is None:
-                self.task, self.state = given, "ready"
+                self.task, self.state = argument, "ready"
             return True, self.task
         if f == "look":
             return True, None if self.task is None else (self.task, self.state, self.fence)
@@ -87,38 +87,38 @@ class Submission:
 CallGenerator = Callable[[random.Random, int], tuple[str, Value]]
 
 
-def register_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("read", None), ("write", chance.randrange(4))])
+def register_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("read", None), ("write", rng.randrange(4))])
 
 
-def unique_register_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("read", None), ("write", n)])
+def unique_register_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("read", None), ("write", n)])
 
 
-def cas_register_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    old = chance.choice([None, 0, 1, 2])
-    return chance.choice([("read", None), ("write", chance.randrange(3)), ("cas", (old, chance.randrange(3)))])
+def cas_register_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    old = rng.choice([None, 0, 1, 2])
+    return rng.choice([("read", None), ("write", rng.randrange(3)), ("cas", (old, rng.randrange(3)))])
 
 
-def unique_cas_register_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    old = chance.randrange(max(0, n - 6), n + 1)
-    return chance.choice([("read", None), ("write", n), ("cas", (old, n))])
+def unique_cas_register_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    old = rng.randrange(max(0, n - 6), n + 1)
+    return rng.choice([("read", None), ("write", n), ("cas", (old, n))])
 
 
-def lock_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("acquire", None), ("release", None)])
+def lock_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("acquire", None), ("release", None)])
 
 
-def queue_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("enqueue", chance.randrange(3)), ("dequeue", None)])
+def queue_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("enqueue", rng.randrange(3)), ("dequeue", None)])
 
 
-def unique_queue_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("enqueue", n), ("dequeue", None)])
+def unique_queue_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("enqueue", n), ("dequeue", None)])
 
 
-def submission_call(chance: random.Random, n: int) -> tuple[str, Value]:
-    return chance.choice([("submit", f"t{n}"), ("look", None), ("cancel", None), ("retry", None)])
+def submission_call(rng: random.Random, n: int) -> tuple[str, Value]:
+    return rng.choice([("submit", f"t{n}"), ("look", None), ("cancel", None), ("retry", None)])
 
 
 KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Lock | Queue | Submission], CallGenerator]] = {
@@ -131,7 +131,7 @@ KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Lock | Queue | 
     "queue, unique values": ("queue", lambda _: Queue(), unique_queue_call),
     "submissions": ("submissions", Submission, submission_call),
 }
-"""What it is -> model, the object, what it is asked."""
+"""Maps each kind of history to its model name, object factory and call generator."""
 
 
 class _InFlight(msgspec.Struct):
@@ -142,123 +142,124 @@ class _InFlight(msgspec.Struct):
     outcome: CallOutcome | None = None
 
 
-def valid_history(
-    kind: str, chance: random.Random, count: int, processes: int, unknown: float
-) -> list[HistoryOperation]:
-    """What an object that exists answers `processes` that ask it at once; it does each thing at some moment between
-    question and answer. `unknown`: the share of answers that are lost, before or after it was done.
+def valid_history(kind: str, rng: random.Random, count: int, processes: int, unknown: float) -> list[HistoryOperation]:
+    """Generate a linearizable history by running concurrent calls against a real object.
+
+    `unknown` is the probability that a call times out. Such a call may still take effect later.
     """
-    _, make, ask = KINDS[kind]
-    thing = make(chance)
+    _, make, generate_call = KINDS[kind]
+    target = make(rng)
     idle, busy, lost = list(range(processes)), list[_InFlight](), list[_InFlight]()
     operations: list[HistoryOperation] = []
-    position = asked = 0
-    while busy or asked < count:
+    position = invoked = 0
+    while busy or invoked < count:
         position += 1
-        draw = chance.random()
+        draw = rng.random()
         if lost and draw < 0.1:
-            late = lost.pop(chance.randrange(len(lost)))
-            thing.do(late.process, late.f, late.argument)
-        elif asked < count and idle and (draw < 0.5 or not busy):
-            process = idle.pop(chance.randrange(len(idle)))
-            busy.append(_InFlight(process, *ask(chance, asked), position))
-            asked += 1
+            late = lost.pop(rng.randrange(len(lost)))
+            target.do(late.process, late.f, late.argument)
+        elif invoked < count and idle and (draw < 0.5 or not busy):
+            process = idle.pop(rng.randrange(len(idle)))
+            busy.append(_InFlight(process, *generate_call(rng, invoked), position))
+            invoked += 1
         elif busy:
-            one = busy[chance.randrange(len(busy))]
-            if one.outcome is None and chance.random() < unknown:
-                lost.append(one)
-                busy.remove(one)
-                idle.append(processes + asked)  # who was never answered does not come back
-                operations.append(HistoryOperation(one.process, one.f, None, one.argument, UNKNOWN, one.call, NEVER))
-            elif one.outcome is None:
-                one.outcome = thing.do(one.process, one.f, one.argument)
+            pending = busy[rng.randrange(len(busy))]
+            if pending.outcome is None and rng.random() < unknown:
+                lost.append(pending)
+                busy.remove(pending)
+                idle.append(processes + invoked)  # A process that timed out is replaced by a new one.
+                operations.append(
+                    HistoryOperation(pending.process, pending.f, None, pending.argument, UNKNOWN, pending.call, NEVER)
+                )
+            elif pending.outcome is None:
+                pending.outcome = target.do(pending.process, pending.f, pending.argument)
             else:
-                busy.remove(one)
-                idle.append(one.process)
-                is_done, told = one.outcome
+                busy.remove(pending)
+                idle.append(pending.process)
+                is_done, result = pending.outcome
                 if is_done:
                     operations.append(
-                        HistoryOperation(one.process, one.f, None, one.argument, told, one.call, position)
+                        HistoryOperation(
+                            pending.process, pending.f, None, pending.argument, result, pending.call, position
+                        )
                     )
     return sorted(operations, key=lambda operation: operation.call)
 
 
 _ARBITRARY_OPERATIONS: dict[str, Callable[[random.Random, int], tuple[str, Value, Value]]] = {
-    "register": lambda chance, _: chance.choice(
-        [("read", None, chance.choice([None, 0, 1])), ("write", chance.randrange(2), None)]
+    "register": lambda rng, _: rng.choice(
+        [("read", None, rng.choice([None, 0, 1])), ("write", rng.randrange(2), None)]
     ),
-    "register, unique values": lambda chance, n: chance.choice(
-        [("read", None, chance.choice([None, *range(4)])), ("write", n, None)]
+    "register, unique values": lambda rng, n: rng.choice(
+        [("read", None, rng.choice([None, *range(4)])), ("write", n, None)]
     ),
-    "cas-register": lambda chance, _: chance.choice(
+    "cas-register": lambda rng, _: rng.choice(
         [
-            ("read", None, chance.choice([None, 0, 1])),
-            ("write", chance.randrange(2), None),
-            ("cas", (chance.choice([None, 0, 1]), chance.randrange(2)), None),
+            ("read", None, rng.choice([None, 0, 1])),
+            ("write", rng.randrange(2), None),
+            ("cas", (rng.choice([None, 0, 1]), rng.randrange(2)), None),
         ]
     ),
-    "cas-register, unique values": lambda chance, n: chance.choice(
+    "cas-register, unique values": lambda rng, n: rng.choice(
         [
-            ("read", None, chance.choice([None, *range(4)])),
+            ("read", None, rng.choice([None, *range(4)])),
             ("write", n, None),
-            ("cas", (chance.choice([None, *range(4)]), n), None),
+            ("cas", (rng.choice([None, *range(4)]), n), None),
         ]
     ),
-    "lock": lambda chance, _: chance.choice(
-        [("acquire", None, chance.choice([None, 1, 2, 3])), ("release", None, None)]
+    "lock": lambda rng, _: rng.choice([("acquire", None, rng.choice([None, 1, 2, 3])), ("release", None, None)]),
+    "queue": lambda rng, _: rng.choice(
+        [("enqueue", rng.randrange(2), None), ("dequeue", None, rng.choice([None, 0, 1]))]
     ),
-    "queue": lambda chance, _: chance.choice(
-        [("enqueue", chance.randrange(2), None), ("dequeue", None, chance.choice([None, 0, 1]))]
+    "queue, unique values": lambda rng, n: rng.choice(
+        [("enqueue", n, None), ("dequeue", None, rng.choice([None, *range(4)]))]
     ),
-    "queue, unique values": lambda chance, n: chance.choice(
-        [("enqueue", n, None), ("dequeue", None, chance.choice([None, *range(4)]))]
-    ),
-    "submissions": lambda chance, n: chance.choice(
+    "submissions": lambda rng, n: rng.choice(
         [
-            ("submit", chance.choice([None, f"t{n % 2}"]), chance.choice(["t0", "t1"])),
-            ("look", None, chance.choice([None, ("t0", "ready"), ("t0", "succeeded", 1), ("t0", "failed", 2)])),
+            ("submit", rng.choice([None, f"t{n % 2}"]), rng.choice(["t0", "t1"])),
+            ("look", None, rng.choice([None, ("t0", "ready"), ("t0", "succeeded", 1), ("t0", "failed", 2)])),
             ("look", None, ("t0", "cancelled")),
             ("cancel", None, None),
             ("retry", None, None),
         ]
     ),
 }
-"""An operation and an answer that somebody might be told."""
+"""Generators of a random (name, argument, result) for each kind of history."""
 
 
 def arbitrary_history(
-    kind: str, chance: random.Random, count: int, processes: int, unknown: float
+    kind: str, rng: random.Random, count: int, processes: int, unknown: float
 ) -> list[HistoryOperation]:
-    """Answers out of thin air: some of these histories have an order, and most have none."""
+    """Generate a history with random results. Most such histories are not linearizable."""
     operations: list[HistoryOperation] = []
-    under_way: dict[int, tuple[int, str, Value, Value]] = {}
-    position = asked = 0
-    while asked < count or under_way:
+    in_flight: dict[int, tuple[int, str, Value, Value]] = {}
+    position = invoked = 0
+    while invoked < count or in_flight:
         position += 1
-        process = chance.randrange(processes)
-        if process in under_way:
-            call, f, given, told = under_way.pop(process)
-            is_lost = chance.random() < unknown
-            told, ret = (UNKNOWN, NEVER) if is_lost else (told, position)
-            operations.append(HistoryOperation(process, f, None, given, told, call, ret))
-        elif asked < count:
-            under_way[process] = (position, *_ARBITRARY_OPERATIONS[kind](chance, asked))
-            asked += 1
+        process = rng.randrange(processes)
+        if process in in_flight:
+            call, f, argument, result = in_flight.pop(process)
+            is_lost = rng.random() < unknown
+            result, ret = (UNKNOWN, NEVER) if is_lost else (result, position)
+            operations.append(HistoryOperation(process, f, None, argument, result, call, ret))
+        elif invoked < count:
+            in_flight[process] = (position, *_ARBITRARY_OPERATIONS[kind](rng, invoked))
+            invoked += 1
     return sorted(operations, key=lambda operation: operation.call)
 
 
 def rngs() -> st.SearchStrategy[random.Random]:
-    """By seed: a history takes hundreds of draws, and they are small anyhow."""
+    """Return a strategy for seeded generators. The histories are too small to need Hypothesis's shrinking."""
     return st.integers(0, 1 << 32).map(random.Random)
 
 
-def mutate_result(operations: Sequence[HistoryOperation], chance: random.Random) -> list[HistoryOperation]:
-    """One answer says what another said."""
-    told = [n for n, operation in enumerate(operations) if not operation.is_open]
-    if not told:
+def mutate_result(operations: Sequence[HistoryOperation], rng: random.Random) -> list[HistoryOperation]:
+    """Replace the result of one operation with that of another operation of the same name."""
+    completed = [n for n, operation in enumerate(operations) if not operation.is_open]
+    if not completed:
         return list(operations)
     changed = list(operations)
-    one = chance.choice(told)
-    others = [operations[n].result for n in told if operations[n].f == operations[one].f]
-    changed[one] = msgspec.structs.replace(operations[one], result=chance.choice(others))
+    index = rng.choice(completed)
+    others = [operations[n].result for n in completed if operations[n].f == operations[index].f]
+    changed[index] = msgspec.structs.replace(operations[index], result=rng.choice(others))
     return changed

@@ -1,4 +1,4 @@
-"""Every known anomaly is called by its name and found; its harmless sibling beside it is not."""
+"""The checker rejects known consistency anomalies and accepts similar valid histories."""
 
 from typing import NamedTuple
 
@@ -16,13 +16,13 @@ class Anomaly(NamedTuple):
     events: list[Event]
 
 
-def call(process: int, f: str, given: Json = None, result: Json = None) -> list[Event]:
-    """Asked and answered with nothing in between."""
-    return [(process, "invoke", f, given), (process, "ok", f, result)]
+def call(process: int, f: str, argument: Json = None, result: Json = None) -> list[Event]:
+    """Return the events of a call that overlaps no other event."""
+    return [(process, "invoke", f, argument), (process, "ok", f, result)]
 
 
-def open_call(process: int, f: str, given: Json = None) -> list[Event]:
-    return [(process, "invoke", f, given), (process, "info", f, None)]
+def open_call(process: int, f: str, argument: Json = None) -> list[Event]:
+    return [(process, "invoke", f, argument), (process, "info", f, None)]
 
 
 ANOMALIES = {
@@ -187,10 +187,10 @@ def verdict_of(anomaly: Anomaly) -> str:
 
 
 @pytest.mark.parametrize("name", ANOMALIES)
-def test_a_known_anomaly_is_found(name: str) -> None:
+def test_known_anomaly_is_not_linearizable(name: str) -> None:
     assert verdict_of(ANOMALIES[name]) == "not linearizable"
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-def test_what_only_looks_like_an_anomaly_is_not_one(name: str) -> None:
+def test_valid_history_resembling_anomaly_is_linearizable(name: str) -> None:
     assert verdict_of(HARMLESS[name]) == "linearizable"

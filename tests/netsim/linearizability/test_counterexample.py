@@ -1,4 +1,4 @@
-"""The shortest part proves that the whole history has no order, and nothing of it can be left out."""
+"""Counterexamples are sound and minimal."""
 
 import random
 from collections.abc import Iterator
@@ -15,32 +15,30 @@ from tests.netsim.linearizability import brute_force, generators
 
 kinds = pytest.mark.parametrize("kind", generators.KINDS)
 LONGEST_FOR_BRUTE_FORCE = 5
-"""Operations; the orders of more are too many to try often."""
+"""The longest history for which brute force is fast enough."""
 
 
 def relevant_states(model: SequentialModel, operations: tuple[HistoryOperation, ...]) -> Iterator[object]:
-    """All that could matter to such operations: what they put in or show, one value more, and who may hold a lock."""
+    """Yield every start state that these operations can distinguish."""
     yield model.initial
     if model.name == "lock":
-        yield from (model.step(model.initial, each) for each in operations if each.f == "acquire")
+        yield from (model.step(model.initial, op) for op in operations if op.f == "acquire")
         yield from (
-            model.step(model.initial, msgspec.structs.replace(each, f="acquire", result=None)) for each in operations
+            model.step(model.initial, msgspec.structs.replace(op, f="acquire", result=None)) for op in operations
         )
         return
     yield "some other value"
-    for each in operations:
-        yield from (
-            each.argument if each.f == "cas" and isinstance(each.argument, tuple) else (each.argument, each.result)
-        )
+    for op in operations:
+        yield from (op.argument if op.f == "cas" and isinstance(op.argument, tuple) else (op.argument, op.result))
 
 
-def generate_counterexample(kind: str, chance: random.Random) -> Counterexample:
-    """Of a history with changed answers, of which some at last have no order."""
+def generate_counterexample(kind: str, rng: random.Random) -> Counterexample:
+    """Corrupt random histories until one is not linearizable, and return its counterexample."""
     model = MODELS[generators.KINDS[kind][0]]
     while True:
-        operations = generators.valid_history(kind, chance, chance.randrange(4, 30), 3, chance.choice([0.0, 0.05]))
+        operations = generators.valid_history(kind, rng, rng.randrange(4, 30), 3, rng.choice([0.0, 0.05]))
         for _ in range(4):
-            operations = generators.mutate_result(operations, chance)
+            operations = generators.mutate_result(operations, rng)
         verdict = check(operations, model, SearchBudget())
         if verdict.result == "not linearizable":
             assert verdict.counterexample is not None
@@ -48,42 +46,41 @@ def generate_counterexample(kind: str, chance: random.Random) -> Counterexample:
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_the_shortest_part_has_no_order_by_itself(kind: str, chance: random.Random) -> None:
-    """Not from the beginning, or (where it says so) not from any state."""
-    part = generate_counterexample(kind, chance)
+@given(rng=generators.rngs())
+def test_counterexample_is_not_linearizable(kind: str, rng: random.Random) -> None:
+    counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
-    starts = list(relevant_states(model, part.operations)) if part.from_any_state else [model.initial]
-    assert all(search(part.operations, model, start, SearchBudget()).order is None for start in starts)
-    if len(part.operations) <= LONGEST_FOR_BRUTE_FORCE:
-        assert not brute_force.has_order(part.operations, model, starts)
+    starts = (
+        list(relevant_states(model, counterexample.operations)) if counterexample.from_any_state else [model.initial]
+    )
+    assert all(search(counterexample.operations, model, start, SearchBudget()).order is None for start in starts)
+    if len(counterexample.operations) <= LONGEST_FOR_BRUTE_FORCE:
+        assert not brute_force.has_order(counterexample.operations, model, starts)
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_nothing_of_the_shortest_part_can_be_left_out(kind: str, chance: random.Random) -> None:
-    """... with what rests on it; what nobody can prove to be needless stays."""
-    part = generate_counterexample(kind, chance)
-    assert part.is_minimal
+@given(rng=generators.rngs())
+def test_counterexample_is_minimal(kind: str, rng: random.Random) -> None:
+    counterexample = generate_counterexample(kind, rng)
+    assert counterexample.is_minimal
     model = MODELS[generators.KINDS[kind][0]]
-    start = model.wildcard_state if part.from_any_state else model.initial
-    for each in part.operations:
-        gone = model.removal_set({each.call}, part.operations)
-        rest = [other for other in part.operations if other.call not in gone]
-        assert not gone or check_key(rest, model, start, SearchBudget()).has_order
+    start = model.wildcard_state if counterexample.from_any_state else model.initial
+    for op in counterexample.operations:
+        removed = model.removal_set({op.call}, counterexample.operations)
+        rest = [other for other in counterexample.operations if other.call not in removed]
+        assert not removed or check_key(rest, model, start, SearchBudget()).has_order
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_what_is_taken_away_never_takes_an_order_away(kind: str, chance: random.Random) -> None:
-    """The ways of shortening leave a linearizable history linearizable: else a part would prove nothing."""
+@given(rng=generators.rngs())
+def test_reductions_preserve_linearizability(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
-    operations = generators.valid_history(kind, chance, chance.randrange(2, 12), 3, chance.choice([0.0, 0.1]))
-    chosen = {each.call for each in operations if chance.random() < 0.4}
-    gone = model.removal_set(chosen, operations)
-    rest = [each for each in operations if each.call not in gone]
+    operations = generators.valid_history(kind, rng, rng.randrange(2, 12), 3, rng.choice([0.0, 0.1]))
+    chosen = {op.call for op in operations if rng.random() < 0.4}
+    removed = model.removal_set(chosen, operations)
+    rest = [op for op in operations if op.call not in removed]
     assert check_key(rest, model, model.initial, SearchBudget()).has_order
-    at = chance.randrange(1, 40)
+    at = rng.randrange(1, 40)
     assert check_key(until(operations, at), model, model.initial, SearchBudget()).has_order
     if model.wildcard_state is not None:
         assert check_key(operations, model, model.wildcard_state, SearchBudget()).has_order
@@ -91,25 +88,25 @@ def test_what_is_taken_away_never_takes_an_order_away(kind: str, chance: random.
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_the_longest_order_works_and_the_next_operation_does_not_fit(kind: str, chance: random.Random) -> None:
-    part = generate_counterexample(kind, chance)
+@given(rng=generators.rngs())
+def test_reported_order_is_valid_up_to_stuck_operation(kind: str, rng: random.Random) -> None:
+    counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
-    start = model.wildcard_state if part.from_any_state else model.initial
-    assert part.stuck is not None
-    assert part.stuck.ret < NEVER
-    assert brute_force.respects_real_time(part.order)
-    assert brute_force.is_valid_order(part.order, model, start)
-    assert not brute_force.is_valid_order((*part.order, part.stuck), model, start) or part.stuck.ret < max(
-        each.call for each in part.order
-    )
-    earlier = {each.call for each in part.operations if each.ret < part.stuck.ret}
-    assert earlier <= {each.call for each in part.order}
+    start = model.wildcard_state if counterexample.from_any_state else model.initial
+    assert counterexample.stuck is not None
+    assert counterexample.stuck.ret < NEVER
+    assert brute_force.respects_real_time(counterexample.order)
+    assert brute_force.is_valid_order(counterexample.order, model, start)
+    assert not brute_force.is_valid_order(
+        (*counterexample.order, counterexample.stuck), model, start
+    ) or counterexample.stuck.ret < max(op.call for op in counterexample.order)
+    earlier = {op.call for op in counterexample.operations if op.ret < counterexample.stuck.ret}
+    assert earlier <= {op.call for op in counterexample.order}
 
 
-def test_a_stale_read_in_a_long_history_is_told_in_two_operations() -> None:
+def test_stale_read_in_long_history_shrinks_to_two_operations() -> None:
     operations = generators.valid_history("register, unique values", random.Random(5), 3_000, 1, 0.0)
-    writes = [each for each in operations if each.f == "write"]
+    writes = [op for op in operations if op.f == "write"]
     last = operations[-1]
     stale = HistoryOperation(99, "read", None, None, writes[100].argument, last.ret + 1, last.ret + 2)
     verdict = check([*operations, stale], MODELS["register"], SearchBudget())
@@ -119,7 +116,7 @@ def test_a_stale_read_in_a_long_history_is_told_in_two_operations() -> None:
     assert verdict.counterexample.stuck == stale
 
 
-def test_with_no_budget_left_the_part_says_that_it_may_not_be_the_shortest() -> None:
+def test_counterexample_is_marked_non_minimal_when_budget_runs_out() -> None:
     operations = generators.valid_history("cas-register", random.Random(2), 300, 4, 0.0)
     operations.append(HistoryOperation(99, "read", None, None, "never", 10_000, 10_001))
     model = MODELS["cas-register"]
@@ -127,6 +124,6 @@ def test_with_no_budget_left_the_part_says_that_it_may_not_be_the_shortest() -> 
     assert verdict.counterexample is not None
     from quorate.netsim.linearizability.counterexample import minimize
 
-    hasty = minimize(operations, operations[-1], model, SearchBudget(seconds=0.0))
-    assert not hasty.is_minimal
-    assert len(hasty.operations) > len(verdict.counterexample.operations)
+    unminimized = minimize(operations, operations[-1], model, SearchBudget(seconds=0.0))
+    assert not unminimized.is_minimal
+    assert len(unminimized.operations) > len(verdict.counterexample.operations)

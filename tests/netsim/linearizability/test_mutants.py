@@ -1,4 +1,4 @@
-"""Mistakes planted in the checker itself are seen by the comparison with trying every order."""
+"""The comparison with brute force detects deliberate bugs in the linearizability checker."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -22,7 +22,7 @@ from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
 from tests.netsim.linearizability import agreement, generators
 
 HISTORIES = 600
-"""Drawn for each kind at most, until one disagrees."""
+"""Maximum number of histories to generate for each kind."""
 _search = search.search
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -32,12 +32,12 @@ def patch_model(patch: pytest.MonkeyPatch, name: str, **parts: object) -> None:
 
 
 def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperation | None]) -> Patch:
-    """The search sees other operations than there were."""
+    """Return a mutant that alters or drops operations before the search sees them."""
 
     def changed(
         operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
     ) -> search.SearchResult:
-        seen = [new for each in operations if (new := change(each)) is not None]
+        seen = [new for op in operations if (new := change(op)) is not None]
         return _search(seen, model, start, budget)
 
     def apply(patch: pytest.MonkeyPatch) -> None:
@@ -61,19 +61,19 @@ class AlwaysEqualState:
 
 
 def omit_state_from_cache_key(patch: pytest.MonkeyPatch) -> None:
-    def blurred(
+    def mutated(
         operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
     ) -> search.SearchResult:
         def step(state: Any, operation: HistoryOperation) -> ModelState:
             result = model.step(state.state, operation)
             if result is state.state:
-                return state  # type: ignore[no-any-return]  # a Blurred
+                return state  # type: ignore[no-any-return]
             return result if result is IMPOSSIBLE else AlwaysEqualState(result)
 
         return _search(operations, msgspec.structs.replace(model, step=step), AlwaysEqualState(start), budget)
 
-    patch.setattr(counterexample, "search", blurred)
-    patch.setattr(agreement, "search", blurred)
+    patch.setattr(counterexample, "search", mutated)
+    patch.setattr(agreement, "search", mutated)
 
 
 def share_one_slot(patch: pytest.MonkeyPatch) -> None:
@@ -81,21 +81,21 @@ def share_one_slot(patch: pytest.MonkeyPatch) -> None:
 
 
 def reverse_equivalent_operation_order(patch: pytest.MonkeyPatch) -> None:
-    true_twins = search._earlier_equivalents
+    original = search._earlier_equivalents
 
-    def twins(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
-        turned: list[list[int]] = [[] for _ in operations]
-        for late, earlier in enumerate(true_twins(operations, model)):
+    def mutated(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
+        reversed_lists: list[list[int]] = [[] for _ in operations]
+        for late, earlier in enumerate(original(operations, model)):
             for early in earlier:
-                turned[early].append(late)
-        return turned
+                reversed_lists[early].append(late)
+        return reversed_lists
 
-    patch.setattr(search, "_earlier_equivalents", twins)
+    patch.setattr(search, "_earlier_equivalents", mutated)
 
 
 def drop_every_open_write(patch: pytest.MonkeyPatch) -> None:
     for name in ("register", "cas-register"):
-        patch_model(patch, name, needed=lambda operations: [each for each in operations if not each.is_open])
+        patch_model(patch, name, needed=lambda operations: [op for op in operations if not op.is_open])
 
 
 def treat_writes_as_read_only(patch: pytest.MonkeyPatch) -> None:
@@ -127,19 +127,19 @@ def drop_unknown_dequeues(patch: pytest.MonkeyPatch) -> None:
         patch,
         "queue",
         needed=lambda operations: [
-            each for each in queues.prune(operations) if not (each.is_open and each.f == queues.DEQUEUE)
+            op for op in queues.prune(operations) if not (op.is_open and op.f == queues.DEQUEUE)
         ],
     )
 
 
 MUTANTS: dict[str, Patch] = {
-    "ignore real-time order": with_altered_operations(lambda each: msgspec.structs.replace(each, call=0)),
+    "ignore real-time order": with_altered_operations(lambda op: msgspec.structs.replace(op, call=0)),
     "answers come at once": with_altered_operations(
-        lambda each: each if each.is_open else msgspec.structs.replace(each, ret=each.call)
+        lambda op: op if op.is_open else msgspec.structs.replace(op, ret=op.call)
     ),
-    "drop what is open": with_altered_operations(lambda each: None if each.is_open else each),
+    "drop what is open": with_altered_operations(lambda op: None if op.is_open else op),
     "take what is open for certain": with_altered_operations(
-        lambda each: msgspec.structs.replace(each, ret=NEVER - 1 - each.call) if each.is_open else each
+        lambda op: msgspec.structs.replace(op, ret=NEVER - 1 - op.call) if op.is_open else op
     ),
     "forget the state in the cache": omit_state_from_cache_key,
     "share one slot": share_one_slot,
@@ -168,10 +168,10 @@ def first_disagreement() -> str | None:
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_planted_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checker_mutant_disagrees_with_brute_force(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     MUTANTS[name](monkeypatch)
     assert first_disagreement() is not None
 
 
-def test_without_a_planted_mistake_there_is_no_disagreement() -> None:
+def test_unmodified_checker_agrees_with_brute_force() -> None:
     assert first_disagreement() is None

@@ -1,4 +1,4 @@
-"""A file that is no history of the model is refused with the line and the field that are wrong."""
+"""Parsing and validation of history files."""
 
 import io
 
@@ -65,16 +65,16 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_is_no_history_is_refused_by_line_and_field(name: str) -> None:
-    text, line, field, words = REFUSED[name]
-    with pytest.raises(MalformedHistoryError) as refused:
+def test_malformed_history_error_names_line_and_field(name: str) -> None:
+    text, line, field, message = REFUSED[name]
+    with pytest.raises(MalformedHistoryError) as raised:
         read_history(io.BytesIO(text), MODELS["register"])
-    assert (refused.value.position, refused.value.field) == (line, field)
-    assert words in refused.value.text
+    assert (raised.value.position, raised.value.field) == (line, field)
+    assert message in raised.value.text
 
 
 @pytest.mark.parametrize(
-    ("model", "f", "value", "told"),
+    ("model", "f", "value", "result"),
     [
         ("cas-register", "cas", [1], None),
         ("queue", "enqueue", None, None),
@@ -87,19 +87,19 @@ def test_what_is_no_history_is_refused_by_line_and_field(name: str) -> None:
         ("submissions", "cancel", 3, None),
     ],
 )
-def test_a_value_that_the_model_does_not_know_is_refused(model: str, f: str, value: Json, told: Json) -> None:
-    told_history = OperationHistory(MODELS[model])
+def test_value_invalid_for_model_is_rejected(model: str, f: str, value: Json, result: Json) -> None:
+    recorded = OperationHistory(MODELS[model])
 
-    def tell() -> None:
-        told_history.record(1, "invoke", f, value)
-        told_history.record(1, "ok", f, told)
+    def record_call() -> None:
+        recorded.record(1, "invoke", f, value)
+        recorded.record(1, "ok", f, result)
 
     with pytest.raises(MalformedHistoryError, match=r"value: .*(got|expected)"):
-        tell()
-    assert all(each.is_open for each in told_history.operations())
+        record_call()
+    assert all(op.is_open for op in recorded.operations())
 
 
-def test_positions_are_lines_and_what_surely_did_not_happen_is_left_out() -> None:
+def test_positions_are_line_numbers_and_failed_operations_are_dropped() -> None:
     lines = [
         WRITE,
         b"\n",
@@ -116,7 +116,7 @@ def test_positions_are_lines_and_what_surely_did_not_happen_is_left_out() -> Non
     assert (third.call, third.ret, third.f) == (8, NEVER, "read")
 
 
-def test_more_operations_than_can_be_checked_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_above_operation_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "MAX_OPERATIONS", 2)
     with pytest.raises(MalformedHistoryError, match="more than 2 operations"):
         read_history(io.BytesIO(b"".join(_reads(3))), MODELS["register"])

@@ -1,4 +1,4 @@
-"""The checker says what trying every order would say, and finds the order of whatever really happened."""
+"""The linearizability search agrees with brute force and accepts every valid history."""
 
 import random
 
@@ -15,81 +15,77 @@ kinds = pytest.mark.parametrize("kind", generators.KINDS)
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_both_verdicts_are_those_of_trying_every_order(kind: str, chance: random.Random) -> None:
-    assert disagreement(kind, small_history(kind, chance)) is None
+@given(rng=generators.rngs())
+def test_verdict_matches_brute_force(kind: str, rng: random.Random) -> None:
+    assert disagreement(kind, small_history(kind, rng)) is None
 
 
 @kinds
-def test_both_verdicts_occur_among_small_histories(kind: str) -> None:
-    """... so that the test above compares something."""
+def test_generated_histories_cover_both_verdicts(kind: str) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     histories = [small_history(kind, random.Random(seed)) for seed in range(150)]
-    yes = [brute_force.has_order(operations, model, [model.initial]) for operations in histories]
-    assert 30 < sum(yes) < 145
+    verdicts = [brute_force.has_order(operations, model, [model.initial]) for operations in histories]
+    assert 30 < sum(verdicts) < 145
     assert [disagreement(kind, operations) for operations in histories] == [None] * 150
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_what_a_real_object_answered_is_linearizable(kind: str, chance: random.Random) -> None:
-    """However many ask at once, whatever was refused, and whichever answers were lost."""
+@given(rng=generators.rngs())
+def test_history_of_real_object_is_linearizable(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
-    operations = generators.valid_history(kind, chance, chance.randrange(1, 60), 5, chance.choice([0.0, 0.03]))
+    operations = generators.valid_history(kind, rng, rng.randrange(1, 60), 5, rng.choice([0.0, 0.03]))
     assert check(operations, model, SearchBudget()).result == "linearizable"
 
 
 @kinds
-@given(chance=generators.rngs())
-def test_the_order_found_explains_every_answer_and_keeps_real_time(kind: str, chance: random.Random) -> None:
+@given(rng=generators.rngs())
+def test_found_order_is_valid_and_respects_real_time(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
-    operations = generators.valid_history(kind, chance, chance.randrange(1, 12), 4, chance.choice([0.0, 0.05]))
+    operations = generators.valid_history(kind, rng, rng.randrange(1, 12), 4, rng.choice([0.0, 0.05]))
     order = search(operations, model, model.initial, SearchBudget()).order
     assert order is not None
     placed = [operations[n] for n in order]
     assert brute_force.respects_real_time(placed)
     assert brute_force.is_valid_order(placed, model, model.initial)
-    assert {each.call for each in operations if not each.is_open} <= {each.call for each in placed}
+    assert {op.call for op in operations if not op.is_open} <= {op.call for op in placed}
 
 
 @pytest.mark.parametrize("kind", ["queue", "queue, unique values"])
-@given(chance=generators.rngs())
-def test_a_queue_whose_order_is_decided_late_gives_the_same_verdicts(kind: str, chance: random.Random) -> None:
-    operations = generators.valid_history(kind, chance, chance.randrange(4, 11), 4, 0.0)
-    for _ in range(chance.randrange(3)):
-        operations = generators.mutate_result(operations, chance)
+@given(rng=generators.rngs())
+def test_lazy_queue_model_matches_plain_model(kind: str, rng: random.Random) -> None:
+    operations = generators.valid_history(kind, rng, rng.randrange(4, 11), 4, 0.0)
+    for _ in range(rng.randrange(3)):
+        operations = generators.mutate_result(operations, rng)
     model = MODELS["queue"]
-    late = model.faster_model(operations)
-    assert late is not None
-    found = [search(operations, each, (), SearchBudget()).order is not None for each in (model, late)]
+    lazy = model.faster_model(operations)
+    assert lazy is not None
+    found = [search(operations, candidate, (), SearchBudget()).order is not None for candidate in (model, lazy)]
     assert found[0] == found[1]
 
 
 @pytest.mark.parametrize("kind", ["register, unique values", "cas-register, unique values", "queue, unique values"])
-@given(chance=generators.rngs())
-def test_what_is_decided_without_a_search_is_what_a_search_finds(kind: str, chance: random.Random) -> None:
-    """On histories longer than any that all orders could be tried of."""
+@given(rng=generators.rngs())
+def test_fast_decision_matches_search(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
-    operations = generators.valid_history(kind, chance, chance.randrange(5, 40), 4, chance.choice([0.0, 0.03]))
-    operations = generators.mutate_result(operations, chance)
-    needed = sort_by_call(model.prune(operations))
-    decided = model.decide(needed, model.initial)
-    late = model.faster_model(needed)
-    if decided is None or (model.name == "queue" and late is None):
+    operations = generators.valid_history(kind, rng, rng.randrange(5, 40), 4, rng.choice([0.0, 0.03]))
+    operations = generators.mutate_result(operations, rng)
+    pruned = sort_by_call(model.prune(operations))
+    decided = model.decide(pruned, model.initial)
+    lazy = model.faster_model(pruned)
+    if decided is None or (model.name == "queue" and lazy is None):
         return
-    assert (search(needed, late or model, model.initial, SearchBudget()).order is not None) == decided
+    assert (search(pruned, lazy or model, model.initial, SearchBudget()).order is not None) == decided
 
 
-def test_operations_under_way_together_never_share_a_slot() -> None:
+def test_overlapping_operations_never_share_a_slot() -> None:
     operations = generators.valid_history("register", random.Random(3), 300, 6, 0.02)
     bits = assign_slots(operations)
-    for n, one in enumerate(operations):
+    for n, item in enumerate(operations):
         for m in range(n):
-            assert bits[m] != bits[n] or operations[m].ret < one.call
+            assert bits[m] != bits[n] or operations[m].ret < item.call
 
 
-def test_keys_are_judged_by_themselves() -> None:
-    """A history of many objects is linearizable if that of each is, and the verdict names the one that is not."""
+def test_keys_are_checked_independently() -> None:
     import msgspec
 
     several = [
@@ -100,13 +96,13 @@ def test_keys_are_judged_by_themselves() -> None:
     model = MODELS["register"]
     verdict = check(several, model, SearchBudget())
     assert (verdict.result, verdict.keys, verdict.operations) == ("linearizable", 20, 600)
-    reads = [n for n, each in enumerate(several) if each.key == 7 and each.f == "read"]
+    reads = [n for n, op in enumerate(several) if op.key == 7 and op.f == "read"]
     several[reads[-1]] = msgspec.structs.replace(several[reads[-1]], result="never written")
     verdict = check(several, model, SearchBudget())
     assert (verdict.result, verdict.key) == ("not linearizable", 7)
 
 
-def test_who_runs_out_of_budget_says_unknown_and_never_guesses() -> None:
+def test_exhausted_budget_gives_unknown_verdict() -> None:
     operations = generators.valid_history("cas-register", random.Random(1), 400, 8, 0.0)
     model = MODELS["cas-register"]
     assert check(operations, model, SearchBudget(steps=20)).result == "unknown"
@@ -114,7 +110,7 @@ def test_who_runs_out_of_budget_says_unknown_and_never_guesses() -> None:
     assert check(operations, model, SearchBudget()).result == "linearizable"
 
 
-def test_a_key_without_an_order_outweighs_one_that_is_unknown() -> None:
+def test_failing_key_takes_precedence_over_unknown_key() -> None:
     import msgspec
 
     hard = generators.valid_history("cas-register", random.Random(1), 400, 8, 0.0)

@@ -1,1 +1,1 @@
-"""Tests of quorate.netsim.live: its parts one by one, and its checks on evidence that was tampered with."""
+"""Unit tests of the live chaos components, and tests of its checks on tampered evidence."""

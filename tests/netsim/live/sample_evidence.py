@@ -1,4 +1,4 @@
-"""Evidence of a run in which everything went well, for tests to tamper with."""
+"""Evidence of a correct live run, for tests to tamper with."""
 
 from msgspec import structs
 
@@ -8,21 +8,21 @@ PEERS = ("a", "b", "c")
 
 
 def recorded_request(
-    process: int, do: str, key: str, at: int, outcome: str = "done", **more: object
+    process: int, action: str, key: str, at: int, outcome: str = "done", **overrides: object
 ) -> RecordedRequest:
-    """One request from `at` to `at + 5`, in nanoseconds."""
-    status = {"done": 201 if do == "submit" else 200, "refused": 503, "unknown": 504}[outcome]
+    """Build a request that lasts from `at` to `at + 5` nanoseconds."""
+    status = {"done": 201 if action == "submit" else 200, "refused": 503, "unknown": 504}[outcome]
     base = RecordedRequest(
         process=process,
         via="a",
-        do=do,
+        do=action,
         key=key,
         invoked_ns=at,
         ended_ns=at + 5,
         outcome=outcome,
         status=status,
     )
-    return structs.replace(base, **more)
+    return structs.replace(base, **overrides)
 
 
 def task(number: int, state: str = "succeeded", attempt: int = 1, fence: int = 1) -> ObservedTask:
@@ -41,7 +41,7 @@ def status_sample(
 
 
 def valid_evidence() -> Evidence:
-    """t1 done at once; t2 unknown first, then acknowledged, run twice; t3 cancelled; k4 only ever refused."""
+    """Build evidence in which t1 succeeds, t2 is resubmitted and runs twice, t3 is cancelled and k4 is rejected."""
     requests = [
         recorded_request(0, "submit", "k1", 10, task="t1", state="running"),
         recorded_request(0, "look", "k1", 20, task="t1", state="running", fence=1),
@@ -54,13 +54,13 @@ def valid_evidence() -> Evidence:
         recorded_request(3, "submit", "k4", 50, "refused"),
         recorded_request(3, "submit", "k4", 80, "refused", status=0),
     ]
-    told = [task(1), task(2, attempt=2, fence=4), task(3, "cancelled", 0, 0)]
-    views = [status_sample(peer, at, "leader" if peer == "a" else "follower") for at in (1.0, 2.0) for peer in PEERS]
+    final_tasks = [task(1), task(2, attempt=2, fence=4), task(3, "cancelled", 0, 0)]
+    samples = [status_sample(peer, at, "leader" if peer == "a" else "follower") for at in (1.0, 2.0) for peer in PEERS]
     return Evidence(
         asked=requests,
-        tasks={peer: {one.id: one for one in told} for peer in PEERS},
+        tasks={peer: {item.id: item for item in final_tasks} for peer in PEERS},
         effects=[effect(1), effect(2, 1, 2), effect(2, 2, 4)],
-        views=views,
+        views=samples,
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
         struck={"damage": 1},
     )

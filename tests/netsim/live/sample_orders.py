@@ -1,4 +1,4 @@
-"""The accounts of a run of orders in which everything went well, for tests to tamper with."""
+"""Evidence of a correct orders run, for tests to tamper with."""
 
 from msgspec import structs
 
@@ -18,11 +18,11 @@ from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sa
 
 PLAIN = ShopOrder("o1", 100, "waits", 0.1)
 DUPLICATED = ShopOrder("o2", 250, "undone", 0.1)
-"""Given to a till of `c`, which was cut off, and on the web."""
+"""Submitted both to the partitioned peer `c` and through the web."""
 ISLAND_ONLY = ShopOrder("o3", 470, "runs", 0.1)
-"""Given to that till only."""
+"""Submitted only to the partitioned peer."""
 REUSED_KEY = ShopOrder("o1", 101, "undone", 0.1)
-"""At that till too, under the number of another."""
+"""Submitted to the partitioned peer under another order's key."""
 
 
 def result(run: str) -> dict[str, str]:
@@ -50,7 +50,7 @@ def valid_evidence() -> OrderEvidence:
         views=[status_sample(peer, 1.0, "leader" if peer == "a" else "follower") for peer in PEERS],
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
     )
-    letters = {
+    entries = {
         1: ObservedOutboxEntry(1, "taken", ["t-o2"]),
         2: ObservedOutboxEntry(2, "taken", ["t-o3"]),
         3: ObservedOutboxEntry(3, "refused", [], "key_reused: the key was used for task t-o1 with other contents"),
@@ -74,7 +74,7 @@ def valid_evidence() -> OrderEvidence:
             OrderReceipt(REUSED_KEY, "c", "", 3),
         ],
         told=ObservedPartitionState(
-            letters={"a": {}, "b": {}, "c": letters},
+            letters={"a": {}, "b": {}, "c": entries},
             untold=dict.fromkeys(PEERS, 0),
             branches=[ObservedReconciliation("7", "c", "settled", 3, 2, {"total": 1.5})],
             conflicts=conflicts,
@@ -96,29 +96,29 @@ def valid_evidence() -> OrderEvidence:
     )
 
 
-def with_line(accounts: OrderEvidence, name: str, **changed: object) -> OrderEvidence:
-    """One line of the book reads otherwise."""
-    lines = [structs.replace(line, **changed) if line.name == name else line for line in accounts.book.lines]
-    return structs.replace(accounts, book=structs.replace(accounts.book, lines=lines))
+def with_line(observed: OrderEvidence, name: str, **changed: object) -> OrderEvidence:
+    """Change fields of one ledger line."""
+    lines = [structs.replace(line, **changed) if line.name == name else line for line in observed.book.lines]
+    return structs.replace(observed, book=structs.replace(observed.book, lines=lines))
 
 
-def with_partition_state(accounts: OrderEvidence, **changed: object) -> OrderEvidence:
-    return structs.replace(accounts, told=structs.replace(accounts.told, **changed))
+def with_partition_state(observed: OrderEvidence, **changed: object) -> OrderEvidence:
+    return structs.replace(observed, told=structs.replace(observed.told, **changed))
 
 
-def with_outbox_entry(accounts: OrderEvidence, number: int, letter: ObservedOutboxEntry | None) -> OrderEvidence:
-    """That letter of `c` is another, or (None) gone."""
-    letters = {**accounts.told.letters["c"]}
-    del letters[number]
-    if letter is not None:
-        letters[number] = letter
-    return with_partition_state(accounts, letters={**accounts.told.letters, "c": letters})
+def with_outbox_entry(observed: OrderEvidence, number: int, entry: ObservedOutboxEntry | None) -> OrderEvidence:
+    """Replace an outbox entry of peer `c`, or remove it if `entry` is None."""
+    entries = {**observed.told.letters["c"]}
+    del entries[number]
+    if entry is not None:
+        entries[number] = entry
+    return with_partition_state(observed, letters={**observed.told.letters, "c": entries})
 
 
-def with_task(accounts: OrderEvidence, name: str, state: str | None) -> OrderEvidence:
-    """All peers tell that task as being in that state, or (None) not at all."""
-    tasks = dict(accounts.evidence.tasks["a"])
+def with_task(observed: OrderEvidence, name: str, state: str | None) -> OrderEvidence:
+    """Set a task's state on all peers, or remove the task if `state` is None."""
+    tasks = dict(observed.evidence.tasks["a"])
     gone = tasks.pop(name)
     if state is not None:
         tasks[name] = structs.replace(gone, state=state)
-    return structs.replace(accounts, evidence=structs.replace(accounts.evidence, tasks=dict.fromkeys(PEERS, tasks)))
+    return structs.replace(observed, evidence=structs.replace(observed.evidence, tasks=dict.fromkeys(PEERS, tasks)))

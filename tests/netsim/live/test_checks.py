@@ -1,4 +1,4 @@
-"""Each check lets the evidence of a good run pass, and sees the one thing that was tampered with."""
+"""Each live check passes on valid evidence and detects the tampering that it is responsible for."""
 
 from collections.abc import Callable, Mapping
 
@@ -20,15 +20,17 @@ def failed_checks(evidence: Evidence) -> set[str]:
     return {verdict.check for verdict in verdicts if verdict.breaches}
 
 
-def with_tasks(evidence: Evidence, of: Mapping[str, ObservedTask | None], peers: tuple[str, ...] = PEERS) -> Evidence:
-    """Tasks told otherwise by these peers; None: not told at all."""
-    tasks = {peer: dict(told) for peer, told in evidence.tasks.items()}
+def with_tasks(
+    evidence: Evidence, changes: Mapping[str, ObservedTask | None], peers: tuple[str, ...] = PEERS
+) -> Evidence:
+    """Replace tasks on the given peers. None removes a task."""
+    tasks = {peer: dict(peer_tasks) for peer, peer_tasks in evidence.tasks.items()}
     for peer in peers:
-        for name, fact in of.items():
-            if fact is None:
+        for name, replacement in changes.items():
+            if replacement is None:
                 del tasks[peer][name]
             else:
-                tasks[peer][name] = fact
+                tasks[peer][name] = replacement
     return structs.replace(evidence, tasks=tasks)
 
 
@@ -117,7 +119,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a quarantined peer",
-        lambda e: structs.replace(e, final=[structs.replace(one, quarantined="differs") for one in e.final]),
+        lambda e: structs.replace(e, final=[structs.replace(item, quarantined="differs") for item in e.final]),
         {"replicas_agree"},
     ),
     (
@@ -155,25 +157,25 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_the_evidence_of_a_good_run_passes_and_every_check_has_looked_at_something() -> None:
+def test_valid_evidence_passes_and_exercises_every_check() -> None:
     verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
     assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
     assert all(verdict.looked_at for verdict in verdicts)
 
 
-@pytest.mark.parametrize(("tamper", "seen_by"), [one[1:] for one in TAMPERED], ids=[one[0] for one in TAMPERED])
-def test_what_was_tampered_with_is_seen_by_the_check_it_concerns_and_by_no_stranger(
-    tamper: Tamper, seen_by: set[str]
-) -> None:
-    assert failed_checks(tamper(valid_evidence())) == seen_by
+@pytest.mark.parametrize(
+    ("tamper", "expected_checks"), [item[1:] for item in TAMPERED], ids=[item[0] for item in TAMPERED]
+)
+def test_tampering_fails_exactly_the_expected_checks(tamper: Tamper, expected_checks: set[str]) -> None:
+    assert failed_checks(tamper(valid_evidence())) == expected_checks
 
 
-def test_every_check_has_a_tampering_that_it_sees() -> None:
+def test_every_check_has_a_tampering_case() -> None:
     every = {check.__name__ for check in (*guarantees.RESPONSE_CHECKS, *guarantees.EFFECT_CHECKS)} | {LINEARIZABLE}
-    assert set().union(*(seen_by for _, _, seen_by in TAMPERED)) == every
+    assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == every
 
 
-def test_where_handlers_leave_no_trace_their_checks_say_so_instead_of_passing() -> None:
+def test_effect_checks_are_marked_skipped_without_effects() -> None:
     verdicts = {
         verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
     }
@@ -181,13 +183,13 @@ def test_where_handlers_leave_no_trace_their_checks_say_so_instead_of_passing() 
     assert verdicts["results_belong_to_attempts_that_ran"].looked_at is None
 
 
-def test_a_check_that_fails_everywhere_tells_the_first_and_the_number_of_the_rest() -> None:
+def test_long_violation_list_is_truncated_with_count() -> None:
     requests = [recorded_request(n, "submit", f"k{n}", 100 + n, task=f"t{n}") for n in range(10, 60)]
-    (verdict,) = [one for one in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if one.breaches]
+    (verdict,) = [item for item in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if item.breaches]
     assert verdict.check == "acknowledged_is_never_lost"
     assert len(verdict.breaches) == guarantees.MAX_REPORTED_VIOLATIONS + 1
     assert verdict.breaches[-1] == "... and 30 more"
 
 
-def test_evidence_can_be_written_and_read_again() -> None:
+def test_evidence_round_trips_through_json() -> None:
     assert msgspec.json.decode(msgspec.json.encode(valid_evidence()), type=Evidence) == valid_evidence()

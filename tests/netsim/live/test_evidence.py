@@ -1,4 +1,4 @@
-"""The files of a run: what handlers appended, and the log of a stopped peer."""
+"""Reading handler records, corrupting WAL files and finding peer processes."""
 
 import os
 from pathlib import Path
@@ -13,7 +13,7 @@ from quorate.node.disk.lock import DirectoryLock
 from tests.netsim.live.sample_evidence import effect
 
 
-def test_effects_of_all_processes_are_read_in_order_of_time_and_a_torn_last_line_is_none(tmp_path: Path) -> None:
+def test_effects_are_sorted_by_time_and_torn_line_is_ignored(tmp_path: Path) -> None:
     first, second, third = effect(1), effect(2), effect(3)
     encode = msgspec.json.encode
     (tmp_path / "a-1.jsonl").write_bytes(encode(third) + b"\n" + encode(first) + b"\n" + encode(second)[:20])
@@ -21,22 +21,24 @@ def test_effects_of_all_processes_are_read_in_order_of_time_and_a_torn_last_line
     assert read_effects(tmp_path) == [first, second, third]
 
 
-def test_an_end_that_a_handler_wrote_belongs_to_its_beginning(tmp_path: Path) -> None:
-    over = HandlerExit(effect(1).run, "failed", 1_500)
+def test_handler_exit_is_matched_to_its_run(tmp_path: Path) -> None:
+    handler_exit = HandlerExit(effect(1).run, "failed", 1_500)
     encode = msgspec.json.encode
-    (tmp_path / "a-1.jsonl").write_bytes(b"".join(encode(line) + b"\n" for line in (effect(1), effect(2), over)))
+    (tmp_path / "a-1.jsonl").write_bytes(
+        b"".join(encode(line) + b"\n" for line in (effect(1), effect(2), handler_exit))
+    )
     first, second = read_effects(tmp_path)
     assert (first.over_ns, first.how) == (1_500, "failed")
     assert second == effect(2), "it never came to its end"
 
 
-def test_a_whole_line_that_is_no_effect_is_refused_with_its_place(tmp_path: Path) -> None:
+def test_malformed_effect_error_names_file_and_line(tmp_path: Path) -> None:
     (tmp_path / "a-1.jsonl").write_bytes(msgspec.json.encode(effect(1)) + b'\n{"task": 7}\n')
     with pytest.raises(MalformedEffectsError, match=r"a-1\.jsonl, line 2"):
         read_effects(tmp_path)
 
 
-def test_damage_changes_one_written_byte_of_a_log_and_is_put_back_whole(tmp_path: Path) -> None:
+def test_wal_corruption_changes_one_byte_and_can_be_reverted(tmp_path: Path) -> None:
     log = tmp_path / "journal-0000000000000001"
     written = bytes(range(1, 256)) * 5
     log.write_bytes(written + bytes(4096))
@@ -52,15 +54,15 @@ def test_damage_changes_one_written_byte_of_a_log_and_is_put_back_whole(tmp_path
     assert wal_files.written_bytes(tmp_path) == len(written)
 
 
-def test_a_folder_without_a_log_has_nothing_to_damage(tmp_path: Path) -> None:
+def test_corrupting_directory_without_wal_raises(tmp_path: Path) -> None:
     (tmp_path / "identity").write_bytes(b"x")
     with pytest.raises(wal_files.EmptyWalError):
         wal_files.flip(tmp_path, 3)
     assert wal_files.written_bytes(tmp_path) == 0
 
 
-def test_the_process_of_a_peer_is_the_one_that_holds_its_folder_now(tmp_path: Path) -> None:
-    """Not the one that the lock file names: it may have ended long ago."""
+def test_peer_pid_is_current_holder_of_directory_lock(tmp_path: Path) -> None:
+    """The PID written in the lock file can be stale, so it must not be used."""
     with pytest.raises(external.PeerNotLocalError):
         external.find_peer_pid(tmp_path)
     lock = DirectoryLock(tmp_path)

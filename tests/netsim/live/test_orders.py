@@ -1,4 +1,4 @@
-"""The checks of a run of orders, on accounts that somebody has tampered with."""
+"""The checks of the orders workload, run on valid and on tampered evidence."""
 
 import itertools
 from collections.abc import Callable
@@ -24,12 +24,12 @@ from tests.netsim.live.sample_orders import (
 Tamper = Callable[[OrderEvidence], OrderEvidence]
 
 
-def failed_checks(accounts: OrderEvidence) -> set[str]:
-    return {verdict.check for verdict in checks.run_checks(OrderIndex(accounts)) if verdict.breaches}
+def failed_checks(observed: OrderEvidence) -> set[str]:
+    return {verdict.check for verdict in checks.run_checks(OrderIndex(observed)) if verdict.breaches}
 
 
-def with_runs(accounts: OrderEvidence, *more: ledger.LedgerRun) -> OrderEvidence:
-    return structs.replace(accounts, book=structs.replace(accounts.book, runs=[*accounts.book.runs, *more]))
+def with_runs(observed: OrderEvidence, *more: ledger.LedgerRun) -> OrderEvidence:
+    return structs.replace(observed, book=structs.replace(observed.book, runs=[*observed.book.runs, *more]))
 
 
 TAMPERED: list[tuple[str, Tamper, set[str]]] = [
@@ -90,7 +90,9 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a conflict stays open",
-        lambda a: with_partition_state(a, conflicts=[structs.replace(one, phase="asked") for one in a.told.conflicts]),
+        lambda a: with_partition_state(
+            a, conflicts=[structs.replace(item, phase="asked") for item in a.told.conflicts]
+        ),
         {"every_cut_was_reconciled"},
     ),
     ("a peer has more to tell", lambda a: with_partition_state(a, untold={"c": 1}), {"every_cut_was_reconciled"}),
@@ -107,47 +109,52 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_the_accounts_of_a_good_run_pass_and_every_check_has_looked_at_something() -> None:
+def test_valid_order_evidence_passes_and_exercises_every_check() -> None:
     verdicts = checks.run_checks(OrderIndex(valid_evidence()))
     assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
     assert all(verdict.looked_at for verdict in verdicts)
 
 
-@pytest.mark.parametrize(("tamper", "seen_by"), [one[1:] for one in TAMPERED], ids=[one[0] for one in TAMPERED])
-def test_what_was_tampered_with_is_seen_by_the_checks_it_concerns_and_by_no_stranger(
-    tamper: Tamper, seen_by: set[str]
-) -> None:
-    assert failed_checks(tamper(valid_evidence())) == seen_by
+@pytest.mark.parametrize(
+    ("tamper", "expected_checks"), [item[1:] for item in TAMPERED], ids=[item[0] for item in TAMPERED]
+)
+def test_tampering_fails_exactly_the_expected_order_checks(tamper: Tamper, expected_checks: set[str]) -> None:
+    assert failed_checks(tamper(valid_evidence())) == expected_checks
 
 
-def test_every_check_has_a_tampering_that_it_sees() -> None:
-    assert set().union(*(seen_by for _, _, seen_by in TAMPERED)) == {check.__name__ for check in checks.ORDER_CHECKS}
+def test_every_order_check_has_a_tampering_case() -> None:
+    assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == {
+        check.__name__ for check in checks.ORDER_CHECKS
+    }
 
 
-def test_the_account_tells_what_was_ordered_and_what_the_book_has() -> None:
+def test_summary_totals_orders_and_ledger_lines() -> None:
     rows = {row.what: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
     assert rows["orders taken"] == rows["in the book"] == (3, 820)
     assert rows["undone"] == (2, 351)
 
 
-def test_a_book_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_ledger_round_trips_through_sqlite(tmp_path: Path) -> None:
     path = tmp_path / ledger.FILE
     ledger.create(path)
-    writing = ledger.connect(path)
-    writing.execute("INSERT INTO lines (name, run, order_key, cents) VALUES ('n', 'r', 'o', 5)")
-    writing.execute("INSERT INTO runs VALUES ('r', 'o', 'a', NULL, 1)")
-    writing.close()
+    connection = ledger.connect(path)
+    connection.execute("INSERT INTO lines (name, run, order_key, cents) VALUES ('n', 'r', 'o', 5)")
+    connection.execute("INSERT INTO runs VALUES ('r', 'o', 'a', NULL, 1)")
+    connection.close()
     assert ledger.read(path) == ledger.OrderLedger(
         [ledger.LedgerLine("n", "r", "o", 5, undone=False)], [ledger.LedgerRun("r", "o", "a", None, True)]
     )
 
 
 @pytest.mark.parametrize("peers", [PEERS, (*PEERS, "d", "e")])
-def test_every_cut_is_over_before_the_next_and_most_leave_a_majority(peers: tuple[str, ...]) -> None:
-    drawn = plan_partitions(3, peers, 1_000.0, 20.0)
-    assert len(drawn) > 30
-    assert all(later.at > cut.at + 20.0 == cut.at + (cut.for_s or 0.0) for cut, later in itertools.pairwise(drawn))
-    assert all(set(cut.on) | set(cut.to) == set(peers) for cut in drawn)
-    in_two = [cut for cut in drawn if not set(cut.on) & set(cut.to)]
-    assert len(drawn) / 2 < len(in_two) < len(drawn)
-    assert all(len(cut.to) > len(peers) / 2 for cut in in_two)
+def test_partitions_do_not_overlap_and_usually_leave_a_majority(peers: tuple[str, ...]) -> None:
+    schedule = plan_partitions(3, peers, 1_000.0, 20.0)
+    assert len(schedule) > 30
+    assert all(
+        later.at > partition.at + 20.0 == partition.at + (partition.for_s or 0.0)
+        for partition, later in itertools.pairwise(schedule)
+    )
+    assert all(set(partition.on) | set(partition.to) == set(peers) for partition in schedule)
+    in_two = [partition for partition in schedule if not set(partition.on) & set(partition.to)]
+    assert len(schedule) / 2 < len(in_two) < len(schedule)
+    assert all(len(partition.to) > len(peers) / 2 for partition in in_two)

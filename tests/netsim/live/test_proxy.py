@@ -1,4 +1,4 @@
-"""One link between two peers: what passes, what is held, what breaks."""
+"""The fault-injecting TCP proxy between two peers."""
 
 import asyncio
 import socket
@@ -19,11 +19,11 @@ from quorate.netsim.live.network.proxy import (
 from tests.polling import eventually_async
 
 SHORT_S = 0.2
-"""Long enough that what is not held would have come."""
+"""Long enough for any data that is not held to arrive."""
 
 
 class Echo:
-    """Answers every byte in capitals, and remembers what came."""
+    """A server that records its input and echoes it in upper case."""
 
     def __init__(self) -> None:
         self.received = bytearray()
@@ -44,7 +44,7 @@ class Echo:
                 self.received += data
                 writer.write(data.upper())
         except OSError:
-            pass  # broken, as some tests want it
+            pass  # Some tests reset the connection on purpose.
         finally:
             writer.close()
 
@@ -70,12 +70,12 @@ class Connection:
         self.reader = reader
         self.writer = writer
 
-    async def round_trip(self, data: bytes, within_s: float = 5.0) -> bytes:
+    async def round_trip(self, data: bytes, timeout_s: float = 5.0) -> bytes:
         self.writer.write(data)
-        return await self.receive(len(data), within_s)
+        return await self.receive(len(data), timeout_s)
 
-    async def receive(self, count: int, within_s: float = 5.0) -> bytes:
-        return await asyncio.wait_for(self.reader.readexactly(count), within_s)
+    async def receive(self, count: int, timeout_s: float = 5.0) -> bytes:
+        return await asyncio.wait_for(self.reader.readexactly(count), timeout_s)
 
     async def is_silent(self) -> bool:
         try:
@@ -89,7 +89,7 @@ async def dial(link: LinkProxy) -> Connection:
     return Connection(*await asyncio.open_connection("127.0.0.1", link.port))
 
 
-async def test_an_open_link_passes_everything_both_ways_in_order(link: LinkProxy) -> None:
+async def test_open_link_forwards_both_directions_in_order(link: LinkProxy) -> None:
     connection = await dial(link)
     sent = bytes(range(97, 123)) * 40_000
     connection.writer.write(sent)
@@ -97,9 +97,7 @@ async def test_an_open_link_passes_everything_both_ways_in_order(link: LinkProxy
     connection.writer.close()
 
 
-async def test_what_is_held_waits_in_silence_and_arrives_whole_when_the_hold_is_over(
-    link: LinkProxy, echo: Echo
-) -> None:
+async def test_held_data_is_delivered_after_hold_is_removed(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     assert await connection.round_trip(b"before") == b"BEFORE"
     hold = HoldTraffic()
@@ -112,9 +110,7 @@ async def test_what_is_held_waits_in_silence_and_arrives_whole_when_the_hold_is_
     connection.writer.close()
 
 
-async def test_a_connection_made_while_the_link_is_held_reaches_nobody_until_it_is_open(
-    link: LinkProxy, echo: Echo
-) -> None:
+async def test_connection_opened_during_hold_waits_for_removal(link: LinkProxy, echo: Echo) -> None:
     hold = HoldTraffic()
     await link.add(hold)
     connection = await dial(link)
@@ -126,7 +122,7 @@ async def test_a_connection_made_while_the_link_is_held_reaches_nobody_until_it_
     connection.writer.close()
 
 
-async def test_one_way_means_one_way(link: LinkProxy, echo: Echo) -> None:
+async def test_one_way_hold_blocks_only_one_direction(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     hold = HoldTraffic(LinkDirection.REVERSE)
@@ -139,11 +135,11 @@ async def test_one_way_means_one_way(link: LinkProxy, echo: Echo) -> None:
     connection.writer.close()
 
 
-async def _is(fact: bool) -> bool:  # what a poll asks for
-    return fact
+async def _is(condition: bool) -> bool:
+    return condition
 
 
-async def test_two_holds_of_one_link_end_one_by_one(link: LinkProxy) -> None:
+async def test_overlapping_holds_are_removed_independently(link: LinkProxy) -> None:
     connection = await dial(link)
     first, second = HoldTraffic(), HoldTraffic(LinkDirection.FORWARD)
     await link.add(first)
@@ -156,7 +152,7 @@ async def test_two_holds_of_one_link_end_one_by_one(link: LinkProxy) -> None:
     connection.writer.close()
 
 
-async def test_a_reset_breaks_what_there_is_and_what_comes_until_it_is_over(link: LinkProxy) -> None:
+async def test_reset_rule_breaks_existing_and_new_connections(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     reset = ResetConnections()
@@ -171,7 +167,7 @@ async def test_a_reset_breaks_what_there_is_and_what_comes_until_it_is_over(link
     again.writer.close()
 
 
-async def test_a_drop_breaks_once_and_new_connections_pass(link: LinkProxy) -> None:
+async def test_drop_breaks_only_existing_connections(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     link.drop()
@@ -182,47 +178,45 @@ async def test_a_drop_breaks_once_and_new_connections_pass(link: LinkProxy) -> N
     again.writer.close()
 
 
-async def test_a_delay_makes_everything_late_and_nothing_slow(link: LinkProxy) -> None:
-    """Twenty pieces sent one after the other arrive one delay later each way, not twenty delays."""
+async def test_latency_does_not_accumulate_across_writes(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     await link.add(AddLatency(0.2))
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    started_at = loop.time()
     for _ in range(20):
         connection.writer.write(b"piece")
         await asyncio.sleep(0)
     await connection.receive(100)
-    took_s = loop.time() - began
+    took_s = loop.time() - started_at
     assert 0.4 <= took_s < 2.0
     connection.writer.close()
 
 
-async def test_a_narrow_link_passes_no_more_than_it_is_wide(link: LinkProxy) -> None:
+async def test_bandwidth_limit_slows_transfer(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     await link.add(LimitBandwidth(20_000))
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    started_at = loop.time()
     await connection.round_trip(b"y" * 10_000)
-    assert loop.time() - began >= 0.9  # half a second each way
+    assert loop.time() - started_at >= 0.9  # half a second each way
     connection.writer.close()
 
 
-async def test_where_nobody_listens_behind_it_a_link_breaks_the_connection(echo: Echo, link: LinkProxy) -> None:
+async def test_connection_is_reset_when_target_is_down(echo: Echo, link: LinkProxy) -> None:
     echo.close()
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
         await (await dial(link)).round_trip(b"x")
 
 
-async def test_one_way_between_two_peers_covers_the_connections_of_both() -> None:
-    """a's own connection to b is held there, and b's connection to a is held back: nothing of a reaches b."""
+async def test_one_way_hold_covers_connections_opened_by_either_peer() -> None:
     a, b = Echo(), Echo()
     await a.open()
     await b.open()
     links = ProxyMesh({"a": a.port, "b": b.port})
     await links.open()
-    laid = await links.hold_one_way([("a", "b")])
+    applied = await links.hold_one_way([("a", "b")])
     by_a = Connection(*await asyncio.open_connection("127.0.0.1", links.port("a", "b")))
     by_b = Connection(*await asyncio.open_connection("127.0.0.1", links.port("b", "a")))
     by_a.writer.write(b"from a")
@@ -230,7 +224,7 @@ async def test_one_way_between_two_peers_covers_the_connections_of_both() -> Non
     await eventually_async(lambda: _is(bytes(a.received) == b"from b"), 5.0, "what b sends arrives")
     assert await by_b.is_silent(), "a's answer is a's too"
     assert not b.received
-    await links.remove_rules(laid)
+    await links.remove_rules(applied)
     assert await by_a.receive(6) == b"FROM A"
     assert await by_b.receive(6) == b"FROM B"
     await links.close()
@@ -238,14 +232,14 @@ async def test_one_way_between_two_peers_covers_the_connections_of_both() -> Non
     b.close()
 
 
-def test_a_cut_between_two_sides_names_every_link_once_in_each_direction() -> None:
+def test_both_directions_lists_each_directed_link_once() -> None:
     assert both_directions(["a"], ["b", "c"]) == [("a", "b"), ("a", "c"), ("b", "a"), ("c", "a")]
     assert both_directions(["a", "b"], ["a", "b"]) == [("a", "b"), ("b", "a")]
 
 
-def test_what_a_peer_says_of_itself_does_not_lead_round_the_proxies() -> None:
-    """Else the first cut that breaks a connection would be the last one that cuts anything."""
-    net = LoopbackNetwork(("a", "b"))
-    host, _, port = net.raft("b", "b").rpartition(":")
-    with socket.create_server((net.bind, int(port))), pytest.raises(ConnectionRefusedError):
+def test_advertised_address_cannot_bypass_proxies() -> None:
+    """Otherwise peers would reconnect directly after the first reset, and later partitions would have no effect."""
+    network = LoopbackNetwork(("a", "b"))
+    host, _, port = network.raft("b", "b").rpartition(":")
+    with socket.create_server((network.bind, int(port))), pytest.raises(ConnectionRefusedError):
         socket.create_connection((host, int(port)), 5.0).close()

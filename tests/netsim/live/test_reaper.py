@@ -1,4 +1,4 @@
-"""What live chaos has started never outlives it."""
+"""Child processes never outlive the program that started them."""
 
 import os
 import signal
@@ -24,12 +24,12 @@ with Guard() as guard:
 
 
 def state(pid: int) -> str:
-    """As the kernel tells it: T is stopped; "" where there is no such process, or only its name."""
+    """Return the process state from /proc (T means stopped), or "" for a missing or zombie process."""
     try:
-        told = Path(f"/proc/{pid}/stat").read_text()
+        stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return ""
-    letter = told.rpartition(")")[2].split()[0]
+    letter = stat.rpartition(")")[2].split()[0]
     return "" if letter == "Z" else letter
 
 
@@ -49,8 +49,7 @@ def end(program: subprocess.Popen[str]) -> None:
     program.communicate()
 
 
-def test_whoever_is_guarded_dies_with_a_program_that_is_killed() -> None:
-    """kill -9 leaves no time to clean up; and one of them cannot act, because it is stopped."""
+def test_reaper_kills_running_and_stopped_children_after_sigkill() -> None:
     program, (gone, frozen, alive) = begin()
     os.kill(frozen, signal.SIGSTOP)
     eventually(lambda: state(frozen) == "T", within_s=5.0)
@@ -61,8 +60,8 @@ def test_whoever_is_guarded_dies_with_a_program_that_is_killed() -> None:
     end(program)
 
 
-def test_a_block_that_ends_in_order_takes_along_whoever_was_not_forgotten() -> None:
-    program, (_, one, other) = begin()
+def test_reaper_kills_registered_children_on_normal_exit() -> None:
+    program, (_, first, second) = begin()
     end(program)
-    eventually(lambda: not state(one) and not state(other), within_s=10.0)
+    eventually(lambda: not state(first) and not state(second), within_s=10.0)
     assert program.returncode == 0

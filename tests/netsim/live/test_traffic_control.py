@@ -1,4 +1,4 @@
-"""Ways between real network namespaces are slowed one by one, or it is said why not."""
+"""Traffic control between real network namespaces."""
 
 import asyncio
 import os
@@ -42,7 +42,7 @@ connection.recv(1)
 
 
 class ThreeNamespaces:
-    """Peers a, b and c; b listens, and takes all it is sent."""
+    """Namespaces for peers a, b and c, with a server in b that discards its input."""
 
     def __init__(self) -> None:
         self.net = NamespaceNetwork(("a", "b", "c"))
@@ -54,45 +54,46 @@ class ThreeNamespaces:
         assert self.listener.stdout.readline() == b"listening\n"
 
     def measure_send_s(self) -> float:
-        """What a needs to send b something, an interpreter's start included."""
-        began = time.monotonic()
+        """Return the seconds that a takes to send the payload to b, including interpreter startup."""
+        started_at = time.monotonic()
         subprocess.run([*self.net.command_prefix("a"), sys.executable, "-c", SEND, self._host], check=True, timeout=30)
-        return time.monotonic() - began
+        return time.monotonic() - started_at
 
 
 @pytest.fixture
 def three() -> Iterator[ThreeNamespaces]:
-    made = ThreeNamespaces()
+    namespaces = ThreeNamespaces()
     try:
-        yield made
+        yield namespaces
     finally:
-        made.listener.kill()
-        made.listener.communicate()
-        made.net.remove()
+        namespaces.listener.kill()
+        namespaces.listener.communicate()
+        namespaces.net.remove()
 
 
-def test_little_passes_while_a_way_is_narrow_and_all_of_it_afterwards(three: ThreeNamespaces) -> None:
-    least_s = 0.7 * BYTES / RATE
-    laid = asyncio.run(three.net.links.add_rule([("a", "b"), ("a", "c")], LimitBandwidth(RATE)))
-    assert three.measure_send_s() > least_s
-    asyncio.run(three.net.links.remove_rules(laid))
-    asyncio.run(three.net.links.remove_rules(laid))  # as a run does that ends while it lifts
-    assert min(three.measure_send_s() for _ in range(5)) < least_s
+def test_bandwidth_limit_applies_until_removed(three: ThreeNamespaces) -> None:
+    min_s = 0.7 * BYTES / RATE
+    applied = asyncio.run(three.net.links.add_rule([("a", "b"), ("a", "c")], LimitBandwidth(RATE)))
+    assert three.measure_send_s() > min_s
+    asyncio.run(three.net.links.remove_rules(applied))
+    asyncio.run(
+        three.net.links.remove_rules(applied)
+    )  # Removal is repeated when a run is cancelled halfway through it.
+    assert min(three.measure_send_s() for _ in range(5)) < min_s
 
 
-def test_what_is_late_arrives_late_or_the_kernel_is_named_that_cannot(three: ThreeNamespaces) -> None:
-    """Many kernels are built without `netem`. Then nothing is half done, and the fault is left out."""
-    ways = both_directions("a", "b")
+def test_latency_applies_or_is_skipped_without_netem(three: ThreeNamespaces) -> None:
+    pairs = both_directions("a", "b")
     if not has_netem(three.net):
         with pytest.raises(FaultSkipped, match="netem delay 300ms"):
-            asyncio.run(three.net.links.add_rule(ways, AddLatency(0.3)))
+            asyncio.run(three.net.links.add_rule(pairs, AddLatency(0.3)))
         assert min(three.measure_send_s() for _ in range(5)) < 0.6
         return
-    laid = asyncio.run(three.net.links.add_rule(ways, AddLatency(0.3)))
+    applied = asyncio.run(three.net.links.add_rule(pairs, AddLatency(0.3)))
     assert three.measure_send_s() > 0.6
-    asyncio.run(three.net.links.remove_rules(laid))
+    asyncio.run(three.net.links.remove_rules(applied))
 
 
-def has_netem(net: NamespaceNetwork) -> bool:
-    tried = [*net.command_prefix("c"), "tc", "qdisc", "add", "dev", "lo", "root", "netem"]
-    return subprocess.run(tried, capture_output=True, check=False).returncode == 0
+def has_netem(network: NamespaceNetwork) -> bool:
+    command = [*network.command_prefix("c"), "tc", "qdisc", "add", "dev", "lo", "root", "netem"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0

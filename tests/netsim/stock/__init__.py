@@ -1,1 +1,1 @@
-"""Stock PySyncObj 0.3.17 in the same world as our peers: same faults, same laws. `python -m tests.netsim.stock`."""
+"""Run unmodified PySyncObj 0.3.17 under the same simulated faults and invariants as Quorate."""

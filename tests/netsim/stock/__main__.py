@@ -1,4 +1,4 @@
-"""Prints the table: `python -m tests.netsim.stock [--seeds 100] [--profile NAME ...]`."""
+"""Print a table that compares unmodified PySyncObj with Quorate on the same seeds."""
 
 import argparse
 import sys
@@ -10,14 +10,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.netsim.stock", description=__doc__)
     parser.add_argument("--seeds", type=int, default=100, help="seeds of each profile, from 0 on")
     parser.add_argument("--profile", action="append", choices=COMPARED, help="only this one (repeatable)")
-    given = parser.parse_args()
+    options = parser.parse_args()
     out = sys.stdout.write
     out("| profile | stock: bad / seeds | first | broken (seeds) | ours, same seeds |\n|---|---|---|---|---|\n")
-    for profile in given.profile or COMPARED:
-        row = compare(profile, range(given.seeds))
-        broken = ", ".join(f"{law} {count}" for law, count in sorted(row.violations.items(), key=lambda item: -item[1]))
+    for profile in options.profile or COMPARED:
+        row = compare(profile, range(options.seeds))
+        violations = ", ".join(
+            f"{invariant} {count}" for invariant, count in sorted(row.violations.items(), key=lambda item: -item[1])
+        )
         first = "" if row.first is None else row.first
-        out(f"| {profile} | {row.stock_failures}/{row.seeds} | {first} | {broken} | {row.quorate_failures} |\n")
+        out(f"| {profile} | {row.stock_failures}/{row.seeds} | {first} | {violations} | {row.quorate_failures} |\n")
         sys.stdout.flush()
 
 

@@ -1,7 +1,8 @@
-"""The files of stock PySyncObj on the simulated disk: its own journal class, over a page cache that nobody flushes.
+"""Map PySyncObj's file access onto the simulated disk.
 
-Law: what it does in which order is as in its source: writes through a map, `meta` aside and renamed, the snapshot
-written by a child process and renamed; every one of these operations is a place where it may be killed.
+The order of operations matches PySyncObj's source: the journal is written through a memory map, the metadata is written
+to a temporary file and renamed, and a child process writes the snapshot. Nothing is flushed. Each operation is a
+failpoint.
 """
 
 from collections.abc import Callable
@@ -16,16 +17,16 @@ from quorate.netsim.world.disk import SimDisk, SimFile
 
 JOURNAL, META, DUMP = "journal", "journal.meta", "dump"
 MIN_FILE_BYTES = 1_024
-"""Its files are never smaller; what is not there reads as zeros."""
+"""PySyncObj pads its journal to at least this size with zeros."""
 Failpoint = Callable[[], None]
 
 
 class MappedFile:
-    """In place of its `ResizableFile`."""
+    """Replaces PySyncObj's `ResizableFile`."""
 
-    def __init__(self, disk: SimDisk, reach: Failpoint, name: str, content: bytes) -> None:
+    def __init__(self, disk: SimDisk, failpoint: Failpoint, name: str, content: bytes) -> None:
         self._disk = disk
-        self._failpoint = reach
+        self._failpoint = failpoint
         if name not in disk.files:
             disk.files[name] = SimFile()
             self._write(name, 0, content)
@@ -45,53 +46,53 @@ class MappedFile:
 
 
 class MetaFile:
-    """In place of its `MetaStorer`: written aside and moved, never flushed."""
+    """Replaces PySyncObj's `MetaStorer`, which writes and renames without flushing."""
 
-    def __init__(self, disk: SimDisk, reach: Failpoint, name: str) -> None:
+    def __init__(self, disk: SimDisk, failpoint: Failpoint, name: str) -> None:
         self._disk = disk
-        self._failpoint = reach
+        self._failpoint = failpoint
         self._name = name
 
     def getMeta(self) -> Any:  # noqa: N802 - the engine's name
         try:
             return its_pickle.loads(bytes(self._disk.files[self._name].data))
-        except Exception:  # noqa: BLE001 - as in its source: whatever is wrong, it begins with nothing
+        except Exception:  # noqa: BLE001 - PySyncObj also ignores every error here
             return {}
 
     def storeMeta(self, meta: Any) -> None:  # noqa: N802 - the engine's name
         replace_file(self._disk, self._failpoint, self._name, its_pickle.dumps(meta))
 
 
-def replace_file(disk: SimDisk, reach: Failpoint, name: str, data: bytes) -> None:
-    reach()
+def replace_file(disk: SimDisk, failpoint: Failpoint, name: str, data: bytes) -> None:
+    failpoint()
     file = SimFile()
     file.write(0, data)
-    reach()
+    failpoint()
     before = disk.files.get(name)
-    if before is not None:  # at power loss the name may still lead to the old contents, or to what was not written yet
+    if before is not None:  # After a power loss, the name may refer to the old or to unwritten contents.
         file.unsynced.insert(0, (0, bytes(before.data), len(before.data)))
     disk.files[name] = file
 
 
-def open_journal(disk: SimDisk, reach: Failpoint) -> Any:
-    """Its FileJournal, from its own source."""
+def open_journal(disk: SimDisk, failpoint: Failpoint) -> Any:
+    """Create PySyncObj's real `FileJournal` on the simulated disk."""
     module = ModuleType("pysyncobj.journal")
     module.__package__ = "pysyncobj"
     with open(journal.__file__, encoding="utf-8") as source:
         exec(compile(source.read(), journal.__file__, "exec"), vars(module))  # noqa: S102 - an installed package
-    module.ResizableFile = lambda name, defaultContent: MappedFile(disk, reach, name, defaultContent)  # type: ignore[attr-defined]  # noqa: N803
-    module.MetaStorer = lambda name: MetaFile(disk, reach, name)  # type: ignore[attr-defined]
+    module.ResizableFile = lambda name, defaultContent: MappedFile(disk, failpoint, name, defaultContent)  # type: ignore[attr-defined]  # noqa: N803
+    module.MetaStorer = lambda name: MetaFile(disk, failpoint, name)  # type: ignore[attr-defined]
     return module.FileJournal(JOURNAL)
 
 
 class SimSerializer:
-    """In place of its `Serializer`: the same decisions, the child process as a delay."""
+    """Replaces PySyncObj's `Serializer`, modelling the child process as a delay."""
 
     def __init__(
-        self, disk: SimDisk, reach: Failpoint, after: Callable[..., None], batch: int, alive: Callable[[], bool]
+        self, disk: SimDisk, failpoint: Failpoint, after: Callable[..., None], batch: int, alive: Callable[[], bool]
     ) -> None:
         self._disk = disk
-        self._failpoint = reach
+        self._failpoint = failpoint
         self._after = after
         self._batch = batch
         self._alive = alive
@@ -153,9 +154,9 @@ class SimSerializer:
 
 
 def _no_failpoint() -> None:
-    """The child process is not killed with its parent."""
+    """Do nothing, because killing the parent does not kill the snapshot process."""
 
 
 def fake_os(disk: SimDisk) -> SimpleNamespace:
-    """In place of the name `os`: is there a snapshot?"""
+    """Return a replacement for the `os` module whose `path.isfile` uses the simulated disk."""
     return SimpleNamespace(path=SimpleNamespace(isfile=lambda name: name in disk.files))

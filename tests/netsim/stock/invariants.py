@@ -1,6 +1,6 @@
-"""What Raft promises, watched on stock peers, under the names of our checkers.
+"""Check Raft's invariants on unmodified PySyncObj peers, using the names of Quorate's checkers.
 
-Law: the first thing broken of each kind is kept, and the run goes on: a table can say all that was broken.
+The run continues after a violation, and the first violation of each invariant is recorded.
 """
 
 from collections import Counter
@@ -17,11 +17,11 @@ class RaftInvariants:
         self._world = world
         self._leaders: dict[int, tuple[str, int]] = {}
         self._committed: dict[int, tuple[int, bytes, int]] = {}
-        """Term and command of each committed index, and the term in which that was first said."""
+        """For each committed index: its term, its command and the term in which it was first committed."""
         self._applied: dict[int, int] = {}
         self._seen: dict[tuple[str, int], int] = {}
         self._logs: dict[str, Any] = {}
-        """The newest journal of each machine: what stood in it when its process ended stands in its file."""
+        """The latest journal of each host. After a kill, it still reflects the contents of the file."""
         self.violations: dict[str, str] = {}
         world.watchers.append(self.step)
 
@@ -29,32 +29,32 @@ class RaftInvariants:
         self.violations.setdefault(check, f"{self._world.now:.3f} s: {text}")
 
     def forget(self, peer: str) -> None:
-        """Its disk has lost what was not flushed; it is taken to hold everything until it is read again."""
+        """Drop a peer's journal after a power loss. Until it restarts, it is assumed to have every entry."""
         self._logs.pop(peer, None)
 
-    def step(self, machine: SimHost) -> None:
-        peer: Any = machine.peer
+    def step(self, host: SimHost) -> None:
+        peer: Any = host.peer
         if peer is None or not len(peer.journal):
             return
         self._logs[peer.id] = peer.journal
         if peer.role == "leader":
-            self._check_leader(peer, machine.boot_id)
-        self._check_commits(peer, (peer.id, machine.boot_id))
+            self._check_leader(peer, host.boot_id)
+        self._check_commits(peer, (peer.id, host.boot_id))
 
-    def _check_leader(self, peer: Any, life: int) -> None:
+    def _check_leader(self, peer: Any, incarnation: int) -> None:
         first = self._leaders.get(peer.term)
-        if first == (peer.id, life):
+        if first == (peer.id, incarnation):
             return
         if first is not None:
             self.report("one_leader", f"{first[0]} and {peer.id} both lead in term {peer.term}")
-        self._leaders[peer.term] = (peer.id, life)
-        for index, (term, _, said_in) in self._committed.items():
-            if said_in < peer.term and not _holds(peer.journal, index, term):
+        self._leaders[peer.term] = (peer.id, incarnation)
+        for index, (term, _, committed_in_term) in self._committed.items():
+            if committed_in_term < peer.term and not _holds(peer.journal, index, term):
                 self.report("leader_completeness", f"{peer.id} leads in term {peer.term} without entry {index}")
                 return
 
-    def _check_commits(self, peer: Any, life: tuple[str, int]) -> None:
-        log, seen = peer.journal, self._seen.get(life, 1)
+    def _check_commits(self, peer: Any, incarnation: tuple[str, int]) -> None:
+        log, seen = peer.journal, self._seen.get(incarnation, 1)
         upto = min(peer.commit_index, log[-1][1])
         for index in range(max(seen + 1, log[0][1]), upto + 1):
             command, _, term = log[index - log[0][1]]
@@ -64,7 +64,7 @@ class RaftInvariants:
                 self._check_majority(index, term)
             elif known[:2] != (term, command):
                 self.report("committed_for_good", f"{peer.id} has committed another entry {index} than was committed")
-        self._seen[life] = max(seen, upto)
+        self._seen[incarnation] = max(seen, upto)
 
     def _check_majority(self, index: int, term: int) -> None:
         logs = [self._logs.get(peer) for peer in self._world.ids]
@@ -74,8 +74,8 @@ class RaftInvariants:
 
     def log_matching(self) -> None:
         logs = sorted((peer, list(log)) for peer, log in self._logs.items() if len(log))
-        for place, (one, mine) in enumerate(logs):
-            for other, theirs in logs[place + 1 :]:
+        for position, (one, mine) in enumerate(logs):
+            for other, theirs in logs[position + 1 :]:
                 first, last = max(mine[0][1], theirs[0][1]), min(mine[-1][1], theirs[-1][1])
                 same = False
                 for index in range(last, first - 1, -1):
@@ -90,7 +90,7 @@ class RaftInvariants:
         if first != item:
             self.report("equal_states", f"{peer} applied {item} at index {index}, another peer {first}")
 
-    def end(self, states: dict[str, list[int]], acknowledged: set[int], refused: set[int]) -> None:
+    def end(self, states: dict[str, list[int]], acknowledged: set[int], rejected: set[int]) -> None:
         longest = max(states.values(), key=len)
         for peer, items in states.items():
             if items != longest:
@@ -98,7 +98,7 @@ class RaftInvariants:
         counts = Counter(longest)
         lost = sorted(item for item in acknowledged if not counts[item])
         twice = sorted(item for item, count in counts.items() if count > 1)
-        wrong = sorted(item for item in refused if counts[item])
+        wrong = sorted(item for item in rejected if counts[item])
         if lost:
             self.report("acknowledged_lost", f"{len(lost)} of {len(acknowledged)} acknowledged commands are gone")
         if twice:

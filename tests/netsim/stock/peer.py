@@ -1,6 +1,6 @@
-"""One stock SyncObj where the world expects a peer.
+"""Adapt an unmodified `SyncObj` to the simulator's peer interface.
 
-Law: PySyncObj's own source decides everything; only clock, chance, transport and files are the world's.
+PySyncObj's own code makes all decisions. Only the clock, randomness, transport and files are simulated.
 """
 
 import logging
@@ -25,9 +25,7 @@ logging.getLogger("pysyncobj.syncobj").setLevel(logging.CRITICAL + 1)
 
 TICK_S = 0.02
 BATCHES = (500, 2_000, 65_536)
-"""Bytes of one message, drawn by the seed: the default, or small as the limits of our peers in these profiles, and
-always more than the largest command, as its documentation asks.
-"""
+"""Message size limits, chosen by the seed. As PySyncObj requires, each exceeds the largest command."""
 BASE = SyncObjConf(
     autoTick=False,
     journalFile=files.JOURNAL,
@@ -38,7 +36,7 @@ BASE = SyncObjConf(
     leaderFallbackTimeout=1.2,
     logCompactionMinTime=10**9,
 )
-"""Its own defaults, with our election timers, and the least leader timeout that its documentation speaks of."""
+"""PySyncObj's defaults, with Quorate's election timeouts and the shortest documented leader timeout."""
 
 Put = Callable[[int, Callable[[Any, int], None]], None]
 
@@ -54,30 +52,30 @@ class _Wire(Transport):  # type: ignore[misc]  # the engine carries no types
         return self._peer.send(node.id, message)
 
     def addNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
-        """The world dials."""
+        """Do nothing, because the simulator opens the connections."""
 
     def dropNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
-        """Nobody leaves."""
+        """Do nothing, because membership is fixed."""
 
 
 class _Voter(Node):  # type: ignore[misc]  # the engine carries no types
-    """Hashes to its place, so that no set depends on the hash of a string."""
+    """A node with a deterministic hash, so that set order does not depend on string hashing."""
 
     def __hash__(self) -> int:
         return ord(self.id[0])
 
 
 class StockPeer:
-    """`applied(peer, index, item)` is told of every command that its state machine runs."""
+    """A simulated PySyncObj peer that calls `applied(peer, index, item)` for every applied command."""
 
     can_send_hello = True
 
-    def __init__(self, world: World, machine: SimHost, applied: Callable[[str, int, int], None], compact: int) -> None:
-        self.id = machine.id
+    def __init__(self, world: World, host: SimHost, applied: Callable[[str, int, int], None], compact: int) -> None:
+        self.id = host.id
         self._world = world
-        self._host = machine
-        self._incarnation = machine.boot_id
-        self._entropy = world.stream(f"stock {machine.id} {machine.boot_id}")
+        self._host = host
+        self._incarnation = host.boot_id
+        self._entropy = world.stream(f"stock {host.id} {host.boot_id}")
         self._calls = 0
         self._kill_in = 0
         self.errors: list[str] = []
@@ -94,9 +92,9 @@ class StockPeer:
             createJournal=self._open_journal,
             createPoller=lambda _kind: SimpleNamespace(poll=lambda _timeout: None),
             Serializer=lambda _file, batch, *_rest: files.SimSerializer(
-                machine.disk, self._failpoint, world.after, batch, lambda: machine.boot_id == self._incarnation
+                host.disk, self._failpoint, world.after, batch, lambda: host.boot_id == self._incarnation
             ),
-            os=files.fake_os(machine.disk),
+            os=files.fake_os(host.disk),
         )
         me = self
 
@@ -119,10 +117,10 @@ class StockPeer:
         others = [nodes[peer] for peer in world.ids if peer != self.id]
         self.sync: Any = Items(nodes[self.id], others, conf, transport=self._wire)
 
-    # --- what it is given
+    # --- injected dependencies
 
     def _monotonic(self) -> float:
-        """Each look takes a little time: its loops end by the clock."""
+        """Advance the clock slightly on each call, because PySyncObj's loops end on a time limit."""
         self._calls += 1
         return self._host.clock.monotonic() + 2e-5 * self._calls
 
@@ -131,21 +129,21 @@ class StockPeer:
         return self.journal
 
     def _failpoint(self) -> None:
-        """An operation on a file or the network: an armed kill strikes at one of the next few."""
-        machine = self._host
-        if machine.armed is None or machine.boot_id != self._incarnation:
+        """Mark a file or network operation. If a kill is armed, it happens within the next few operations."""
+        host = self._host
+        if host.armed is None or host.boot_id != self._incarnation:
             return
         self._kill_in = self._kill_in or 1 + int(self._entropy.random() * 12)
         self._kill_in -= 1
         if not self._kill_in:
-            machine.armed = None
+            host.armed = None
             raise Killed(self.id, "an operation of stock PySyncObj")
 
     def send(self, to: str, message: dict[str, Any]) -> bool:
         self._failpoint()
         return self._world.network.send(self.id, to, msgspec.msgpack.encode(message))
 
-    # --- what the world calls
+    # --- simulator callbacks
 
     def hello(self) -> Any:
         return self.id
@@ -170,7 +168,7 @@ class StockPeer:
         self.machine.index = self.applied_index
 
     def _guarded(self, call: Callable[..., object], *args: object) -> None:
-        """An exception is logged by its tick thread's owner, and it goes on."""
+        """Record an exception and continue, as PySyncObj's tick thread does."""
         self._calls = 0
         try:
             call(*args)
@@ -183,7 +181,7 @@ class StockPeer:
     def put(self, item: int, filler: bytes, answered: Callable[[Any, int], None]) -> None:
         self._guarded(lambda: self.sync.put(item, filler, callback=answered))
 
-    # --- looking
+    # --- queries
 
     def private(self, name: str) -> Any:
         return getattr(self.sync, f"_SyncObj__{name}")
@@ -210,7 +208,7 @@ class StockPeer:
 
     @property
     def config(self) -> RaftConfig:
-        """Its members never change here."""
+        """An empty configuration, because membership is fixed."""
         return RaftConfig(0, {})
 
     def is_voter(self, _peer: str) -> bool:

@@ -1,8 +1,8 @@
-"""A stock cluster through the scenario that a seed draws for ours.
+"""Run an unmodified PySyncObj cluster through a scenario generated for Quorate.
 
-A fair configuration: batch mode, messages of 500 B to 64 KiB (the default), our election timers, a leader that steps
-down without a majority; the kernel writes back what is dirty every five seconds, as kernels do. Faults that need parts
-which stock has not (asked handovers, replaced disks, an overloaded front) are left out for it.
+To keep the comparison fair, PySyncObj uses batch mode, messages of 500 B to 64 KiB, Quorate's election timeouts and
+leader step-down. The simulated kernel writes dirty pages back every five seconds. Faults that need features it lacks
+(leadership transfer, disk replacement, admission control) are omitted.
 """
 
 import time
@@ -38,7 +38,7 @@ SETTLE_S = 40.0
 
 
 class StockWorld(World):
-    """The same world with stock peers in it."""
+    """A simulation whose hosts run unmodified PySyncObj peers."""
 
     def __init__(self, scenario: Scenario) -> None:
         super().__init__(scenario.seed, conditions=scenario.conditions)
@@ -47,28 +47,28 @@ class StockWorld(World):
         self.after(WRITE_BACK_S, self._write_back)
         self.after(1.0, self._compare_logs)
 
-    def _open(self, machine: SimHost, found: bool) -> None:
-        machine.disk.attach(lambda _ticket: None, lambda _error: None)
+    def _open(self, host: SimHost, found: bool) -> None:
+        host.disk.attach(lambda _ticket: None, lambda _error: None)
         try:
-            peer: Any = StockPeer(self, machine, self.invariants.applied, self.conditions.snapshot_entries)
-        except Exception as error:  # noqa: BLE001 - whatever its files make it raise
-            self.cannot_start[machine.id] = f"{type(error).__name__}: {error}"
-            self.invariants.report("starts", f"{machine.id} cannot read its files: {self.cannot_start[machine.id]}")
+            peer: Any = StockPeer(self, host, self.invariants.applied, self.conditions.snapshot_entries)
+        except Exception as error:  # noqa: BLE001 - corrupt files can cause any exception
+            self.cannot_start[host.id] = f"{type(error).__name__}: {error}"
+            self.invariants.report("starts", f"{host.id} cannot read its files: {self.cannot_start[host.id]}")
             return
-        machine.peer = peer
-        machine.observed = NOT_OBSERVED
-        self.trace.record(self.now, "start", machine.id, found=int(found))
-        self.network.dial_all(machine.id)
-        self.wake(machine.id)
+        host.peer = peer
+        host.observed = NOT_OBSERVED
+        self.trace.record(self.now, "start", host.id, found=int(found))
+        self.network.dial_all(host.id)
+        self.wake(host.id)
 
-    def _end_process(self, machine: SimHost, how: str) -> None:
-        super()._end_process(machine, how)
+    def _end_process(self, host: SimHost, how: str) -> None:
+        super()._end_process(host, how)
         if how == "power":
-            self.invariants.forget(machine.id)
+            self.invariants.forget(host.id)
 
     def _write_back(self) -> None:
-        for machine in self.hosts.values():
-            for file in machine.disk.files.values():
+        for host in self.hosts.values():
+            for file in host.disk.files.values():
                 file.unsynced.clear()
         self.after(WRITE_BACK_S, self._write_back)
 
@@ -78,7 +78,7 @@ class StockWorld(World):
 
 
 class Load:
-    """Commands, one every few hundredths of a second, at any peer that runs."""
+    """Submits a command to a random running peer about every 40 ms."""
 
     def __init__(self, world: StockWorld, until_s: float) -> None:
         self._world = world
@@ -97,10 +97,10 @@ class Load:
                 self.put(live[int(self._rng.random() * len(live))])
             self._world.after(COMMAND_EVERY_S * 2.0 * self._rng.random(), self._next)
 
-    def put(self, machine: SimHost) -> int:
+    def put(self, host: SimHost) -> int:
         self.number += 1
         number = self.number
-        self.open[number] = (machine.id, machine.boot_id)
+        self.open[number] = (host.id, host.boot_id)
 
         def answered(_result: object, error: int) -> None:
             self.open.pop(number, None)
@@ -109,18 +109,18 @@ class Load:
             elif error in DEFINITE_REJECTIONS:
                 self.rejected.add(number)
 
-        peer: Any = machine.peer
+        peer: Any = host.peer
         self._world.call_catching_kill(peer.put, number, bytes(int(self._rng.random() * FILLER_BYTES)), answered)
-        self._world.wake(machine.id)
+        self._world.wake(host.id)
         return number
 
     def unanswered_count(self) -> int:
-        """Commands never answered by a process that lives still."""
-        return sum(self._world.hosts[peer].boot_id == life for peer, life in self.open.values())
+        """Count the unanswered commands whose peer has not restarted."""
+        return sum(self._world.hosts[peer].boot_id == incarnation for peer, incarnation in self.open.values())
 
 
 def run_stock(seed: int, profile: str) -> dict[str, str]:
-    """What was broken, by law; empty if nothing was."""
+    """Run one seed and return the first violation of each invariant."""
     scenario = generate_scenario(seed, PROFILES[profile])
     world = StockWorld(scenario)
     for peer in world.ids:
@@ -139,7 +139,7 @@ def run_stock(seed: int, profile: str) -> dict[str, str]:
     world.invariants.log_matching()
     if not load.acknowledged:
         world.invariants.report("progress", "no command was acknowledged")
-    states = {machine.id: machine.peer.items for machine in world.live()}  # type: ignore[union-attr]  # stock peers
+    states = {host.id: host.peer.items for host in world.live()}  # type: ignore[union-attr]  # stock peers
     if states:
         world.invariants.end(states, load.acknowledged, load.rejected)
     return world.invariants.violations
@@ -152,10 +152,10 @@ def _inject(world: World, fault: Fault) -> None:
 def _settle(world: StockWorld, load: Load) -> None:
     end = world.now + SETTLE_S
     while world.now < end:
-        leaders = [machine for machine in world.live() if machine.peer.role == "leader"]  # type: ignore[union-attr]  # stock peers
+        leaders = [host for host in world.live() if host.peer.role == "leader"]  # type: ignore[union-attr]  # stock peers
         number = load.put((leaders or world.live())[0]) if world.live() else 0
         world.run(3.0)
-        states = [machine.peer.items for machine in world.live()]  # type: ignore[union-attr]  # stock peers
+        states = [host.peer.items for host in world.live()]  # type: ignore[union-attr]  # stock peers
         if number in load.acknowledged and len(states) == len(world.ids) and all(one == states[0] for one in states):
             return
     world.invariants.report(
@@ -164,7 +164,10 @@ def _settle(world: StockWorld, load: Load) -> None:
 
 
 class Comparison(NamedTuple):
-    """One row. `first`: the smallest bad seed; `broken`: how many seeds broke each law; `ours`: bad seeds of ours."""
+    """The comparison for one profile.
+
+    `first` is the lowest seed on which PySyncObj failed, and `violations` counts its failing seeds per invariant.
+    """
 
     profile: str
     seeds: int
@@ -176,14 +179,16 @@ class Comparison(NamedTuple):
 
 
 def compare(profile: str, seeds: range) -> Comparison:
-    began, bad, ours = time.perf_counter(), [], 0
-    broken: dict[str, int] = {}
+    started_at, failing_seeds, quorate_failures = time.perf_counter(), [], 0
+    violations: dict[str, int] = {}
     for seed in seeds:
         found = run_stock(seed, profile)
-        for law in found:
-            broken[law] = broken.get(law, 0) + 1
+        for invariant in found:
+            violations[invariant] = violations.get(invariant, 0) + 1
         if found:
-            bad.append(seed)
-        ours += play(generate_scenario(seed, PROFILES[profile])).violation is not None
-    first = min(bad, default=None)
-    return Comparison(profile, len(seeds), len(bad), first, broken, ours, time.perf_counter() - began)
+            failing_seeds.append(seed)
+        quorate_failures += play(generate_scenario(seed, PROFILES[profile])).violation is not None
+    first = min(failing_seeds, default=None)
+    return Comparison(
+        profile, len(seeds), len(failing_seeds), first, violations, quorate_failures, time.perf_counter() - started_at
+    )

@@ -1,5 +1,6 @@
-"""Stock PySyncObj 0.3.17 in the same world breaks what ours keeps, on the same seeds. The whole table:
-`python -m tests.netsim.stock --seeds 100`.
+"""Unmodified PySyncObj 0.3.17 violates invariants on seeds that Quorate passes.
+
+Run `python -m tests.netsim.stock --seeds 100` for the full comparison.
 """
 
 import pytest
@@ -14,8 +15,7 @@ SEARCHED = 30
 
 
 @pytest.mark.parametrize(("profile", "known"), KNOWN)
-def test_stock_breaks_a_law_that_ours_keeps(profile: str, known: int) -> None:
-    """On the seed that is known, or on another of the first ones; ours on that same seed."""
+def test_stock_pysyncobj_fails_on_seed_that_quorate_passes(profile: str, known: int) -> None:
     for seed in (known, *range(SEARCHED)):
         if run_stock(seed, profile):
             assert play(generate_scenario(seed, PROFILES[profile])).violation is None
@@ -23,13 +23,11 @@ def test_stock_breaks_a_law_that_ours_keeps(profile: str, known: int) -> None:
     pytest.fail(f"stock kept every law on {SEARCHED} seeds of {profile}: the comparison shows nothing")
 
 
-def test_a_run_of_stock_is_a_function_of_its_seed() -> None:
-    """The same laws are broken, in the same words, at the same moments."""
+def test_stock_run_is_deterministic() -> None:
     assert run_stock(1, "compaction") == run_stock(1, "compaction")
 
 
-def test_a_row_counts_the_bad_seeds_of_both() -> None:
-    """As many as were played, and the first bad one."""
+def test_comparison_counts_failing_seeds_of_both_systems() -> None:
     row = compare("compaction", range(1, 2))
     assert (row.profile, row.seeds, row.quorate_failures) == ("compaction", 1, 0)
     assert row.first in (1, None)

@@ -1,4 +1,4 @@
-"""What a task leaves open, filled in where it is taken in."""
+"""Defaults are applied to unset task options at submission."""
 
 from typing import Any
 
@@ -14,8 +14,8 @@ OWN, OF_HANDLER, OF_NAMESPACE, OF_CLUSTER = ({"max": n, "on": f"E{n}:{n}"} for n
 RULES = [Retry(max=n, on=(f"E{n}:{n}",)) for n in (2, 3, 4)]
 
 
-def task_request(**more: Any) -> TaskRequest:
-    return msgspec.convert({"handler": "h", "namespace": "shop", **more}, TaskRequest)
+def task_request(**fields: Any) -> TaskRequest:
+    return msgspec.convert({"handler": "h", "namespace": "shop", **fields}, TaskRequest)
 
 
 @pytest.mark.parametrize(
@@ -28,16 +28,16 @@ def task_request(**more: Any) -> TaskRequest:
         (None, None, None, None, None),
     ],
 )
-def test_which_errors_are_retried_is_said_by_the_task_its_handler_its_namespace_or_the_cluster_in_this_order(
+def test_retry_policy_precedence_is_task_handler_namespace_cluster(
     own: Any, handler: Any, namespace: Any, cluster: Any, expected: int | None
 ) -> None:
-    of_handler, of_namespace, of_cluster = (
+    handler_retry, namespace_retry, cluster_retry = (
         rule if level else None for rule, level in zip(RULES, (handler, namespace, cluster), strict=True)
     )
     defaults = TaskDefaults(
-        declaration={"h": Declaration("h", retry=of_handler)}.get,
-        namespace_retry={"shop": of_namespace}.get,
-        retry=of_cluster,
+        declaration={"h": Declaration("h", retry=handler_retry)}.get,
+        namespace_retry={"shop": namespace_retry}.get,
+        retry=cluster_retry,
     )
     rule = apply_defaults(task_request(**({"retry": own} if own else {})), defaults, 300_000).retry
     assert (None if rule is None else (rule.max, rule.on)) == (expected and (expected, (f"E{expected}:{expected}",)))

@@ -1,1 +1,1 @@
-"""Tests of the HTTP server, through real connections on loopback."""
+"""Tests of the HTTP server over real loopback connections."""

@@ -1,4 +1,4 @@
-"""A server on loopback with a peer in memory behind it, and a client in front."""
+"""Fixtures that start an HTTP server on loopback, backed by an in-memory peer."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
@@ -17,6 +17,8 @@ from tests.node.http.fake_peer import FakePeer
 
 @dataclass
 class Site:
+    """A running server, its fake peer and a client session connected to it."""
+
     peer: FakePeer
     server: HttpServer
     port: int
@@ -24,14 +26,14 @@ class Site:
     registry: CollectorRegistry
 
     async def post(self, path: str, body: object, **headers: str) -> tuple[int, Any]:
-        told = {name.replace("_", "-"): value for name, value in headers.items()}
-        async with self.http.post(path, json=body, headers=told) as answer:
-            return answer.status, await answer.json(content_type=None)
+        header_map = {name.replace("_", "-"): value for name, value in headers.items()}
+        async with self.http.post(path, json=body, headers=header_map) as response:
+            return response.status, await response.json(content_type=None)
 
     async def get(self, path: str, **headers: str) -> tuple[int, Any]:
-        told = {name.replace("_", "-"): value for name, value in headers.items()}
-        async with self.http.get(path, headers=told) as answer:
-            return answer.status, await answer.json(content_type=None)
+        header_map = {name.replace("_", "-"): value for name, value in headers.items()}
+        async with self.http.get(path, headers=header_map) as response:
+            return response.status, await response.json(content_type=None)
 
 
 LOCAL_PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
@@ -42,10 +44,10 @@ OpenSite = Callable[..., Awaitable[Site]]
 
 @pytest.fixture
 async def open_site() -> AsyncIterator[OpenSite]:
-    """Opens servers with settings of their own; all are closed at the end."""
+    """Yield a factory for servers with custom settings, and stop them all after the test."""
     sites: list[Site] = []
 
-    async def opened(settings: HttpSettings | None = None, peer: FakePeer | None = None) -> Site:
+    async def start_site(settings: HttpSettings | None = None, peer: FakePeer | None = None) -> Site:
         peer = peer or FakePeer()
         registry = CollectorRegistry()
         server = create_server(
@@ -63,7 +65,7 @@ async def open_site() -> AsyncIterator[OpenSite]:
         sites.append(Site(peer, server, port, http, registry))
         return sites[-1]
 
-    yield opened
+    yield start_site
     for site in sites:
         await site.http.close()
         await site.server.stop(1.0)

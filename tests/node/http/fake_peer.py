@@ -1,8 +1,7 @@
-"""A peer in memory: the real state machine, reactor and history rule, without a cluster under them.
+"""An in-memory peer with the real state machine and reactor, but without Raft.
 
-Law: whatever reaches `submitted` or `called` has passed HTTP, so a test of a refusal asserts that both are empty.
-Answers come in a later turn of
-the loop, as those of a real peer do.
+Every request that passes HTTP validation is recorded in `submitted` or `called`, so a test of a rejection asserts that
+both are empty. As with a real peer, replies arrive in a later event-loop iteration.
 """
 
 import asyncio
@@ -62,7 +61,7 @@ Reply = Callable[[Outcome, int], None]
 
 
 class FakeGroups:
-    """What a peer does with groups, without history."""
+    """Submits and retries groups without looking up keys in the history."""
 
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
@@ -75,8 +74,10 @@ class FakeGroups:
 
     def retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
         index = self._peer.machine.index
-        again = tuple(RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000))
-        self._peer.propose(RetryGroup(group, again), deadline, reply)
+        retry_command = tuple(
+            RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000)
+        )
+        self._peer.propose(RetryGroup(group, retry_command), deadline, reply)
 
 
 class FakeProposer:
@@ -85,14 +86,14 @@ class FakeProposer:
 
 
 class FakeTransfers:
-    """Whoever is asked for leads; `b` is away and cannot."""
+    """Accepts every leadership transfer, except to the offline peer `b`."""
 
-    def request(self, to: str, deadline: float, reply: Reply) -> None:  # as the real one is called
+    def request(self, to: str, deadline: float, reply: Reply) -> None:
         reply(Refused("cannot_take_over", "b is not connected to the leader", "to") if to == "b" else Done([ME]), 1)
 
 
 class FakeUpgrader:
-    """Both voters know level 2."""
+    """Simulates two voters that both support feature level 2."""
 
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
@@ -105,12 +106,12 @@ class FakeUpgrader:
 
 
 class FakeBackup(BackupStream):
-    """Of the machine and history of a test."""
+    """A backup of the fake peer's state machine and history."""
 
     def __init__(self, peer: "FakePeer") -> None:
-        writer, walk = SnapshotWriter(), peer.machine.begin_snapshot()
+        writer, serializer = SnapshotWriter(), peer.machine.begin_snapshot()
         state = [writer.begin(SnapshotHeader(peer.cluster, peer.machine.index, 1, initial_config({})))]
-        while chunk := walk.chunk(1_000):
+        while chunk := serializer.chunk(1_000):
             state.append(writer.chunk(chunk))
         state.append(writer.end())
         self.header = backup_format.BackupHeader(1, "1", peer.cluster, ME, START_MS, peer.machine.index, writer.size)
@@ -148,7 +149,7 @@ class FakeDisk:
 
 
 class FakePorts:
-    """A wall clock that stands still, the system's time zones, and an empty disk."""
+    """Ports with a fixed wall clock, the system's time zones and an empty disk."""
 
     disk = FakeDisk()
 
@@ -158,7 +159,7 @@ class FakePorts:
 
 
 class FakeMembership:
-    """A leader of `a` and `b` that commits at once."""
+    """Commits membership changes immediately, starting from the voters `a` and `b`."""
 
     def __init__(self) -> None:
         self.config = initial_config({"a": "d1", "b": "d2"})
@@ -179,7 +180,7 @@ class FakeMembership:
 
 
 class FakeRaft:
-    """A disk that is always done, and no leader."""
+    """A Raft stub that has no leader and completes disk writes immediately."""
 
     leader = None
     leader_contact = 0.0
@@ -189,7 +190,7 @@ class FakeRaft:
 
 
 class FakeOfflineLog:
-    """`deeds`: by task."""
+    """Holds offline results by task ID."""
 
     def __init__(self) -> None:
         self.results: dict[TaskId, OfflineResult] = {}
@@ -204,7 +205,7 @@ class FakeReconciler:
 
 
 class FakeIsland:
-    """One on which nothing runs by itself."""
+    """An island (minority partition) that never runs tasks."""
 
     def __init__(self) -> None:
         self.members: tuple[str, ...] = ()
@@ -214,11 +215,16 @@ class FakeIsland:
         return any(task in self.offline_log.results for task in tasks)
 
     def on_accepted(self, _tasks: Iterable[NewTask]) -> None:
-        """Nothing of it is run."""
+        """Ignore the tasks."""
 
 
 class FakePeer:
-    """`quorum`: whether anything is answered before its deadline. `lossy`: operations leave, no answer comes back."""
+    """A single-process stand-in for `Peer`.
+
+    Attributes:
+        quorum: If false, reads and writes are rejected when their deadline passes.
+        lossy: If true, writes time out with an unknown outcome.
+    """
 
     id = ME
     cluster = "test"
@@ -234,9 +240,9 @@ class FakePeer:
         self.rejection: Refused | None = None
         self.reject_once: Refused | None = None
         self.silent = False
-        """Never answers anything, not even at the deadline."""
+        """If true, the peer never replies, not even at the deadline."""
         self.http = "http://127.0.0.1:1"
-        """Where it tells clients to ask it."""
+        """The URL that the peer advertises to clients."""
         self.reads = 0
         self.woken = 0
         self._index = 0
@@ -246,7 +252,7 @@ class FakePeer:
         self.groups = FakeGroups(self)
         self.waiters = CoordinationWaiters(self, NO_FAILPOINTS.hit)
         self.proposer = FakeProposer(self)
-        self.keepalives = KeepaliveBatcher(self, NO_FAILPOINTS.hit)  # type: ignore[arg-type]  # of the proposer it needs one call
+        self.keepalives = KeepaliveBatcher(self, NO_FAILPOINTS.hit)  # type: ignore[arg-type]  # Only one proposer method is used.
         self.membership = FakeMembership()
         self.ports = FakePorts()
         self.raft = FakeRaft()
@@ -254,14 +260,14 @@ class FakePeer:
         self.island = FakeIsland()
         self.uploader = FakeReconciler()
         self.agenda = Ticker()
-        self.outbox = Outbox(self)  # type: ignore[arg-type]  # of its surroundings it needs a disk and a clock
+        self.outbox = Outbox(self)  # type: ignore[arg-type]  # Only the disk and the clock are used.
         self.transfers = FakeTransfers()
         self.upgrades = FakeUpgrader(self)
         self.backups = FakeBackupManager(self)
         info = PeerDescriptor("http://127.0.0.1:1", 4, HANDLERS, version="1")
         self._apply(OpenSession(ME, 1, SESSION_MS, info))
 
-    # --- what a peer offers -----------------------------------------------------------------------
+    # --- Peer interface
 
     def now(self) -> float:
         return self._loop.time()
@@ -282,8 +288,10 @@ class FakePeer:
         self._reply_later(command, deadline, reply)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
-        again = RetryTask(task, b"", self.machine.index)
-        self.propose(IdempotentCommand(key, msgspec.msgpack.encode(again)) if key else again, deadline, reply)
+        retry_command = RetryTask(task, b"", self.machine.index)
+        self.propose(
+            IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
+        )
 
     def refuses_submissions(self, _reply: Reply) -> bool:
         return False
@@ -304,9 +312,9 @@ class FakePeer:
         live = self.machine.tasks.get(task)
         if live is not None:
             return live
-        stub = self.machine.tombstones.get(task)
-        if stub is not None and stub.record is not None:
-            return stub.record
+        tombstone = self.machine.tombstones.get(task)
+        if tombstone is not None and tombstone.record is not None:
+            return tombstone.record
         ended = self.history.get(task)
         return None if ended is None or self.machine.is_purged(ended.end_seq) else ended
 
@@ -325,7 +333,7 @@ class FakePeer:
 
     def status(self) -> PeerStatus:
         member = MemberStatus(ME, True, True, "voter", "open", 1, self.http, "", 4, 0, "1")
-        away = MemberStatus("b", False, True, "voter", "", 0, "", "", 0, 0, "")
+        offline = MemberStatus("b", False, True, "voter", "", 0, "", "", 0, 0, "")
         quorum = ReadinessCheck(
             self.quorum, "leader a, heard 0.0 s ago" if self.quorum else "leader unknown, heard 9.0 s ago"
         )
@@ -340,7 +348,7 @@ class FakePeer:
             incarnation=1,
             disk_id="d1",
             voters=("a", "b"),
-            members=(member, away),
+            members=(member, offline),
             skew_ms=4,
             stale_s=0.0 if self.quorum else 9.0,
             quarantined="",
@@ -366,10 +374,10 @@ class FakePeer:
         ]
         return sorted(rows, key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
 
-    # --- what a test makes happen -----------------------------------------------------------------
+    # --- Test controls
 
     def start(self, task: TaskId) -> int:
-        """An attempt of a ready task; its fence."""
+        """Start an attempt of a ready task and return its fencing token."""
         record = self.machine.tasks[task]
         self._apply(Claim(ME, 1, ((task, record.attempt),)))
         return self.machine.tasks[task].fence
@@ -385,33 +393,33 @@ class FakePeer:
         self._apply(Finish(task, self.machine.tasks[task].fence, (SetError(TaskError(kind, "it broke"), None),)))
 
     def expire_tombstones(self) -> None:
-        """What a minute does: the stubs of ended tasks go, history stays."""
+        """Advance time by a minute, so that finished tasks remain only in the history."""
         self._apply(Claim(ME, 1, ()), elapsed_ms=60_000)
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
     def advance_time(self, seconds: float) -> None:
-        """As the cluster counts it, in two entries: what is due in the first may lead to more."""
+        """Advance cluster time. Uses two entries, because work that falls due in the first can trigger more."""
         self._apply(Claim(ME, 1, ()), elapsed_ms=round(seconds * 1000))
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
     def put(self, *, handler: str = "shop.charge", **fields: object) -> TaskId:
-        """A task that is there, by whatever way it came."""
-        task = NewTask(self.new_id(), handler, b"{}", **fields)  # type: ignore[arg-type]  # a test names fields of NewTask
+        """Insert a task directly into the state machine and return its ID."""
+        task = NewTask(self.new_id(), handler, b"{}", **fields)  # type: ignore[arg-type]
         self._apply(Submit((task,), self.machine.index))
         return task.id
 
-    def heal(self, branch: PartitionEpisode, *deeds: OfflineResult) -> None:
-        """A peer that was cut off tells what its island has done."""
-        self._apply(Reconcile(branch, 0, deeds, True, self.machine.index))
+    def heal(self, episode: PartitionEpisode, *results: OfflineResult) -> None:
+        """Apply the offline results that a peer uploads after a partition."""
+        self._apply(Reconcile(episode, 0, results, True, self.machine.index))
 
-    # --- inside -----------------------------------------------------------------------------------
+    # --- Internals
 
     def _reply_later(self, command: Command, deadline: float, reply: Reply) -> None:
         if self.silent:
             return
         if self.reject_once is not None:
-            refused, self.reject_once = self.reject_once, None
-            reply(refused, 0)
+            rejection, self.reject_once = self.reject_once, None
+            reply(rejection, 0)
         elif self.rejection is not None:
             reply(self.rejection, 0)
         elif self.lossy:

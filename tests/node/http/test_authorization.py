@@ -1,4 +1,4 @@
-"""What a principal may do: refused by the name of the right, wherever it asks."""
+"""Authorization of principals by permission and namespace."""
 
 import hashlib
 from typing import Any
@@ -30,24 +30,24 @@ async def site(open_site: OpenSite) -> Site:
     return await open_site(SETTINGS)
 
 
-async def request_as(site: Site, who: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
-    headers = {"Authorization": f"Bearer {who}"}
-    async with site.http.request(method, path, json=body, headers=headers) as answer:
-        return answer.status, await answer.json(content_type=None) if answer.content_length else None
+async def request_as(site: Site, principal: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+    headers = {"Authorization": f"Bearer {principal}"}
+    async with site.http.request(method, path, json=body, headers=headers) as response:
+        return response.status, await response.json(content_type=None) if response.content_length else None
 
 
 TASK = {"handler": "shop.charge"}
 
 
-async def test_who_is_not_named_may_do_everything(site: Site) -> None:
+async def test_unlisted_principal_has_all_permissions(site: Site) -> None:
     assert (await request_as(site, "ann", "POST", "/v1/tasks", TASK))[0] == 201
     assert (await request_as(site, "stranger", "GET", "/v1/tasks"))[0] == 200
     assert permissions_for({}, "ann") is UNRESTRICTED
     assert not permissions_for({"*": Permissions(None, frozenset())}, "ann").granted
 
 
-async def test_whoever_may_ask_at_all_is_told_where_the_members_are(open_site: OpenSite) -> None:
-    """Else he would lose the cluster when its machines are replaced."""
+async def test_any_authenticated_principal_can_list_peer_addresses(open_site: OpenSite) -> None:
+    """Clients need the addresses to follow the cluster when its hosts are replaced."""
     site = await open_site(
         msgspec.structs.replace(SETTINGS, principals={"*": Permissions(frozenset(["shop"]), frozenset())})
     )
@@ -57,7 +57,7 @@ async def test_whoever_may_ask_at_all_is_told_where_the_members_are(open_site: O
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body", "verb"),
+    ("method", "path", "body", "permission"),
     [
         ("POST", "/v1/tasks", TASK, "submit"),
         ("PUT", "/v1/values/k", 1, "submit"),
@@ -67,18 +67,18 @@ async def test_whoever_may_ask_at_all_is_told_where_the_members_are(open_site: O
         ("POST", "/v1/tasks/{id}/restore", {"checkpoint": 1}, "operate"),
     ],
 )
-async def test_who_may_only_read_changes_nothing(site: Site, method: str, path: str, body: Any, verb: str) -> None:
+async def test_read_only_principal_cannot_write(site: Site, method: str, path: str, body: Any, permission: str) -> None:
     task = site.peer.put()
-    status, told = await request_as(site, "reader", method, path.replace("{id}", task), body)
-    assert (status, told["field"]) == (403, "principal")
-    assert f"`{verb}`" in told["detail"]
+    status, data = await request_as(site, "reader", method, path.replace("{id}", task), body)
+    assert (status, data["field"]) == (403, "principal")
+    assert f"`{permission}`" in data["detail"]
     assert (site.peer.submitted, site.peer.called) == ([], [])
     assert (await request_as(site, "reader", "GET", f"/v1/tasks/{task}"))[0] == 200
 
 
-async def test_a_namespace_that_is_none_of_ones_own_is_refused_for_every_call(site: Site) -> None:
+async def test_namespace_scoped_principal_cannot_access_other_namespaces(site: Site) -> None:
     own, other = site.peer.put(namespace="shop"), site.peer.put()
-    refused: list[RequestSpec] = [
+    forbidden: list[RequestSpec] = [
         ("POST", "/v1/tasks", TASK),
         ("POST", "/v1/tasks", {"tasks": [{**TASK, "namespace": "shop"}, TASK]}),
         ("GET", "/v1/tasks", None),
@@ -98,10 +98,10 @@ async def test_a_namespace_that_is_none_of_ones_own_is_refused_for_every_call(si
         ("PUT", "/v1/values/k", 1),
         ("GET", "/metrics", None),
     ]
-    for method, path, body in refused:
-        status, told = await request_as(site, "shop", method, path, body)
-        assert (status, told["outcome"]) == (403, "refused"), (method, path)
-        assert "'shop'" in told["detail"]
+    for method, path, body in forbidden:
+        status, data = await request_as(site, "shop", method, path, body)
+        assert (status, data["outcome"]) == (403, "refused"), (method, path)
+        assert "'shop'" in data["detail"]
     assert (site.peer.submitted, site.peer.called) == ([], [])
     allowed: list[RequestSpec] = [
         ("POST", "/v1/tasks", {**TASK, "namespace": "shop"}),
@@ -117,11 +117,11 @@ async def test_a_namespace_that_is_none_of_ones_own_is_refused_for_every_call(si
         assert status in (200, 201), (method, path)
 
 
-async def test_every_line_of_a_stream_is_looked_at(site: Site) -> None:
+async def test_each_ndjson_line_is_authorized(site: Site) -> None:
     body = b'{"handler":"shop.charge","namespace":"shop"}\n{"handler":"shop.charge"}\n'
     headers = {"Authorization": "Bearer shop", "Content-Type": "application/x-ndjson"}
-    async with site.http.post("/v1/tasks", data=body, headers=headers) as answer:
-        lines = (await answer.text()).splitlines()
+    async with site.http.post("/v1/tasks", data=body, headers=headers) as response:
+        lines = (await response.text()).splitlines()
     assert ['"status":201' in line for line in lines] == [True, False]
     assert '"status":403' in lines[1]
     assert '"field":"namespace"' in lines[1]

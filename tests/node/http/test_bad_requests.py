@@ -1,4 +1,4 @@
-"""Promise 9: bad input gets a 4xx problem that names the field, and never reaches the log."""
+"""Guarantee 9: invalid input gets a 4xx problem that names the field, and never reaches the log."""
 
 import asyncio
 import io
@@ -30,7 +30,7 @@ VERY_DEEP = b"[" * 7_000 + b"]" * 7_000
 
 
 def _fits_the_stack(text: bytes) -> bool:
-    """How deep a decoder may go differs from one Python to the next."""
+    """Return whether the JSON decodes without a RecursionError. The limit depends on the Python version."""
     try:
         msgspec.json.decode(text)
     except RecursionError:
@@ -38,23 +38,23 @@ def _fits_the_stack(text: bytes) -> bool:
     return True
 
 
-def _task(why: str, field: str, status: int = 400, **fields: Any) -> BadRequest:
-    return BadRequest(why, json.dumps({"handler": "shop.ship", **fields}).encode(), field, status)
+def _task(description: str, field: str, status: int = 400, **fields: Any) -> BadRequest:
+    return BadRequest(description, json.dumps({"handler": "shop.ship", **fields}).encode(), field, status)
 
 
-def _tasks(why: str, field: str, *tasks: dict[str, Any], status: int = 400) -> BadRequest:
+def _tasks(description: str, field: str, *tasks: dict[str, Any], status: int = 400) -> BadRequest:
     return BadRequest(
-        why, json.dumps({"tasks": [{"handler": "shop.ship", **task} for task in tasks]}).encode(), field, status
+        description, json.dumps({"tasks": [{"handler": "shop.ship", **task} for task in tasks]}).encode(), field, status
     )
 
 
-def _head(why: str, field: str, status: int = 400, **headers: str) -> BadRequest:
-    told = {name.replace("_", "-"): value for name, value in headers.items()}
-    return BadRequest(why, b'{"handler":"shop.ship"}', field, status, JSON | told)
+def _head(description: str, field: str, status: int = 400, **headers: str) -> BadRequest:
+    header_map = {name.replace("_", "-"): value for name, value in headers.items()}
+    return BadRequest(description, b'{"handler":"shop.ship"}', field, status, JSON | header_map)
 
 
-def _raw(why: str, args: bytes, field: str = "", status: int = 400) -> BadRequest:
-    return BadRequest(why, b'{"handler":"shop.ship","args":' + args + b"}", field, status)
+def _raw(description: str, args: bytes, field: str = "", status: int = 400) -> BadRequest:
+    return BadRequest(description, b'{"handler":"shop.ship","args":' + args + b"}", field, status)
 
 
 SOME_ID = "01J00000000000000000000000"
@@ -260,20 +260,21 @@ BAD: list[BadRequest] = [
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.why)
-async def test_bad_input_is_refused_by_name_and_nothing_is_submitted(site: Site, bad: BadRequest) -> None:
+async def test_invalid_request_is_rejected_with_field_name(site: Site, bad: BadRequest) -> None:
     await site.http.get("/livez")
     async with site.http.post(
         bad.path, data=io.BytesIO(bad.body), headers=bad.headers, skip_auto_headers=["Content-Type"]
-    ) as answer:
-        told = await answer.json(content_type="application/problem+json")
-        assert answer.status == bad.status, told
-        if bad.description != "after with a task that does not exist":  # only the state knows that: it is refused there
+    ) as response:
+        data = await response.json(content_type="application/problem+json")
+        assert response.status == bad.status, data
+        # Only the state machine can detect a missing task.
+        if bad.description != "after with a task that does not exist":
             assert not site.peer.submitted
-    assert told.get("field", "") == bad.field, told
-    assert (told["status"], told["outcome"]) == (bad.status, "refused")
-    assert told["type"].startswith("urn:quorate:problem:")
-    assert told["title"]
-    assert told["detail"]
+    assert data.get("field", "") == bad.field, data
+    assert (data["status"], data["outcome"]) == (bad.status, "refused")
+    assert data["type"].startswith("urn:quorate:problem:")
+    assert data["title"]
+    assert data["detail"]
     assert not site.peer.called
     assert not site.peer.machine.tasks
     assert (await site.get("/v1/cluster"))[0] == 200, "the peer goes on"
@@ -304,72 +305,70 @@ QUERIES = [
 
 
 @pytest.mark.parametrize(("path", "field"), QUERIES)
-async def test_bad_query_parameters_are_named(site: Site, path: str, field: str) -> None:
-    status, told = await site.get(path)
-    assert (status, told.get("field", "")) == (400, field)
+async def test_invalid_query_parameter_is_named(site: Site, path: str, field: str) -> None:
+    status, data = await site.get(path)
+    assert (status, data.get("field", "")) == (400, field)
 
 
-async def test_a_bad_event_id_is_named(site: Site) -> None:
-    status, told = await site.get("/v1/events", Last_Event_ID="last")
-    assert (status, told["field"]) == (400, "Last-Event-ID")
+async def test_invalid_last_event_id_is_rejected(site: Site) -> None:
+    status, data = await site.get("/v1/events", Last_Event_ID="last")
+    assert (status, data["field"]) == (400, "Last-Event-ID")
 
 
-async def test_a_cycle_is_named_in_order(site: Site) -> None:
+async def test_dependency_cycle_error_lists_the_cycle(site: Site) -> None:
     tasks = [
         {"handler": "shop.ship", "ref": "bake", "after": ["shop"]},
         {"handler": "shop.ship", "ref": "eat", "after": ["bake"]},
         {"handler": "shop.ship", "ref": "shop", "after": ["eat"]},
     ]
-    status, told = await site.post("/v1/tasks", {"tasks": tasks})
+    status, data = await site.post("/v1/tasks", {"tasks": tasks})
     assert status == 400
-    assert "bake -> shop -> eat -> bake" in told["detail"]
+    assert "bake -> shop -> eat -> bake" in data["detail"]
 
 
-async def test_deep_but_allowed_args_are_accepted(site: Site) -> None:
+async def test_args_at_depth_limit_are_accepted(site: Site) -> None:
     args: Any = []
     for _ in range(63):
         args = [args]
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship", "args": args})
-    assert (status, told["args"]) == (201, args)
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship", "args": args})
+    assert (status, data["args"]) == (201, args)
 
 
-async def test_wide_args_are_not_deep(site: Site) -> None:
+async def test_wide_args_do_not_count_towards_depth_limit(site: Site) -> None:
     status, _ = await site.post("/v1/tasks", {"handler": "shop.ship", "args": [[] for _ in range(1_000)]})
     assert status == 201
 
 
-async def test_random_garbage_never_costs_the_peer(site: Site) -> None:
-    """Mutations of a good request: each gets an answer that is not ours to be ashamed of."""
+async def test_corrupted_request_body_always_gets_4xx(site: Site) -> None:
     good = json.dumps(
         {"handler": "shop.ship", "args": {"a": [1, {"$result": "x"}]}, "after": ["x"], "labels": {"a": "b"}}
     ).encode()
-    for place in range(len(good)):
+    for offset in range(len(good)):
         for byte in (b"\x00", b'"', b"{", b"\xff", b"9", b""):
-            mutated = good[:place] + byte + good[place + 1 :]
-            async with site.http.post("/v1/tasks", data=mutated, headers=JSON) as answer:
-                assert 400 <= answer.status < 500, mutated
+            mutated = good[:offset] + byte + good[offset + 1 :]
+            async with site.http.post("/v1/tasks", data=mutated, headers=JSON) as response:
+                assert 400 <= response.status < 500, mutated
     assert not site.peer.machine.tasks
 
 
-async def test_what_is_not_built_yet_is_refused_by_name(open_site: OpenSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such as a call that is promised and comes later."""
+async def test_unimplemented_route_returns_501(open_site: OpenSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "Router", lambda: Router((Route("GET", "/later", "later", "Something later"),)))
     site = await open_site()
-    async with site.http.get("/later") as answer:
-        told = await answer.json(content_type="application/problem+json")
-        assert (answer.status, told["outcome"]) == (501, "refused")
-        assert "not built yet" in told["detail"]
+    async with site.http.get("/later") as response:
+        data = await response.json(content_type="application/problem+json")
+        assert (response.status, data["outcome"]) == (501, "refused")
+        assert "not built yet" in data["detail"]
 
 
-async def test_what_was_never_promised_is_404_and_wrong_methods_are_405(site: Site) -> None:
+async def test_unknown_path_returns_404_and_wrong_method_405(site: Site) -> None:
     assert (await site.get("/v2/tasks"))[0] == 404
     assert (await site.get("/v1/tasks/"))[0] == 404
-    async with site.http.delete("/v1/tasks") as answer:
-        assert answer.status == 405
-        assert answer.headers["Allow"] == "GET, POST"
+    async with site.http.delete("/v1/tasks") as response:
+        assert response.status == 405
+        assert response.headers["Allow"] == "GET, POST"
 
 
-async def test_smaller_limits_are_kept(open_site: OpenSite) -> None:
+async def test_configured_size_limits_are_enforced(open_site: OpenSite) -> None:
     limits = HttpLimits(args_bytes=10, request_bytes=1_000, request_tasks=2)
     site = await open_site(HttpSettings(limits=limits))
     assert (await site.post("/v1/tasks", {"handler": "shop.ship", "args": ["12345678"]}))[0] == 413
@@ -378,7 +377,7 @@ async def test_smaller_limits_are_kept(open_site: OpenSite) -> None:
     assert (await site.post("/v1/tasks", {"handler": "shop.ship", "labels": {"a": "x" * 1_000}}))[0] == 413
 
 
-async def test_a_body_without_a_length_is_cut_at_the_limit(open_site: OpenSite) -> None:
+async def test_chunked_body_is_rejected_at_size_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(request_bytes=100_000)))
 
     async def endless() -> Any:
@@ -386,6 +385,6 @@ async def test_a_body_without_a_length_is_cut_at_the_limit(open_site: OpenSite) 
             yield b"[" * 10_000
             await asyncio.sleep(0)
 
-    async with site.http.post("/v1/tasks", data=endless(), headers=JSON) as answer:
-        assert answer.status == 413
+    async with site.http.post("/v1/tasks", data=endless(), headers=JSON) as response:
+        assert response.status == 413
     assert not site.peer.submitted

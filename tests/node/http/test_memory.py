@@ -1,4 +1,4 @@
-"""The types of requests do the decoder no harm."""
+"""Request types must not trigger memory errors in msgspec."""
 
 import os
 import subprocess
@@ -15,9 +15,14 @@ for kind in vars(model).values():
 """
 
 
-def test_decoders_of_requests_are_freed_without_damage_to_the_heap() -> None:
-    """Before 0.23, msgspec took the pattern of a text that may also be a list for the type of the list's items. On
-    Python 3.12 and 3.13 whatever had imported a peer ended in "double free or corruption"."""
-    checking = {**os.environ, "PYTHONMALLOC": "debug"}
-    ran = subprocess.run([sys.executable, "-c", PROGRAM], env=checking, capture_output=True, text=True, check=False)
-    assert ran.returncode == 0, ran.stderr
+def test_freeing_request_decoders_does_not_corrupt_heap() -> None:
+    """Guard against a msgspec bug that was fixed in 0.23.
+
+    For a union of a list and a string with a pattern, msgspec mistook the pattern for the list's item type. On Python
+    3.12 and 3.13 the process then exited with "double free or corruption".
+    """
+    debug_env = {**os.environ, "PYTHONMALLOC": "debug"}
+    process = subprocess.run(
+        [sys.executable, "-c", PROGRAM], env=debug_env, capture_output=True, text=True, check=False
+    )
+    assert process.returncode == 0, process.stderr

@@ -1,6 +1,6 @@
-"""Promises 5, 6, 7 and 9 broken on purpose where a user meets them, and the named test that then fails.
+"""Break guarantees 5, 6, 7 and 9 in the HTTP layer and verify that a named test fails.
 
-Law: as in `tests/mutation/test_guarantee_mutants.py`: a check that stays green while its promise is broken checks nothing.
+`tests/mutation/test_guarantee_mutants.py` does the same for the consensus layer.
 """
 
 import json
@@ -25,7 +25,7 @@ Patch = pytest.MonkeyPatch
 
 
 def drop_unknown_fields(patch: Patch) -> None:
-    """What is not understood is accepted and ignored."""
+    """Ignore unknown request fields instead of rejecting them."""
     decoder = decode._decoder
 
     class Lenient:
@@ -33,20 +33,20 @@ def drop_unknown_fields(patch: Patch) -> None:
             self._kind = kind
 
         def decode(self, body: bytes) -> Any:
-            asked = json.loads(body)
-            known = {name: value for name, value in asked.items() if name in self._kind.__struct_fields__}
+            payload = json.loads(body)
+            known = {name: value for name, value in payload.items() if name in self._kind.__struct_fields__}
             return decoder(self._kind).decode(json.dumps(known))
 
     patch.setattr(decode, "_decoder", Lenient)
 
 
 def omit_field_name(patch: Patch) -> None:
-    told = errors.ProblemError.to_info
+    original = errors.ProblemError.to_info
 
-    def vague(self: errors.ProblemError) -> errors.ProblemInfo:
-        return msgspec.structs.replace(told(self), field="")
+    def without_field(self: errors.ProblemError) -> errors.ProblemInfo:
+        return msgspec.structs.replace(original(self), field="")
 
-    patch.setattr(errors.ProblemError, "to_info", vague)
+    patch.setattr(errors.ProblemError, "to_info", without_field)
 
 
 def accept_any_depth(patch: Patch) -> None:
@@ -56,11 +56,11 @@ def accept_any_depth(patch: Patch) -> None:
 def answer_500_for_bad_input(patch: Patch) -> None:
     wrong_value = decode._validation_problem
 
-    def blunt(message: str, kind: Any) -> errors.ProblemError:
+    def as_server_error(message: str, kind: Any) -> errors.ProblemError:
         problem = wrong_value(message, kind)
         return errors.ProblemError(500, problem.kind, str(problem), field=problem.field)
 
-    patch.setattr(decode, "_validation_problem", blunt)
+    patch.setattr(decode, "_validation_problem", as_server_error)
 
 
 def ignore_the_header_key(patch: Patch) -> None:
@@ -68,20 +68,20 @@ def ignore_the_header_key(patch: Patch) -> None:
 
 
 def use_constant_digest(patch: Patch) -> None:
-    """All contents are alike, so a key may be used again with others."""
+    """Give every request the same digest, so that a key can be reused with a different body."""
     patch.setattr(tasks, "_compute_digest", lambda *_: b"." * 16)
 
 
 def digest_raw_json(patch: Patch) -> None:
-    """The same request, written differently, counts as another."""
+    """Digest the JSON without canonicalizing it, so that equivalent requests differ."""
     patch.setattr(tasks, "_canonical", lambda value: json.dumps(value).encode())
 
 
 def report_unknown_as_rejected(patch: Patch) -> None:
-    def optimistic(outcome: Refused | Unknown) -> errors.ProblemError:
+    def as_rejection(outcome: Refused | Unknown) -> errors.ProblemError:
         return errors.problem_from_outcome(Refused("no_quorum", "") if isinstance(outcome, Unknown) else outcome)
 
-    patch.setattr("quorate.node.http.gateway.problem_from_outcome", optimistic)
+    patch.setattr("quorate.node.http.gateway.problem_from_outcome", as_rejection)
 
 
 def report_rejected_as_unknown(patch: Patch) -> None:
@@ -110,28 +110,28 @@ def read_stale_by_default(patch: Patch) -> None:
 def omit_staleness(patch: Patch) -> None:
     read_point = get.prepare_read
 
-    async def silent(service: Any, call: HttpRequest, consistency: str | None) -> Any:
+    async def without_age(service: Any, call: HttpRequest, consistency: str | None) -> Any:
         index, _ = await read_point(service, call, consistency)
         return index, {}
 
-    patch.setattr(get, "prepare_read", silent)
+    patch.setattr(get, "prepare_read", without_age)
 
 
 Check = Callable[[Site], Awaitable[None]]
 
 
-def bad(why: str) -> Check:
-    """One case of `test_bad_input_is_refused_by_name_and_nothing_is_submitted`."""
-    (case,) = [case for case in test_bad_requests.BAD if case.description == why]
+def bad(description: str) -> Check:
+    """Return a check that runs the invalid-request case with this description."""
+    (case,) = [case for case in test_bad_requests.BAD if case.description == description]
 
     async def check(site: Site) -> None:
-        await test_bad_requests.test_bad_input_is_refused_by_name_and_nothing_is_submitted(site, case)
+        await test_bad_requests.test_invalid_request_is_rejected_with_field_name(site, case)
 
     return check
 
 
 FAILED = (AssertionError, KeyError, aiohttp.ContentTypeError)
-"""An answer that lacks what the check reads from it fails the check before its assertion does."""
+"""A check can also fail before its assertion, when the response lacks a field that it reads."""
 
 
 class Mutant(NamedTuple):
@@ -140,17 +140,17 @@ class Mutant(NamedTuple):
     check: Check
 
 
-KEYS = test_submit.test_the_same_key_gives_the_first_answer_and_other_contents_are_refused
+KEYS = test_submit.test_idempotency_key_replays_response_and_rejects_different_body
 
 MUTANTS = [
-    Mutant("5", read_stale_by_default, test_reads.test_reads_are_linearizable_unless_asked_otherwise),
-    Mutant("5", omit_staleness, test_reads.test_reads_are_linearizable_unless_asked_otherwise),
+    Mutant("5", read_stale_by_default, test_reads.test_reads_are_linearizable_by_default),
+    Mutant("5", omit_staleness, test_reads.test_reads_are_linearizable_by_default),
     Mutant("6", ignore_the_header_key, KEYS),
     Mutant("6", use_constant_digest, KEYS),
     Mutant("6", digest_raw_json, KEYS),
-    Mutant("7", report_unknown_as_rejected, test_submit.test_no_answer_after_it_left_is_504_unknown),
-    Mutant("7", report_rejected_as_unknown, test_submit.test_refusals_of_the_peer_keep_their_meaning),
-    Mutant("7", report_rejected_as_success, test_submit.test_refusals_of_the_peer_keep_their_meaning),
+    Mutant("7", report_unknown_as_rejected, test_submit.test_unacknowledged_proposal_returns_504_unknown),
+    Mutant("7", report_rejected_as_unknown, test_submit.test_peer_rejections_map_to_http_statuses),
+    Mutant("7", report_rejected_as_success, test_submit.test_peer_rejections_map_to_http_statuses),
     Mutant("9", drop_unknown_fields, bad("an unknown field")),
     Mutant("9", omit_field_name, bad("an unknown field")),
     Mutant("9", accept_any_depth, bad("args too deep")),
@@ -159,8 +159,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}")
-async def test_the_check_fails_when_its_promise_is_broken(mutant: Mutant, site: Site, monkeypatch: Patch) -> None:
-    """Otherwise nobody would notice if it were."""
+async def test_named_test_fails_when_guarantee_is_broken(mutant: Mutant, site: Site, monkeypatch: Patch) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(FAILED):
         await mutant.check(site)

@@ -1,4 +1,4 @@
-"""The OpenAPI document is true: every call is in it, and it accepts what is accepted."""
+"""Check that the OpenAPI document matches the behaviour of the server."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from tests.node.http.tasks.test_submit import FULL
 from tests.node.http.test_bad_requests import SOME_ID
 
 
-async def test_every_call_is_described_and_nothing_else(site: Site) -> None:
+async def test_openapi_lists_exactly_the_served_routes(site: Site) -> None:
     status, document = await site.get("/openapi.json")
     assert (status, document["openapi"]) == (200, "3.1.0")
     described = {(method.upper(), path) for path, item in document["paths"].items() for method in item}
@@ -21,7 +21,7 @@ async def test_every_call_is_described_and_nothing_else(site: Site) -> None:
     assert len(names) == len(set(names))
 
 
-async def test_every_reference_has_its_schema(site: Site) -> None:
+async def test_every_schema_reference_resolves(site: Site) -> None:
     _, document = await site.get("/openapi.json")
     schemas = document["components"]["schemas"]
     references = set(_references(document))
@@ -35,16 +35,15 @@ NOTHING_THERE |= {"outbox_letter", "outbox_forget", "invitation_revoke", "author
 NOTHING_THERE |= {"reconciliation", "conflict", "conflict_resolve"}
 
 
-async def test_every_described_call_answers_what_is_described(site: Site) -> None:
-    """Asked as described, each call answers with a described status; a call described as not built says so."""
+async def test_every_operation_returns_documented_status_and_content_type(site: Site) -> None:
     _, document = await site.get("/openapi.json")
     task = site.peer.put(held=True)
     bodies: dict[str, Any] = {"submit": {"handler": "shop.ship"}, "wait": {"ids": [task], "wait": 0}}
     bodies |= {"restore": {"checkpoint": 1}, "value_put": 1, "value_count": {"delta": 2}}
     bodies |= {"namespace_set": {"weight": 2}, "pause": {"kind": "cluster"}}
-    _, invited = await site.post("/v1/cluster/invitations", {})
-    newcomer = {"newcomer": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
-    bodies |= {"peer_add": {"id": "d"}, "join": {"token": invited["token"], **newcomer}}
+    _, join_token = await site.post("/v1/cluster/invitations", {})
+    joining_peer = {"newcomer": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
+    bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
     bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
     worker = {"handler": "shop.ship"}
     pool = {"mode": "worker_pool", "worker": worker, "open": True}
@@ -54,10 +53,15 @@ async def test_every_described_call_answers_what_is_described(site: Site) -> Non
     await site.http.put("/v1/configs/x", json={})
     bodies["bulk"] = {"action": "forget", "all": True}
     bodies["schedule_set"] = {"rule": "30 2 * * *", "task": {"handler": "shop.ship"}}
-    mine = {"owner": "me", "ttl": 10}
-    bodies |= {"session_open": {"ttl": 10}, "lock_acquire": mine, "election_campaign": mine, "ring_take": mine}
-    together = {"requests": [{"kind": "lock", "name": "x", "key": "k", "body": {}}], "wait": 0}
-    bodies |= {"semaphore_acquire": {**mine, "limit": 2}, "membership_join": mine, "session_acquire": together}
+    owner_body = {"owner": "me", "ttl": 10}
+    bodies |= {
+        "session_open": {"ttl": 10},
+        "lock_acquire": owner_body,
+        "election_campaign": owner_body,
+        "ring_take": owner_body,
+    }
+    batch = {"requests": [{"kind": "lock", "name": "x", "key": "k", "body": {}}], "wait": 0}
+    bodies |= {"semaphore_acquire": {**owner_body, "limit": 2}, "membership_join": owner_body, "session_acquire": batch}
     for kind in ("lock", "semaphore", "election", "membership", "ring"):
         bodies |= {f"{kind}_{verb}": {"owner": "me"} for verb in ("renew", "release", "resign", "leave", "pass")}
         bodies[f"{kind}_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
@@ -70,34 +74,35 @@ async def test_every_described_call_answers_what_is_described(site: Site) -> Non
     for path, item in document["paths"].items():
         for method, operation in item.items():
             body = bodies.get(operation["operationId"])
-            thing = group["id"] if path.startswith("/v1/groups") else task
-            for dropped in ("schedule", "rollout"):  # each of these calls needs one, and one of them drops it
+            resource_id = group["id"] if path.startswith("/v1/groups") else task
+            for dropped in ("schedule", "rollout"):  # Recreate the resource, because one operation deletes it.
                 if path.startswith(f"/v1/{dropped}s"):
                     await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
-            place = path.replace("{id}", thing).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
-            async with site.http.request(method, place, json=body) as answer:
+            url = (
+                path.replace("{id}", resource_id).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
+            )
+            async with site.http.request(method, url, json=body) as response:
                 allowed = set(operation["responses"]) - {"default"}
                 if operation["operationId"] in ("retry", "group_resolve"):
-                    assert answer.status == 409, "it has not failed, and nothing waits for a person"
+                    assert response.status == 409, "it has not failed, and nothing waits for a person"
                 elif operation["operationId"].endswith(("_break", "_proclaim")):
-                    assert answer.status == 409, "it was released just before"
+                    assert response.status == 409, "it was released just before"
                 elif operation["operationId"] in NOTHING_THERE:
-                    assert answer.status == 404, "nothing is there"
+                    assert response.status == 404, "nothing is there"
                 elif operation["operationId"] == "resume":
-                    assert answer.status == 400, "it does not say what"
+                    assert response.status == 400, "it does not say what"
                 else:
-                    assert str(answer.status) in allowed, (method, path, answer.status)
-                content = operation["responses"].get(str(answer.status), {}).get("content", {})
+                    assert str(response.status) in allowed, (method, path, response.status)
+                content = operation["responses"].get(str(response.status), {}).get("content", {})
                 if content:
-                    assert answer.content_type in content
+                    assert response.content_type in content
 
 
 ELSEWHERE = {"config"}
-"""Of the tests of configurations."""
+"""Task fields that the task config tests cover."""
 
 
-async def test_the_described_task_is_the_accepted_task(site: Site) -> None:
-    """Property by property, from the document alone: what the schema allows is accepted, what it forbids refused."""
+async def test_task_schema_matches_server_validation(site: Site) -> None:
     _, document = await site.get("/openapi.json")
     schema = document["components"]["schemas"]["TaskAsked"]
     assert (
@@ -112,15 +117,15 @@ async def test_the_described_task_is_the_accepted_task(site: Site) -> None:
         choices = described.get("anyOf", [described])
         kinds = {choice.get("type", "object") for choice in choices} | ({"string"} if "enum" in described else set())
         bad = next(value for kind, value in wrong.items() if kind in kinds)
-        status, told = await site.post("/v1/tasks", {"handler": "shop.ship", name: bad})
-        assert (status, told["field"]) == (400, name)
+        status, data = await site.post("/v1/tasks", {"handler": "shop.ship", name: bad})
+        assert (status, data["field"]) == (400, name)
         if "default" in described:
-            status, told = await site.post("/v1/tasks", {"handler": "shop.ship", name: described["default"]})
-            assert status == 201, (name, told)
+            status, data = await site.post("/v1/tasks", {"handler": "shop.ship", name: described["default"]})
+            assert status == 201, (name, data)
 
 
 @pytest.mark.parametrize("kind", ["TaskTold", "PageTold", "TimelineTold", "WhyTold", "ClusterTold"])
-async def test_answers_have_the_described_members(site: Site, kind: str) -> None:
+async def test_responses_match_documented_properties(site: Site, kind: str) -> None:
     _, document = await site.get("/openapi.json")
     task = site.peer.put()
     path = {
@@ -130,15 +135,15 @@ async def test_answers_have_the_described_members(site: Site, kind: str) -> None
         "WhyTold": f"/v1/tasks/{task}/why",
         "ClusterTold": "/v1/cluster",
     }[kind]
-    _, told = await site.get(path)
+    _, data = await site.get(path)
     schema = document["components"]["schemas"][kind]
-    assert set(schema["required"]) <= set(told) <= set(schema["properties"])
+    assert set(schema["required"]) <= set(data) <= set(schema["properties"])
 
 
-async def test_problems_have_the_described_members(site: Site) -> None:
+async def test_problem_response_matches_documented_properties(site: Site) -> None:
     _, document = await site.get("/openapi.json")
-    _, told = await site.get(f"/v1/tasks/{SOME_ID}")
-    assert set(told) <= set(document["components"]["schemas"]["ProblemTold"]["properties"])
+    _, data = await site.get(f"/v1/tasks/{SOME_ID}")
+    assert set(data) <= set(document["components"]["schemas"]["ProblemTold"]["properties"])
 
 
 def _references(value: Any) -> list[str]:

@@ -1,4 +1,4 @@
-"""Strangers, slow clients and crowds cost the healthy ones nothing."""
+"""Slow, unauthenticated or excessive connections must not affect other clients."""
 
 import asyncio
 import json
@@ -17,20 +17,20 @@ from tests.polling import eventually_async
 HEAD = b"POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
 
 
-async def _raw(site: Site, sent: bytes, within_s: float = 5.0) -> bytes:
-    """What comes back, until the server closes."""
+async def _raw(site: Site, sent: bytes, timeout_s: float = 5.0) -> bytes:
+    """Send raw bytes and return everything received until the server closes the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     try:
         writer.write(sent)
-        return await asyncio.wait_for(reader.read(), within_s)
+        return await asyncio.wait_for(reader.read(), timeout_s)
     except ConnectionResetError:
         return b""
     finally:
         writer.close()
 
 
-def _status(answer: bytes) -> int:
-    return int(answer.split(b" ", 2)[1]) if answer else 0
+def _status(response: bytes) -> int:
+    return int(response.split(b" ", 2)[1]) if response else 0
 
 
 SLOW = HttpSettings(limits=HttpLimits(pre_auth_s=0.3, head_s=0.3, body_stall_s=0.3, body_s=0.6))
@@ -47,15 +47,15 @@ SLOW = HttpSettings(limits=HttpLimits(pre_auth_s=0.3, head_s=0.3, body_stall_s=0
         HEAD + b"Transfer-Encoding: chunked\r\n\r\n",
     ],
 )
-async def test_a_stranger_who_does_not_finish_his_request_is_sent_away(open_site: OpenSite, sent: bytes) -> None:
+async def test_incomplete_request_times_out_with_408(open_site: OpenSite, sent: bytes) -> None:
     site = await open_site(SLOW)
-    answer = await _raw(site, sent, within_s=3.0)
-    assert _status(answer) == 408
-    assert json.loads(answer.partition(b"\r\n\r\n")[2])["outcome"] == "refused"
+    response = await _raw(site, sent, timeout_s=3.0)
+    assert _status(response) == 408
+    assert json.loads(response.partition(b"\r\n\r\n")[2])["outcome"] == "refused"
     assert not site.peer.submitted
 
 
-async def test_dripping_bytes_do_not_extend_the_deadline(open_site: OpenSite) -> None:
+async def test_slowly_sent_bytes_do_not_extend_deadline(open_site: OpenSite) -> None:
     site = await open_site(SLOW)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
 
@@ -71,19 +71,19 @@ async def test_dripping_bytes_do_not_extend_the_deadline(open_site: OpenSite) ->
     del reader
 
 
-async def test_a_known_client_has_the_same_deadline_for_its_next_head(open_site: OpenSite) -> None:
+async def test_header_timeout_applies_to_keepalive_connections(open_site: OpenSite) -> None:
     site = await open_site(SLOW)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
     await reader.readuntil(b"ok\n")
-    idle_until = asyncio.get_running_loop().time() + 0.8  # longer than any head may take, which is allowed
+    idle_until = asyncio.get_running_loop().time() + 0.8  # An idle connection may outlast the header timeout.
     await eventually_async(lambda: _is(asyncio.get_running_loop().time() > idle_until), 2.0)
     writer.write(b"GET /livez HTTP/1.1\r\n")
     assert _status(await asyncio.wait_for(reader.read(), 3.0)) == 408
     writer.close()
 
 
-async def test_two_thousand_half_open_connections_cost_the_healthy_nothing(site: Site) -> None:
+async def test_half_open_connection_flood_does_not_block_other_clients(site: Site) -> None:
     assert (await site.get("/v1/cluster"))[0] == 200
     attackers = []
     for n in range(2_000):
@@ -95,46 +95,46 @@ async def test_two_thousand_half_open_connections_cost_the_healthy_nothing(site:
             assert status == 201
     assert site.server._limiter.pending <= HttpLimits().pending_per_address
     for _ in range(20):
-        answer = await _raw(site, b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        assert _status(answer) == 200, "a newcomer of the same address is served too"
+        response = await _raw(site, b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        assert _status(response) == 200, "a newcomer of the same address is served too"
     for writer in attackers:
         writer.close()
 
 
-async def test_the_oldest_stranger_gives_way_and_is_told_why(open_site: OpenSite) -> None:
+async def test_oldest_pending_connection_is_evicted_with_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(pending_per_address=2)))
     first, first_writer = await asyncio.open_connection("127.0.0.1", site.port)
     first_writer.write(b"GET /li")
     await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
     others = [await asyncio.open_connection("127.0.0.1", site.port) for _ in range(2)]
-    answer = await asyncio.wait_for(first.read(), 2.0)
-    assert _status(answer) == 429
-    assert b"Retry-After: 1" in answer
+    response = await asyncio.wait_for(first.read(), 2.0)
+    assert _status(response) == 429
+    assert b"Retry-After: 1" in response
     for _, writer in [(first, first_writer), *others]:
         writer.close()
 
 
-def test_a_full_house_takes_idle_places_before_it_turns_anybody_away() -> None:
-    door = ConnectionLimiter(HttpLimits(connections=2, pending_per_address=10))
+def test_full_limiter_evicts_idle_connection_before_rejecting() -> None:
+    limiter = ConnectionLimiter(HttpLimits(connections=2, pending_per_address=10))
     ended: list[str] = []
-    one, two = door.admit("10.0.0.1", 0.0), door.admit("10.0.0.2", 0.0)
-    one.close = lambda _: ended.append("one")
-    two.close = lambda _: ended.append("two")
-    door.mark_established(one)
-    door.mark_established(two)
-    with pytest.raises(ProblemError) as refused:
-        door.admit("10.0.0.3", 1.0)
-    assert (refused.value.status, ended) == (503, [])
-    door.mark_idle(one)
-    three = door.admit("10.0.0.3", 2.0)
-    assert (ended, len(door), door.pending) == (["one"], 2, 1)
-    door.release(one)
-    door.release(three)
-    door.release(two)
-    assert len(door) == 0
+    first, second = limiter.admit("10.0.0.1", 0.0), limiter.admit("10.0.0.2", 0.0)
+    first.close = lambda _: ended.append("one")
+    second.close = lambda _: ended.append("two")
+    limiter.mark_established(first)
+    limiter.mark_established(second)
+    with pytest.raises(ProblemError) as rejected:
+        limiter.admit("10.0.0.3", 1.0)
+    assert (rejected.value.status, ended) == (503, [])
+    limiter.mark_idle(first)
+    third = limiter.admit("10.0.0.3", 2.0)
+    assert (ended, len(limiter), limiter.pending) == (["one"], 2, 1)
+    limiter.release(first)
+    limiter.release(third)
+    limiter.release(second)
+    assert len(limiter) == 0
 
 
-def test_an_ipv6_network_counts_as_one_address() -> None:
+def test_ipv6_subnet_counts_as_one_address() -> None:
     assert address_group("2001:db8::1") == address_group("2001:db8::ffff:1")
     assert address_group("2001:db8:0:1::1") != address_group("2001:db8::1")
     assert address_group("::ffff:10.0.0.1") == address_group("10.0.0.1")
@@ -153,10 +153,10 @@ def test_an_ipv6_network_counts_as_one_address() -> None:
         b"SSH-2.0-OpenSSH_9.6\r\n",
     ],
 )
-async def test_what_is_not_http_gets_400_and_the_connection_ends(site: Site, sent: bytes) -> None:
-    answer = await _raw(site, sent)
-    assert _status(answer) == 400
-    assert b"application/problem+json" in answer
+async def test_malformed_http_gets_400_and_closes_connection(site: Site, sent: bytes) -> None:
+    response = await _raw(site, sent)
+    assert _status(response) == 400
+    assert b"application/problem+json" in response
     assert (await site.get("/v1/cluster"))[0] == 200
 
 
@@ -170,30 +170,30 @@ async def test_what_is_not_http_gets_400_and_the_connection_ends(site: Site, sen
     ],
     ids=["a megabyte value", "a megabyte name", "50 KiB in all", "5,000 headers"],
 )
-async def test_a_head_that_is_too_large_is_refused(site: Site, headers: bytes) -> None:
-    answer = await _raw(site, b"GET /v1/cluster HTTP/1.1\r\nHost: localhost\r\n" + headers + b"\r\n\r\n")
-    assert _status(answer) in (0, 400, 431)
+async def test_oversized_headers_are_rejected(site: Site, headers: bytes) -> None:
+    response = await _raw(site, b"GET /v1/cluster HTTP/1.1\r\nHost: localhost\r\n" + headers + b"\r\n\r\n")
+    assert _status(response) in (0, 400, 431)
     assert (await site.get("/v1/cluster"))[0] == 200
 
 
-async def test_a_long_url_is_refused(site: Site) -> None:
-    answer = await _raw(site, b"GET /v1/tasks?cursor=" + b"a" * 20_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert _status(answer) in (400, 431)
+async def test_oversized_url_is_rejected(site: Site) -> None:
+    response = await _raw(site, b"GET /v1/tasks?cursor=" + b"a" * 20_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert _status(response) in (400, 431)
 
 
-async def test_broken_chunks_are_refused(site: Site) -> None:
-    answer = await _raw(site, HEAD + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n{}\r\n")
-    assert _status(answer) == 400
+async def test_malformed_chunked_encoding_is_rejected(site: Site) -> None:
+    response = await _raw(site, HEAD + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n{}\r\n")
+    assert _status(response) == 400
     assert not site.peer.submitted
 
 
-async def test_a_half_closed_connection_is_answered_and_closed(site: Site) -> None:
+async def test_half_closed_connection_is_released(site: Site) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     body = b'{"handler":"shop.ship"}'
     writer.write(HEAD + b"Content-Length: %d\r\nConnection: close\r\n\r\n" % len(body) + body)
     writer.write_eof()
-    answer = await asyncio.wait_for(reader.read(), 2.0)
-    assert _status(answer) in (0, 201)
+    response = await asyncio.wait_for(reader.read(), 2.0)
+    assert _status(response) in (0, 201)
     writer.close()
     await eventually_async(lambda: _is(len(site.server._limiter) == 0), 2.0)
 
@@ -209,13 +209,13 @@ async def test_expect_100_continue_is_answered_before_the_body(site: Site) -> No
 
 
 async def test_pipelined_requests_are_answered_in_order(site: Site) -> None:
-    one = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    item = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
     two = b"GET /v1/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    answer = await _raw(site, one + two)
-    assert answer.index(b"ok\n") < answer.index(b'"cluster"')
+    response = await _raw(site, item + two)
+    assert response.index(b"ok\n") < response.index(b'"cluster"')
 
 
-async def test_a_reader_who_takes_nothing_of_a_large_answer_is_dropped(open_site: OpenSite) -> None:
+async def test_client_that_stops_reading_response_is_disconnected(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(write_stall_s=0.3, page_bytes=64 << 20)))
     for _ in range(100):
         site.peer.succeed(site.peer.put(), b'"' + b"x" * 250_000 + b'"')
@@ -227,61 +227,61 @@ async def test_a_reader_who_takes_nothing_of_a_large_answer_is_dropped(open_site
     del reader
 
 
-async def test_too_many_requests_at_once_are_429(open_site: OpenSite) -> None:
+async def test_concurrent_request_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_timeout_s=1.0))
     site.peer.quorum = False
-    asking = asyncio.create_task(site.get("/v1/tasks"))
+    pending = asyncio.create_task(site.get("/v1/tasks"))
     await eventually_async(lambda: _is(bool(site.peer.reads)), 2.0)
     assert (await site.get("/v1/cluster"))[0] == 429
-    assert (await asking)[0] == 503
+    assert (await pending)[0] == 503
 
 
 TOKENS = HttpSettings(requires_auth=True, tokens={sha256(b"secret").hexdigest(): "alice"})
 
 
-async def test_where_login_is_wanted_strangers_learn_nothing(open_site: OpenSite) -> None:
+async def test_unauthenticated_caller_can_reach_only_health_endpoints(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
     for path in ("/v1/cluster", "/v1/tasks", "/metrics", "/openapi.json", "/v1/events", "/readyz?verbose", "/v1/locks"):
-        async with site.http.get(path) as answer:
-            assert answer.status == 401, path
-            assert answer.headers["WWW-Authenticate"].startswith("Bearer")
+        async with site.http.get(path) as response:
+            assert response.status == 401, path
+            assert response.headers["WWW-Authenticate"].startswith("Bearer")
     for path in ("/livez", "/readyz"):
-        async with site.http.get(path) as answer:
-            assert (answer.status, await answer.text()) == (200, "ok\n")
+        async with site.http.get(path) as response:
+            assert (response.status, await response.text()) == (200, "ok\n")
     for token in ("Bearer wrong", "Basic c2VjcmV0", "secret", "Bearer", "Bearer é"):
         assert (await site.get("/v1/cluster", Authorization=token))[0] == 401
     status, _ = await site.post("/v1/tasks", {"handler": "shop.ship"})
     assert (status, site.peer.submitted) == (401, [])
 
 
-async def test_a_token_names_the_principal_of_a_task(open_site: OpenSite) -> None:
+async def test_bearer_token_sets_task_principal(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship"}, Authorization="Bearer secret")
-    assert (status, told["principal"]) == (201, "alice")
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Authorization="Bearer secret")
+    assert (status, data["principal"]) == (201, "alice")
 
 
-async def test_the_log_tells_who_operated_what_and_nothing_of_what_was_in_it(open_site: OpenSite) -> None:
+async def test_audit_log_records_principal_but_no_payload(open_site: OpenSite) -> None:
     site = await open_site(TOKENS)
     alice = {"Authorization": "Bearer secret"}
     with capture_logs() as lines:
-        _, told = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"card": "4711"}}, **alice)
-        assert (await site.post(f"/v1/tasks/{told['id']}/cancel", {"reason": "card 4711"}, **alice))[0] == 200
+        _, data = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"card": "4711"}}, **alice)
+        assert (await site.post(f"/v1/tasks/{data['id']}/cancel", {"reason": "card 4711"}, **alice))[0] == 200
         assert (await site.post("/v1/tasks/nobody/cancel", {}, **alice))[0] == 404
-        assert (await site.get(f"/v1/tasks/{told['id']}", **alice))[0] == 200
+        assert (await site.get(f"/v1/tasks/{data['id']}", **alice))[0] == 200
     seen = [(line["call"], line["by"], line["about"], line["status"]) for line in lines if line["event"] == "audit"]
-    assert seen == [("cancel", "alice", told["id"], 200), ("cancel", "alice", "nobody", 404)]
+    assert seen == [("cancel", "alice", data["id"], 200), ("cancel", "alice", "nobody", 404)]
     assert "4711" not in str(lines)
     assert "secret" not in str(lines)
 
 
-async def test_a_stranger_without_login_keeps_his_deadline_however_often_he_asks(open_site: OpenSite) -> None:
+async def test_unauthenticated_requests_do_not_extend_connection_deadline(open_site: OpenSite) -> None:
     settings = HttpSettings(requires_auth=True, limits=HttpLimits(pre_auth_s=0.3))
     site = await open_site(settings)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
     writer.write(b"GET /v1/cluster HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    answer = await asyncio.wait_for(reader.read(), 3.0)
-    assert answer.startswith(b"HTTP/1.1 401")
-    assert b"408 Request Timeout" in answer
+    response = await asyncio.wait_for(reader.read(), 3.0)
+    assert response.startswith(b"HTTP/1.1 401")
+    assert b"408 Request Timeout" in response
     writer.close()
 
 
@@ -290,36 +290,34 @@ REJECTED_HOSTS = ["evil.example", "127.0.0.1.evil.example", "[::1", "a b", "loca
 
 
 @pytest.mark.parametrize("host", ALLOWED_HOSTS)
-async def test_own_names_and_addresses_are_answered(open_site: OpenSite, host: str) -> None:
+async def test_allowed_host_header_is_accepted(open_site: OpenSite, host: str) -> None:
     site = await open_site(HttpSettings(host_names=frozenset({"shop.example"})))
     assert (await site.get("/v1/cluster", Host=host))[0] == 200
 
 
 @pytest.mark.parametrize("host", REJECTED_HOSTS)
-def test_hosts_are_read_strictly(host: str) -> None:
+def test_host_header_is_parsed_strictly(host: str) -> None:
     name = parse_host(host)
     assert name is None or name.endswith("evil.example")
 
 
-async def test_a_page_of_this_peer_may_ask(site: Site) -> None:
+async def test_only_same_origin_browser_requests_are_accepted(site: Site) -> None:
     origin = f"http://127.0.0.1:{site.port}"
     assert (await site.get("/v1/cluster", Origin=origin, Sec_Fetch_Site="same-origin"))[0] == 200
     assert (await site.get("/v1/cluster", Origin="http://127.0.0.1:1"))[0] == 403
 
 
-async def test_a_fault_of_ours_is_a_500_and_the_next_request_is_served(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_internal_error_returns_500_and_server_keeps_running(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(_task: object) -> None:
         raise RuntimeError("boom")
 
     monkeypatch.setattr(site.peer, "find", broken)
-    status, told = await site.get("/v1/tasks/01J00000000000000000000000")
-    assert (status, told["outcome"]) == (500, "unknown")
-    assert "boom" not in json.dumps(told)
+    status, data = await site.get("/v1/tasks/01J00000000000000000000000")
+    assert (status, data["outcome"]) == (500, "unknown")
+    assert "boom" not in json.dumps(data)
     monkeypatch.undo()
     assert (await site.get("/v1/tasks/01J00000000000000000000000"))[0] == 404
 
 
-async def _is(fact: bool) -> bool:
-    return fact
+async def _is(condition: bool) -> bool:
+    return condition

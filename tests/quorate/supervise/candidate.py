@@ -11,10 +11,10 @@ import time
 from pathlib import Path
 
 from quorate.supervise import (
-    HeldLease,
-    Interrupted,
     CommandNotStarted,
     CommandStopped,
+    HeldLease,
+    Interrupted,
     StopPolicy,
     run_once,
     run_standby,

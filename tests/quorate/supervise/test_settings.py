@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.supervise import StandbySettingsError, StandbySettings, StopPolicy, read_settings
+from quorate.supervise import StandbySettings, StandbySettingsError, StopPolicy, read_settings
 from quorate.supervise.settings import parse_settings
 
 

@@ -1,4 +1,4 @@
-"""The dashboard."""
+"""Tests of the `/ui` dashboard."""
 
 from msgspec.structs import replace
 
@@ -6,13 +6,13 @@ from quorate.node.http.cluster.dashboard import render_page
 from tests.node.http.conftest import Site
 
 
-async def test_one_page_tells_who_leads_what_is_committed_who_is_cut_off_and_what_runs(site: Site) -> None:
+async def test_dashboard_shows_leader_commit_partitions_and_running_tasks(site: Site) -> None:
     running = site.peer.put(handler="shop.ship")
     site.peer.start(running)
-    async with site.http.get("/ui") as answer:
-        page = await answer.text()
-        assert (answer.status, answer.content_type) == (200, "text/html")
-        assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
+    async with site.http.get("/ui") as response:
+        page = await response.text()
+        assert (response.status, response.content_type) == (200, "text/html")
+        assert "default-src 'none'" in response.headers["Content-Security-Policy"]
     status = site.peer.status()
     assert "Leader: <b>a</b>, term 3" in page
     assert f"last commit: entry {status.commit_index}" in page
@@ -20,7 +20,7 @@ async def test_one_page_tells_who_leads_what_is_committed_who_is_cut_off_and_wha
     assert f"<td>{running}</td><td>shop.ship</td>" in page
 
 
-async def test_what_users_named_is_never_markup(site: Site) -> None:
+async def test_dashboard_escapes_user_supplied_names(site: Site) -> None:
     status = replace(site.peer.status(), cluster="<script>alert(1)</script>")
     page = render_page(status, site.peer.machine)
     assert "<script" not in page

@@ -1,4 +1,4 @@
-"""The page about deployment is true: its files are understood, and what it has watched is there to be watched."""
+"""Check the deployment guide's example files and alert rules against the code."""
 
 import re
 import shlex
@@ -24,20 +24,20 @@ def block(kind: str) -> str:
     return found[1]
 
 
-def test_the_cluster_file_of_the_page_is_one(tmp_path: Path) -> None:
+def test_documented_cluster_file_loads(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text(block("yaml"), "utf-8")
     assert [peer.id for peer in load(file).peers] == ["a", "b", "c"]
 
 
-def test_the_service_starts_a_peer(tmp_path: Path) -> None:
+def test_documented_systemd_unit_has_valid_command(tmp_path: Path) -> None:
     (start,) = re.findall(r"^ExecStart=(.*)$", block("ini"), re.MULTILINE)
-    program, command, file, *words = shlex.split(start)
-    (here := tmp_path / Path(file).name).touch()
+    program, command, file, *argv = shlex.split(start)
+    (config_path := tmp_path / Path(file).name).touch()
     found = quorate.get_command(click.Context(quorate), command)
     assert program.endswith("/quorate")
     assert found is not None
-    found.make_context(command, [str(here), *words])  # raises for words it does not take
+    found.make_context(command, [str(config_path), *argv])  # Raises on unknown arguments.
 
 
 def rules() -> list[dict[str, object]]:
@@ -45,16 +45,16 @@ def rules() -> list[dict[str, object]]:
 
 
 @pytest.mark.parametrize("rule", [rule for rule in rules() if "alert" in rule], ids=lambda rule: str(rule["alert"]))
-def test_every_alert_has_a_page_that_says_what_to_do(rule: dict[str, dict[str, str]]) -> None:
+def test_every_alert_has_runbook_and_severity(rule: dict[str, dict[str, str]]) -> None:
     assert (RULES.parent / rule["annotations"]["runbook"]).is_file()
     assert rule["labels"]["severity"] in ("page", "ticket")
 
 
-async def test_what_alerts_look_at_is_measured(site: Site) -> None:
+async def test_alerts_reference_only_exported_metrics(site: Site) -> None:
     await site.post("/v1/tasks", {"handler": "shop.ship"})
-    async with site.http.get("/metrics") as answer:
-        told = set(re.findall(r"^# TYPE (\w+)", await answer.text(), re.MULTILINE))
-    asked = {name for rule in rules() for name in METRIC.findall(str(rule["expr"]))}
-    measured = told | {f"{name}_{part}" for name in told for part in ("total", "bucket")}
-    assert asked
-    assert asked <= measured, asked - measured
+    async with site.http.get("/metrics") as response:
+        families = set(re.findall(r"^# TYPE (\w+)", await response.text(), re.MULTILINE))
+    referenced = {name for rule in rules() for name in METRIC.findall(str(rule["expr"]))}
+    exported = families | {f"{name}_{part}" for name in families for part in ("total", "bucket")}
+    assert referenced
+    assert referenced <= exported, referenced - exported

@@ -1,4 +1,4 @@
-"""A peer that nobody has named comes in with a token."""
+"""A peer that is not in the cluster file joins with a join token."""
 
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ def at(port: int) -> Address:
 
 @pytest.fixture
 def config(tmp_path: Path) -> ClusterConfig:
-    """With TLS and tokens, of one peer."""
+    """Return a single-peer configuration with TLS and bearer tokens."""
     peer = PeerConfig("a", at(7101), at(8101), tmp_path / "data", region="eu-west")
     plain = ClusterConfig(cluster="shop", peers=(peer,), tokens=TokensConfig(tmp_path / "tokens.yaml"))
     certs.create(plain, tmp_path / "certs")
@@ -37,62 +37,62 @@ async def site(open_site: OpenSite, config: ClusterConfig) -> Site:
     return await open_site(HttpSettings(request_timeout_s=2.0, join_issuer=JoinBundleIssuer(config, "a")))
 
 
-def request(token: str, newcomer: str = SECRET, **more: Any) -> dict[str, Any]:
-    asked = {"token": token, "newcomer": newcomer, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
-    return asked | {"request": certs.create_signing_request()[1].decode()} | more
+def request(token: str, joiner_secret: str = SECRET, **overrides: Any) -> dict[str, Any]:
+    payload = {"token": token, "newcomer": joiner_secret, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
+    return payload | {"request": certs.create_signing_request()[1].decode()} | overrides
 
 
-async def create_join_token(site: Site, **asked: Any) -> str:
-    status, told = await site.post(INVITATIONS, asked)
-    assert (status, told["join"], told["certificates"]) == (201, "https://127.0.0.1:8101", True)
-    return str(told["token"])
+async def create_join_token(site: Site, **payload: Any) -> str:
+    status, data = await site.post(INVITATIONS, payload)
+    assert (status, data["join"], data["certificates"]) == (201, "https://127.0.0.1:8101", True)
+    return str(data["token"])
 
 
-async def test_a_newcomer_gets_an_id_a_role_and_files_with_which_it_starts(site: Site, tmp_path: Path) -> None:
+async def test_joining_peer_receives_id_role_and_config_files(site: Site, tmp_path: Path) -> None:
     token = await create_join_token(site, role="voter")
-    status, told = await site.post("/v1/cluster/join", request(token, id="d"))
-    assert (status, told["id"], told["role"]) == (200, "d", "voter")
+    status, data = await site.post("/v1/cluster/join", request(token, id="d"))
+    assert (status, data["id"], data["role"]) == (200, "d", "voter")
     assert site.peer.membership.changes == [ConfChange("d", "voter", "127.0.0.1:7109")]
-    folder = tmp_path / "new"
-    folder.mkdir()
-    (folder / "cluster.yaml").write_text(told["given"]["file"])
-    config = load(folder / "cluster.yaml")
+    directory = tmp_path / "new"
+    directory.mkdir()
+    (directory / "cluster.yaml").write_text(data["given"]["file"])
+    config = load(directory / "cluster.yaml")
     assert config.peer("d").raft == at(7109)
     assert config.peer("a").http == at(1), "where it says it is now"
     assert (config.peer("a").region, config.peer("a").bind) == ("eu-west", "")
-    assert config.tls == certs.default_paths(folder / "certs")
-    assert "robot" in told["given"]["tokens"].values()
-    assert "BEGIN CERTIFICATE" in told["given"]["certificate"]
+    assert config.tls == certs.default_paths(directory / "certs")
+    assert "robot" in data["given"]["tokens"].values()
+    assert "BEGIN CERTIFICATE" in data["given"]["certificate"]
 
 
-async def test_whoever_was_interrupted_is_the_same_peer_again(site: Site) -> None:
+async def test_repeated_join_returns_same_peer_id(site: Site) -> None:
     token = await create_join_token(site)
-    told = [(await site.post("/v1/cluster/join", request(token)))[1] for _ in range(2)]
-    assert told[0]["id"] == told[1]["id"]
-    status, refused = await site.post("/v1/cluster/join", request(token, newcomer="m" * 43))
-    assert (status, refused["type"]) == (403, "urn:quorate:problem:invitation_used_up")
+    data = [(await site.post("/v1/cluster/join", request(token)))[1] for _ in range(2)]
+    assert data[0]["id"] == data[1]["id"]
+    status, problem = await site.post("/v1/cluster/join", request(token, joiner_secret="m" * 43))
+    assert (status, problem["type"]) == (403, "urn:quorate:problem:invitation_used_up")
     _, listed = await site.get(INVITATIONS)
-    assert listed["invitations"][0]["joined"] == [told[0]["id"]]
+    assert listed["invitations"][0]["joined"] == [data[0]["id"]]
 
 
-async def test_a_guess_never_reaches_the_log(site: Site) -> None:
+async def test_invalid_join_token_never_reaches_the_log(site: Site) -> None:
     token = await create_join_token(site)
     name, _, rest = token.partition(".")
     before = site.peer.machine.index
     for guess in (f"{name}.{'x' * 43}{rest[43:]}", token.replace(name, "quorate_join_abcdefgh"), "token", ""):
-        status, told = await site.post("/v1/cluster/join", request(guess))
-        assert (status, told["field"]) == (403, "token")
+        status, data = await site.post("/v1/cluster/join", request(guess))
+        assert (status, data["field"]) == (403, "token")
     assert site.peer.machine.index == before
     assert site.peer.membership.changes == []
 
 
-async def test_a_newcomer_cannot_pass_for_a_member(site: Site) -> None:
-    status, told = await site.post("/v1/cluster/join", request(await create_join_token(site), id="b"))
-    assert (status, told["field"]) == (409, "id")
+async def test_join_rejects_id_of_existing_member(site: Site) -> None:
+    status, data = await site.post("/v1/cluster/join", request(await create_join_token(site), id="b"))
+    assert (status, data["field"]) == (409, "id")
 
 
 @pytest.mark.parametrize(
-    ("more", "field"),
+    ("overrides", "field"),
     [
         ({"request": "none"}, "request"),
         ({"raft": "127.0.0.1:7101"}, "raft"),
@@ -100,29 +100,27 @@ async def test_a_newcomer_cannot_pass_for_a_member(site: Site) -> None:
         ({"http": ""}, "http"),
     ],
 )
-async def test_what_cannot_work_is_told_before_anything_is_changed(
-    site: Site, more: dict[str, str], field: str
-) -> None:
+async def test_invalid_join_request_changes_nothing(site: Site, overrides: dict[str, str], field: str) -> None:
     token = await create_join_token(site)
-    status, told = await site.post("/v1/cluster/join", request(token, **more))
-    assert (status, told["field"]) == (400, field)
+    status, data = await site.post("/v1/cluster/join", request(token, **overrides))
+    assert (status, data["field"]) == (400, field)
     assert site.peer.membership.changes == []
     assert not next(iter(site.peer.machine.join_tokens.values())).joined
 
 
-async def test_a_revoked_invitation_is_none(site: Site) -> None:
+async def test_revoked_join_token_is_rejected(site: Site) -> None:
     token = await create_join_token(site)
     name = token.removeprefix("quorate_join_").partition(".")[0]
     for expected in (204, 404):
-        async with site.http.delete(f"{INVITATIONS}/{name}") as answer:
-            assert answer.status == expected
+        async with site.http.delete(f"{INVITATIONS}/{name}") as response:
+            assert response.status == expected
     assert (await site.post("/v1/cluster/join", request(token)))[0] == 403
 
 
-async def test_whoever_is_removed_does_not_come_back_with_its_invitation(site: Site) -> None:
+async def test_removed_peer_cannot_rejoin_with_old_token(site: Site) -> None:
     token = await create_join_token(site, uses=5)
     assert (await site.post("/v1/cluster/join", request(token, id="d")))[0] == 200
-    async with site.http.delete("/v1/cluster/peers/d") as answer:
-        assert answer.status == 200
-    status, refused = await site.post("/v1/cluster/join", request(token, id="d"))
-    assert (status, refused["field"]) == (409, "id")
+    async with site.http.delete("/v1/cluster/peers/d") as response:
+        assert response.status == 200
+    status, problem = await site.post("/v1/cluster/join", request(token, id="d"))
+    assert (status, problem["field"]) == (409, "id")

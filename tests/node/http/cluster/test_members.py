@@ -1,4 +1,4 @@
-"""Members are added and removed over HTTP."""
+"""HTTP endpoints for cluster membership."""
 
 import pytest
 
@@ -8,36 +8,36 @@ from tests.node.http.conftest import Site
 PATH = "/v1/cluster/peers"
 
 
-async def test_a_peer_is_added_as_a_learner_and_told_as_such(site: Site) -> None:
+async def test_new_voter_starts_as_learner(site: Site) -> None:
     assert await site.post(PATH, {"id": "d", "raft": "10.0.0.4:7101"}) == (200, {"id": "d", "role": "learner"})
     assert await site.post(PATH, {"id": "e", "role": "nonvoter"}) == (200, {"id": "e", "role": "nonvoter"})
     assert site.peer.membership.changes == [ConfChange("d", "voter", "10.0.0.4:7101"), ConfChange("e", "nonvoter")]
 
 
-async def test_a_peer_is_removed_once(site: Site) -> None:
-    told = []
+async def test_remove_peer_rejects_unknown_peer_and_last_voter(site: Site) -> None:
+    data = []
     for peer in "bba":
-        async with site.http.delete(f"{PATH}/{peer}") as answer:
-            told.append((answer.status, await answer.json(content_type=None)))
-    assert told[0] == (200, {"id": "b", "role": None})
-    assert [status for status, _ in told] == [200, 404, 409]
-    assert "'b' is not a member" in told[1][1]["detail"]
-    assert "add another voter first" in told[2][1]["detail"]
+        async with site.http.delete(f"{PATH}/{peer}") as response:
+            data.append((response.status, await response.json(content_type=None)))
+    assert data[0] == (200, {"id": "b", "role": None})
+    assert [status for status, _ in data] == [200, 404, 409]
+    assert "'b' is not a member" in data[1][1]["detail"]
+    assert "add another voter first" in data[2][1]["detail"]
     assert set(site.peer.membership.config.members) == {"a"}
 
 
-async def test_clients_are_told_where_members_answer_and_by_every_answer_when_to_ask_again(site: Site) -> None:
-    """Of b nobody knows where it answers."""
+async def test_peer_list_returns_addresses_and_membership_version(site: Site) -> None:
+    """Peer b is omitted because its HTTP address is unknown."""
     site.peer.http = "http://10.0.0.1:8101"
-    whose = {"cluster": site.peer.cluster, "peer": "a", "incarnation": 1, "ready": True}
-    told = {**whose, "peers": [{"id": "a", "http": "http://10.0.0.1:8101", "incarnation": 1}]}
-    editions = []
+    identity = {"cluster": site.peer.cluster, "peer": "a", "incarnation": 1, "ready": True}
+    data = {**identity, "peers": [{"id": "a", "http": "http://10.0.0.1:8101", "incarnation": 1}]}
+    versions = []
     for body in ({"id": "d"}, {"id": "d"}, {"id": "e"}):
-        async with site.http.get(PATH) as answer:
-            assert await answer.json() == told
-            editions.append(int(answer.headers["Quorate-Members"]))
+        async with site.http.get(PATH) as response:
+            assert await response.json() == data
+            versions.append(int(response.headers["Quorate-Members"]))
         await site.post(PATH, body)
-    assert editions == sorted(set(editions))
+    assert versions == sorted(set(versions))
 
 
 @pytest.mark.parametrize(
@@ -51,11 +51,9 @@ async def test_clients_are_told_where_members_answer_and_by_every_answer_when_to
         ({"id": "d", "vote": True}, "vote"),
     ],
 )
-async def test_what_can_be_no_member_is_refused_before_anybody_is_asked(
-    site: Site, body: dict[str, object], field: str
-) -> None:
-    status, told = await site.post(PATH, body)
-    assert (status, told["field"]) == (400, field)
-    async with site.http.delete(f"{PATH}/No%20such") as answer:
-        assert answer.status == 404
+async def test_invalid_member_is_rejected_before_proposal(site: Site, body: dict[str, object], field: str) -> None:
+    status, data = await site.post(PATH, body)
+    assert (status, data["field"]) == (400, field)
+    async with site.http.delete(f"{PATH}/No%20such") as response:
+        assert response.status == 404
     assert site.peer.membership.changes == []

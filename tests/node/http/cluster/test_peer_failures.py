@@ -1,4 +1,4 @@
-"""Failures of peers over HTTP."""
+"""HTTP endpoint that lists peer failures."""
 
 import asyncio
 
@@ -8,22 +8,21 @@ from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import HANDLERS, ME
 
 
-async def test_a_failure_is_told_with_assessment_plan_and_result(site: Site) -> None:
+async def test_peer_failure_has_assessment_plan_and_result(site: Site) -> None:
     assert await site.get("/v1/failures") == (200, {"failures": []})
     task = site.peer.put()
     site.peer.start(task)
     site.peer._apply(OpenSession(ME, 7, 5_000, PeerDescriptor("", 4, HANDLERS)))
-    _, told = await site.get("/v1/failures")
-    (failure,) = told["failures"]
+    _, data = await site.get("/v1/failures")
+    (failure,) = data["failures"]
     assert (failure["id"], failure["peer"], failure["assessment"]["kind"]) == (1, ME, "restarted")
     assert (failure["assessment"]["running"], failure["assessment"]["unserved"]) == (1, [])
     assert failure["plan"] == {"action": "elsewhere", "expected_s": 0.1}
     assert failure["result"] == {"recovered_s": None, "returned_s": 0.0, "left": 1}
 
 
-async def test_they_are_read_without_a_majority_too_if_that_is_said(site: Site) -> None:
-    """When a majority has failed is when somebody asks."""
+async def test_peer_failures_support_stale_reads_without_quorum(site: Site) -> None:
     site.peer.quorum = False
-    words = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "failures"]
-    assert await asyncio.to_thread(main, words) == 5
-    assert await asyncio.to_thread(main, [*words, "--consistency", "stale"]) == 0
+    argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "failures"]
+    assert await asyncio.to_thread(main, argv) == 5
+    assert await asyncio.to_thread(main, [*argv, "--consistency", "stale"]) == 0

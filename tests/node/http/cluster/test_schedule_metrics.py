@@ -1,4 +1,4 @@
-"""What became of occasions: a metric that names every outcome, and an event for those that created no task."""
+"""Metrics and events for schedule occurrences."""
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -18,9 +18,9 @@ def stamped(changes: list[ApplyResult]) -> list[IndexedEvent]:
     ]
 
 
-def test_the_metric_counts_occasions_by_what_became_of_them() -> None:
-    figures, registry = OccurrenceMetrics(), CollectorRegistry()
-    registry.register(figures)
+def test_metric_counts_occurrences_by_outcome() -> None:
+    metrics, registry = OccurrenceMetrics(), CollectorRegistry()
+    registry.register(metrics)
     fires = ScheduleDriver("skip")
     fires.fire_next()
     fires.fire_next()
@@ -28,16 +28,16 @@ def test_the_metric_counts_occasions_by_what_became_of_them() -> None:
     fires.log.wall_ms = fires.schedule.next_ms + 10 * EVERY_MS
     next_ms = fires.log.wall_ms + EVERY_MS
     fires.log.done(msgspec.structs.replace(fires.fire(), fires_ms=0, next_ms=next_ms, missed=11))
-    figures.on_events(stamped(fires.log.changes))
+    metrics.on_events(stamped(fires.log.changes))
     (family,) = registry.collect()
     counted = {s.labels["outcome"]: s.value for s in family.samples if s.name == "quorate_occasions_total"}
     assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
 
 
-def test_the_stream_tells_an_occasion_by_schedule_time_and_number() -> None:
-    name, told = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
+def test_occurrence_event_has_schedule_time_and_count() -> None:
+    name, data = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
     assert name == b"occasion"
-    assert msgspec.json.decode(told) == {
+    assert msgspec.json.decode(data) == {
         "kind": "missed",
         "namespace": "shop",
         "schedule": "report",

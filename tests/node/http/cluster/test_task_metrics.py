@@ -1,4 +1,4 @@
-"""Waiting and run times, failures and retries: each attempt counted once, by the peer that ran it, in bounded room."""
+"""Metrics for task wait time, run time, failures and retries."""
 
 from prometheus_client import CollectorRegistry
 
@@ -7,12 +7,12 @@ from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import ME, FakePeer
 
 
-async def test_an_attempt_shows_in_the_histograms_of_its_handler(site: Site) -> None:
+async def test_attempt_is_recorded_in_handler_histograms(site: Site) -> None:
     done, failed = site.peer.put(queue="slow"), site.peer.put(queue="slow")
     site.peer.succeed(done)
     site.peer.fail(failed)
-    async with site.http.get("/metrics") as answer:
-        text = await answer.text()
+    async with site.http.get("/metrics") as response:
+        text = await response.text()
     labels = 'handler="shop.charge",namespace="default",queue="slow"'
     for line in (
         f"quorate_task_wait_seconds_count{{{labels}}} 2.0",
@@ -22,21 +22,21 @@ async def test_an_attempt_shows_in_the_histograms_of_its_handler(site: Site) -> 
         assert line in text.splitlines(), line
 
 
-async def test_attempts_of_other_peers_are_left_to_those() -> None:
-    """So that the sum over all peers counts each once."""
+async def test_attempts_of_other_peers_are_not_counted() -> None:
+    """Summing a metric over all peers must count each attempt once."""
     peer, registry = FakePeer(), CollectorRegistry()
-    figures = TaskMetrics("b")
-    registry.register(figures)
-    peer.subscribe(None, figures.on_events)
+    metrics = TaskMetrics("b")
+    registry.register(metrics)
+    peer.subscribe(None, metrics.on_events)
     peer.succeed(peer.put())
     assert not [sample for family in registry.collect() for sample in family.samples]
 
 
-async def test_any_number_of_names_makes_a_bounded_number_of_series() -> None:
+async def test_metric_label_cardinality_is_bounded() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    figures = TaskMetrics(ME)
-    registry.register(figures)
-    peer.subscribe(None, figures.on_events)
+    metrics = TaskMetrics(ME)
+    registry.register(metrics)
+    peer.subscribe(None, metrics.on_events)
     for n in range(MAX_SERIES + 50):
         task = peer.put(queue=f"q{n}")
         peer.start(task)

@@ -1,4 +1,4 @@
-"""Named configurations over HTTP."""
+"""HTTP endpoints for task configs, which are named sets of default task options."""
 
 from typing import Any
 
@@ -18,36 +18,36 @@ NIGHTLY = {
 
 
 async def put(site: Site, name: str, body: dict[str, Any], **headers: str) -> tuple[int, Any]:
-    told = {key.replace("_", "-"): value for key, value in headers.items()}
-    async with site.http.put(f"/v1/configs/{name}", json=body, headers=told) as answer:
-        return answer.status, await answer.json(content_type=None)
+    header_map = {key.replace("_", "-"): value for key, value in headers.items()}
+    async with site.http.put(f"/v1/configs/{name}", json=body, headers=header_map) as response:
+        return response.status, await response.json(content_type=None)
 
 
-async def test_a_configuration_is_kept_shown_and_deleted(site: Site) -> None:
-    status, told = await put(site, "nightly", NIGHTLY)
+async def test_config_put_get_list_and_delete(site: Site) -> None:
+    status, data = await put(site, "nightly", NIGHTLY)
     assert status == 200
-    assert {name: told[name] for name in NIGHTLY} == NIGHTLY
-    assert await site.get("/v1/configs/nightly") == (200, told)
-    assert (await site.get("/v1/configs"))[1] == {"configs": [told]}
-    async with site.http.delete("/v1/configs/nightly") as answer:
-        assert answer.status == 204
+    assert {name: data[name] for name in NIGHTLY} == NIGHTLY
+    assert await site.get("/v1/configs/nightly") == (200, data)
+    assert (await site.get("/v1/configs"))[1] == {"configs": [data]}
+    async with site.http.delete("/v1/configs/nightly") as response:
+        assert response.status == 204
     assert (await site.get("/v1/configs/nightly"))[0] == 404
 
 
-async def test_a_task_that_names_one_follows_it_in_what_it_leaves_open(site: Site) -> None:
+async def test_config_supplies_defaults_for_unset_task_options(site: Site) -> None:
     _, config = await put(site, "nightly", NIGHTLY)
-    status, told = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "nightly", "timeout": 5})
-    assert status == 201, told
-    task = site.peer.machine.tasks[told["id"]]
+    status, data = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "nightly", "timeout": 5})
+    assert status == 201, data
+    task = site.peer.machine.tasks[data["id"]]
     assert (task.timeout_ms, task.retry and task.retry.max) == (5_000, 3)
-    assert told["config"] == f"nightly@{config['version']}"
+    assert data["config"] == f"nightly@{config['version']}"
     assert task.options is not None
     assert (task.options.strategy, task.options.config) == ("load", f"nightly@{config['version']}")
     assert task.options.throttle is not None
     assert (task.options.throttle.running, task.options.checkpoint_interval_ms) == (4, 30_000)
 
 
-async def test_a_change_holds_for_what_is_submitted_afterwards(site: Site) -> None:
+async def test_config_change_affects_only_later_submissions(site: Site) -> None:
     await put(site, "c", {"retries": 1})
     before = (await site.post("/v1/tasks", {"handler": "builtin.noop", "config": "c"}))[1]["id"]
     await put(site, "c", {"retries": 2})
@@ -56,64 +56,63 @@ async def test_a_change_holds_for_what_is_submitted_afterwards(site: Site) -> No
     assert [tasks[before].retry, tasks[after].retry] == [Retry(max=1), Retry(max=2)]
 
 
-async def test_the_same_key_is_the_same_task_although_its_configuration_has_changed(site: Site) -> None:
+async def test_idempotent_resubmission_survives_config_change(site: Site) -> None:
     await put(site, "c", {"retries": 1})
     body = {"handler": "builtin.noop", "config": "c", "key": "k"}
     first = (await site.post("/v1/tasks", body))[1]["id"]
     await put(site, "c", {"retries": 2})
-    status, told = await site.post("/v1/tasks", body)
-    assert (status, told["id"]) == (201, first)
+    status, data = await site.post("/v1/tasks", body)
+    assert (status, data["id"]) == (201, first)
     assert (await site.post("/v1/tasks", {**body, "config": None}))[0] == 422
 
 
-async def test_a_group_that_names_one_follows_it_with_all_its_members(site: Site) -> None:
+async def test_group_config_applies_to_all_members(site: Site) -> None:
     _, config = await put(site, "nightly", {**NIGHTLY, "mode": "parallel"})
     body = {"mode": "parallel", "tasks": [{"handler": "builtin.noop"}], "config": "nightly", "max_parallel": 2}
-    status, told = await site.post("/v1/groups", body)
-    assert status == 201, told
-    assert (told["max_parallel"], told["failure_tolerance"]) == (2, 20)
-    assert told["config"] == f"nightly@{config['version']}"
+    status, data = await site.post("/v1/groups", body)
+    assert status == 201, data
+    assert (data["max_parallel"], data["failure_tolerance"]) == (2, 20)
+    assert data["config"] == f"nightly@{config['version']}"
     (task,) = site.peer.machine.tasks.values()
     assert task.timeout_ms == 90_000
-    status, told = await site.post("/v1/groups", {**body, "mode": "sequential", "tasks": None, "steps": body["tasks"]})
-    assert (status, told["field"]) == (400, "config")
+    status, data = await site.post("/v1/groups", {**body, "mode": "sequential", "tasks": None, "steps": body["tasks"]})
+    assert (status, data["field"]) == (400, "config")
 
 
-async def test_a_task_that_joins_a_group_later_follows_the_configuration_of_the_group(site: Site) -> None:
-    """As it is then; and as long as it is there."""
+async def test_task_added_to_group_uses_current_group_config(site: Site) -> None:
     await put(site, "nightly", NIGHTLY)
     step = {"handler": "builtin.noop"}
     body = {"mode": "parallel", "tasks": [step], "config": "nightly", "open": True}
     path = f"/v1/groups/{(await site.post('/v1/groups', body))[1]['id']}"
     await put(site, "nightly", {**NIGHTLY, "retries": 1})
     assert (await site.post(f"{path}/tasks", {"tasks": [step, {**step, "timeout": 5}]}))[0] == 201
-    async with site.http.delete("/v1/configs/nightly") as answer:
-        assert answer.status == 204
+    async with site.http.delete("/v1/configs/nightly") as response:
+        assert response.status == 204
     assert (await site.post(f"{path}/tasks", {"tasks": [step]}))[0] == 201
     tasks = list(site.peer.machine.tasks.values())
-    asked = [(task.timeout_ms, task.retry and task.retry.max) for task in tasks]
-    assert asked == [(90_000, 3), (90_000, 1), (5_000, 1), (300_000, None)]
+    settings = [(task.timeout_ms, task.retry and task.retry.max) for task in tasks]
+    assert settings == [(90_000, 3), (90_000, 1), (5_000, 1), (300_000, None)]
     assert {task.options and task.options.throttle and task.options.throttle.key[:6] for task in tasks} == {"group:"}
 
 
-async def test_an_inactive_or_unknown_one_is_refused_by_name(site: Site) -> None:
+async def test_inactive_or_unknown_config_is_rejected(site: Site) -> None:
     await put(site, "off", {"active": False})
     for name in ("off", "nobody"):
-        status, told = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": name})
-        assert (status, told["field"]) == (400, "config")
-        assert name in told["detail"]
+        status, data = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": name})
+        assert (status, data["field"]) == (400, "config")
+        assert name in data["detail"]
     assert not site.peer.submitted
 
 
-async def test_a_change_may_expect_a_version(site: Site) -> None:
-    _, told = await put(site, "c", {"retries": 1}, If_None_Match="*")
+async def test_config_put_supports_version_preconditions(site: Site) -> None:
+    _, data = await put(site, "c", {"retries": 1}, If_None_Match="*")
     assert (await put(site, "c", {"retries": 2}, If_None_Match="*"))[0] == 412
-    assert (await put(site, "c", {"retries": 2}, If_Match=f'"{told["version"]}"'))[0] == 200
-    assert (await put(site, "c", {"retries": 3}, If_Match=f'"{told["version"]}"'))[0] == 412
+    assert (await put(site, "c", {"retries": 2}, If_Match=f'"{data["version"]}"'))[0] == 200
+    assert (await put(site, "c", {"retries": 3}, If_Match=f'"{data["version"]}"'))[0] == 412
 
 
 @pytest.mark.parametrize(
-    ("field", "value", "words"),
+    ("field", "value", "message"),
     [
         ("max_parallel", 0, "1 to 100"),
         ("max_parallel", 101, "1 to 100"),
@@ -129,10 +128,10 @@ async def test_a_change_may_expect_a_version(site: Site) -> None:
         ("colour", 1, "no field"),
     ],
 )
-async def test_what_is_out_of_range_is_refused_with_field_and_range(
-    site: Site, field: str, value: object, words: str
+async def test_invalid_config_value_error_names_field_and_range(
+    site: Site, field: str, value: object, message: str
 ) -> None:
-    status, told = await put(site, "c", {field: value})
-    assert (status, told["field"]) == (400, field)
-    assert words in told["detail"]
+    status, data = await put(site, "c", {field: value})
+    assert (status, data["field"]) == (400, field)
+    assert message in data["detail"]
     assert not site.peer.called

@@ -1,4 +1,4 @@
-"""Groups over HTTP: what is asked comes about, what is wrong is named and reaches no log."""
+"""HTTP endpoints for task groups."""
 
 import asyncio
 from datetime import datetime
@@ -18,100 +18,103 @@ THROTTLED = {**STEP, "throttle": {"key": "bank", "running": 1}}
 
 
 async def submit_group(site: Site, body: dict[str, Any]) -> dict[str, Any]:
-    status, told = await site.post("/v1/groups", body)
-    assert status == 201, told
-    return dict(told)
+    status, data = await site.post("/v1/groups", body)
+    assert status == 201, data
+    return dict(data)
 
 
 async def members(site: Site, group: str) -> list[dict[str, Any]]:
-    status, told = await site.get(f"/v1/groups/{group}/tasks")
-    assert status == 200, told
-    return list(told["tasks"])
+    status, data = await site.get(f"/v1/groups/{group}/tasks")
+    assert status == 200, data
+    return list(data["tasks"])
 
 
-async def test_steps_run_in_turn_and_are_handed_what_the_one_before_returned(site: Site) -> None:
+async def test_sequential_group_passes_result_to_next_step(site: Site) -> None:
     body = {
         "mode": "sequential",
         "name": "close the day",
         "steps": [STEP, {"handler": "shop.ship", "args": [{"$result": "previous", "path": "id"}], "ref": "ship"}],
     }
-    told = await submit_group(site, body)
-    assert (told["verdict"], told["progress"], told["members"], told["mode"]) == ("healthy", 0.0, 2, "sequential")
-    first, second = await members(site, told["id"])
-    assert [(one["ref"], one["state"]) for one in (first, second)] == [("step-1", "ready"), ("ship", "blocked")]
+    data = await submit_group(site, body)
+    assert (data["verdict"], data["progress"], data["members"], data["mode"]) == ("healthy", 0.0, 2, "sequential")
+    first, second = await members(site, data["id"])
+    assert [(member["ref"], member["state"]) for member in (first, second)] == [
+        ("step-1", "ready"),
+        ("ship", "blocked"),
+    ]
     _, ship = await site.get(f"/v1/tasks/{second['id']}")
-    assert (ship["group"], ship["stage"]) == (told["id"], "step")
+    assert (ship["group"], ship["stage"]) == (data["id"], "step")
     task = site.peer.machine.tasks[second["id"]]
     assert task.args == b'[{"$result":"%s","path":"id"}]' % first["id"].encode()
     site.peer.succeed(first["id"], b'{"id":7}')
     site.peer.succeed(second["id"])
-    status, told = await site.get(f"/v1/groups/{told['id']}?wait=5")
+    status, data = await site.get(f"/v1/groups/{data['id']}?wait=5")
     assert status == 200
-    assert (told["verdict"], told["outcome"], told["progress"]) == ("done", "done", 100.0)
-    assert told["peers"] == {"a": {"running": 0, "succeeded": 2, "failed": 0}}
+    assert (data["verdict"], data["outcome"], data["progress"]) == ("done", "done", 100.0)
+    assert data["peers"] == {"a": {"running": 0, "succeeded": 2, "failed": 0}}
 
 
-async def test_when_it_will_have_ended_follows_from_how_long_members_run_and_how_many_at_once(site: Site) -> None:
-    told = await submit_group(site, {"mode": "parallel", "tasks": [STEP] * 6})
-    assert told["estimated_end_at"] is None, "nobody has run yet"
-    first, second, third, *_ = [one["id"] for one in await members(site, told["id"])]
+async def test_estimated_end_uses_mean_run_time_and_parallelism(site: Site) -> None:
+    data = await submit_group(site, {"mode": "parallel", "tasks": [STEP] * 6})
+    assert data["estimated_end_at"] is None, "nobody has run yet"
+    first, second, third, *_ = [member["id"] for member in await members(site, data["id"])]
     fence = site.peer.start(first)
     site.peer.advance_time(2)
     site.peer._apply(Finish(first, fence, (SetResult(b"1"),)))
     for running in (second, third):
         site.peer.start(running)
-    _, told = await site.get(f"/v1/groups/{told['id']}")
-    assert told["mean_run_s"] == pytest.approx(2, abs=0.01)
+    _, data = await site.get(f"/v1/groups/{data['id']}")
+    assert data["mean_run_s"] == pytest.approx(2, abs=0.01)
     now_s = (site.peer.machine.stamp >> 16) / 1000
-    left_s = datetime.fromisoformat(told["estimated_end_at"]).timestamp() - now_s
+    left_s = datetime.fromisoformat(data["estimated_end_at"]).timestamp() - now_s
     assert left_s == pytest.approx(3 * 2, abs=0.01), "five are left, two run at once"
 
 
-async def test_a_wait_ends_with_the_group(site: Site) -> None:
-    told = await submit_group(site, {"mode": "parallel", "tasks": [STEP]})
-    (one,) = await members(site, told["id"])
-    async with site.http.get(f"/v1/groups/{told['id']}?wait=0.01") as answer:
-        assert (await answer.json())["phase"] == "running"
-    asking = asyncio.ensure_future(site.get(f"/v1/groups/{told['id']}?wait=30"))
+async def test_wait_returns_when_group_ends(site: Site) -> None:
+    data = await submit_group(site, {"mode": "parallel", "tasks": [STEP]})
+    (member,) = await members(site, data["id"])
+    async with site.http.get(f"/v1/groups/{data['id']}?wait=0.01") as response:
+        assert (await response.json())["phase"] == "running"
+    pending = asyncio.ensure_future(site.get(f"/v1/groups/{data['id']}?wait=30"))
 
     async def is_waiting() -> bool:
         return bool(site.server._service.group_waiters._waiting)
 
     await eventually_async(is_waiting, within_s=5.0)
-    site.peer.succeed(one["id"])
-    _, told = await asking
-    assert told["outcome"] == "done"
+    site.peer.succeed(member["id"])
+    _, data = await pending
+    assert data["outcome"] == "done"
 
 
-async def test_the_same_key_is_the_same_group_and_other_contents_are_refused(site: Site) -> None:
+async def test_group_key_is_idempotent_and_rejects_different_body(site: Site) -> None:
     body = {"mode": "parallel", "tasks": [STEP], "key": "k"}
     first = await submit_group(site, body)
     again = await submit_group(site, body)
     assert again["id"] == first["id"]
-    status, told = await site.post("/v1/groups", {**body, "tasks": [STEP, STEP]})
-    assert (status, told["field"]) == (422, "key")
-    (one,) = await members(site, first["id"])
-    _, task = await site.get(f"/v1/tasks/{one['id']}")
+    status, data = await site.post("/v1/groups", {**body, "tasks": [STEP, STEP]})
+    assert (status, data["field"]) == (422, "key")
+    (member,) = await members(site, first["id"])
+    _, task = await site.get(f"/v1/tasks/{member['id']}")
     assert task["key"] is None
 
 
-async def test_the_key_of_a_forgotten_group_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_key_of_purged_group_is_rejected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)
     body = {"mode": "parallel", "tasks": [STEP], "key": "k"}
     first = await submit_group(site, body)
-    (one,) = await members(site, first["id"])
-    site.peer.succeed(one["id"])
-    status, told = await site.post("/v1/groups", body)
-    assert (status, told["field"]) == (409, "key")
-    assert told["type"].endswith(":group_forgotten")
-    assert one["id"] in told["detail"]
+    (member,) = await members(site, first["id"])
+    site.peer.succeed(member["id"])
+    status, data = await site.post("/v1/groups", body)
+    assert (status, data["field"]) == (409, "key")
+    assert data["type"].endswith(":group_forgotten")
+    assert member["id"] in data["detail"]
 
 
-async def test_items_stream_through_stages_map_and_reduce_and_each_is_handed_its_part(site: Site) -> None:
+async def test_pipelined_and_map_reduce_groups_wire_up_arguments(site: Site) -> None:
     piped = await submit_group(site, {"mode": "pipelined", "items": [1, 2, 3], "stages": [STEP, STEP], "buffer": 1})
-    told = await members(site, piped["id"])
-    assert [one["ref"] for one in told[:3]] == ["item-1.stage-1", "item-1.stage-2", "item-2.stage-1"]
-    tasks = [site.peer.machine.tasks[one["id"]] for one in told]
+    data = await members(site, piped["id"])
+    assert [member["ref"] for member in data[:3]] == ["item-1.stage-1", "item-1.stage-2", "item-2.stage-1"]
+    tasks = [site.peer.machine.tasks[member["id"]] for member in data]
     assert tasks[0].args == b'{"order":1,"item":1}'
     assert tasks[1].args == b'{"order":1,"item":{"$result":"%s"}}' % tasks[0].id.encode()
     assert set(tasks[2].after) == {tasks[1].id}
@@ -127,14 +130,14 @@ async def test_items_stream_through_stages_map_and_reduce_and_each_is_handed_its
         "failure_tolerance": 50,
     }
     reduced = await submit_group(site, body)
-    told = await members(site, reduced["id"])
-    assert [one["stage"] for one in told] == ["map"] * 3 + ["combine"] * 2 + ["reduce"]
-    last = site.peer.machine.tasks[told[-1]["id"]]
+    data = await members(site, reduced["id"])
+    assert [member["stage"] for member in data] == ["map"] * 3 + ["combine"] * 2 + ["reduce"]
+    last = site.peer.machine.tasks[data[-1]["id"]]
     assert last.args == b'{"by":"sum","results":{"$results":"after"}}'
-    assert list(last.after) == [told[3]["id"], told[4]["id"]]
+    assert list(last.after) == [data[3]["id"], data[4]["id"]]
 
 
-async def test_a_saga_is_undone_and_a_person_is_shown_what_cannot_be(site: Site) -> None:
+async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) -> None:
     steps = [
         {
             "handler": "shop.charge",
@@ -149,103 +152,107 @@ async def test_a_saga_is_undone_and_a_person_is_shown_what_cannot_be(site: Site)
         {"handler": "shop.ship", "ref": "ship", "compensate": {"handler": "shop.ship", "retries": 0}},
         {"handler": "builtin.noop"},
     ]
-    told = await submit_group(site, {"mode": "saga", "steps": steps})
-    path = f"/v1/groups/{told['id']}"
-    charge, ship, noop = await members(site, told["id"])
+    data = await submit_group(site, {"mode": "saga", "steps": steps})
+    path = f"/v1/groups/{data['id']}"
+    charge, ship, noop = await members(site, data["id"])
     site.peer.succeed(charge["id"], b'{"id":5}')
     site.peer.succeed(ship["id"])
     site.peer.fail(noop["id"])
-    *_, undo = await members(site, told["id"])
-    assert (undo["stage"], undo["undoes"], undo["ref"]) == ("compensation", ship["id"], "undo-ship")
-    site.peer.fail(undo["id"])
-    status, told = await site.get(path)
-    assert told["verdict"] == "needs_person"
-    assert told["saga"]["parked"] == {
+    *_, compensation = await members(site, data["id"])
+    assert (compensation["stage"], compensation["undoes"], compensation["ref"]) == (
+        "compensation",
+        ship["id"],
+        "undo-ship",
+    )
+    site.peer.fail(compensation["id"])
+    status, data = await site.get(path)
+    assert data["verdict"] == "needs_person"
+    assert data["saga"]["parked"] == {
         "step": {"ref": "ship", "task": ship["id"]},
-        "compensation": undo["id"],
+        "compensation": compensation["id"],
         "error": "GatewayDown: no answer",
         "left": [{"ref": "charge", "task": charge["id"]}],
     }
-    status, told = await site.post(f"{path}/retry", {})
-    assert (status, told["phase"]) == (200, "undoing")
-    site.peer.fail((await members(site, told["id"]))[-1]["id"])
-    status, told = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
-    assert (status, told["phase"]) == (200, "undoing")
-    *_, undo = await members(site, told["id"])
-    args = site.peer.machine.tasks[undo["id"]].args
+    status, data = await site.post(f"{path}/retry", {})
+    assert (status, data["phase"]) == (200, "undoing")
+    site.peer.fail((await members(site, data["id"]))[-1]["id"])
+    status, data = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
+    assert (status, data["phase"]) == (200, "undoing")
+    *_, compensation = await members(site, data["id"])
+    args = site.peer.machine.tasks[compensation["id"]].args
     assert args == b'{"refund":{"or":null,"$result":"%s","path":"id"}}' % charge["id"].encode()
-    site.peer.fail(undo["id"])
-    status, told = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
-    assert (status, told["phase"]) == (200, "parked"), "that is not said of the charge"
+    site.peer.fail(compensation["id"])
+    status, data = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
+    assert (status, data["phase"]) == (200, "parked"), "that is not said of the charge"
     await site.post(f"{path}/retry", {})
-    site.peer.succeed((await members(site, told["id"]))[-1]["id"])
-    status, told = await site.get(path)
-    assert (told["outcome"], told["saga"]["undone"], told["saga"]["resolved"]) == ("undone", 1, 1)
-    status, told = await site.post(f"{path}/resolve", {})
+    site.peer.succeed((await members(site, data["id"]))[-1]["id"])
+    status, data = await site.get(path)
+    assert (data["outcome"], data["saga"]["undone"], data["saga"]["resolved"]) == ("undone", 1, 1)
+    status, data = await site.post(f"{path}/resolve", {})
     assert status == 409
 
 
-async def test_tasks_are_added_until_the_group_is_closed(site: Site) -> None:
-    told = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True})
-    path = f"/v1/groups/{told['id']}"
-    status, told = await site.post(f"{path}/tasks", {"tasks": [STEP, {**STEP, "ref": "x"}]})
-    assert (status, told["members"]) == (201, 3)
-    assert [one["ref"] for one in await members(site, told["id"])] == ["task-1", "2", "x"]
-    status, told = await site.post(f"{path}/close", {})
-    assert (status, told["open"]) == (200, False)
-    status, told = await site.post(f"{path}/tasks", {"tasks": [STEP]})
-    assert (status, told["field"]) == (409, "group")
+async def test_tasks_can_be_added_until_group_is_closed(site: Site) -> None:
+    data = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True})
+    path = f"/v1/groups/{data['id']}"
+    status, data = await site.post(f"{path}/tasks", {"tasks": [STEP, {**STEP, "ref": "x"}]})
+    assert (status, data["members"]) == (201, 3)
+    assert [member["ref"] for member in await members(site, data["id"])] == ["task-1", "2", "x"]
+    status, data = await site.post(f"{path}/close", {})
+    assert (status, data["open"]) == (200, False)
+    status, data = await site.post(f"{path}/tasks", {"tasks": [STEP]})
+    assert (status, data["field"]) == (409, "group")
 
 
-async def test_what_is_added_to_a_group_with_max_parallel_has_no_throttle_of_its_own(site: Site) -> None:
-    told = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True, "max_parallel": 2})
-    status, told = await site.post(f"/v1/groups/{told['id']}/tasks", {"tasks": [STEP, THROTTLED]})
-    assert (status, told["field"]) == (400, "tasks[1].throttle")
+async def test_group_with_max_parallel_rejects_added_task_with_throttle(site: Site) -> None:
+    data = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True, "max_parallel": 2})
+    status, data = await site.post(f"/v1/groups/{data['id']}/tasks", {"tasks": [STEP, THROTTLED]})
+    assert (status, data["field"]) == (400, "tasks[1].throttle")
     assert len(site.peer.machine.tasks) == 1
 
 
-async def test_a_worker_pool_has_a_bag_of_items(site: Site) -> None:
+async def test_items_can_be_added_to_worker_pool_queue(site: Site) -> None:
     body = {"mode": "worker_pool", "worker": STEP, "workers": 2, "items": [1, {"a": 2}], "open": True}
-    told = await submit_group(site, body)
-    assert (told["members"], told["bag"]) == (2, {"items": 2, "done": 0})
-    status, told = await site.post(f"/v1/groups/{told['id']}/items", {"items": [3]})
-    assert (status, told["bag"]) == (200, {"items": 3, "done": 0})
-    for _ in range(2):  # the answer to the first was lost
-        status, told = await site.post(f"/v1/groups/{told['id']}/items", {"items": [4]}, Idempotency_Key="fourth")
-        assert (status, told["bag"]) == (200, {"items": 4, "done": 0})
+    data = await submit_group(site, body)
+    assert (data["members"], data["bag"]) == (2, {"items": 2, "done": 0})
+    status, data = await site.post(f"/v1/groups/{data['id']}/items", {"items": [3]})
+    assert (status, data["bag"]) == (200, {"items": 3, "done": 0})
+    for _ in range(2):  # The second request simulates a retry after a lost response.
+        status, data = await site.post(f"/v1/groups/{data['id']}/items", {"items": [4]}, Idempotency_Key="fourth")
+        assert (status, data["bag"]) == (200, {"items": 4, "done": 0})
     other = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True})
-    status, told = await site.post(f"/v1/groups/{other['id']}/items", {"items": [3]})
-    assert (status, told["field"]) == (409, "id")
+    status, data = await site.post(f"/v1/groups/{other['id']}/items", {"items": [3]})
+    assert (status, data["field"]) == (409, "id")
 
 
-async def test_a_group_is_cancelled_and_tried_again_as_a_whole(site: Site) -> None:
-    told = await submit_group(site, {"mode": "parallel", "tasks": [STEP, STEP]})
-    path = f"/v1/groups/{told['id']}"
-    status, told = await site.post(f"{path}/cancel", {"reason": "enough"})
-    assert (status, told["outcome"], told["cause"], told["counts"]) == (200, "cancelled", "enough", {"cancelled": 2})
-    status, told = await site.post(f"{path}/retry", {})
-    assert (status, told["phase"], told["counts"]) == (200, "running", {"ready": 2})
+async def test_group_cancel_and_retry_affect_all_members(site: Site) -> None:
+    data = await submit_group(site, {"mode": "parallel", "tasks": [STEP, STEP]})
+    path = f"/v1/groups/{data['id']}"
+    status, data = await site.post(f"{path}/cancel", {"reason": "enough"})
+    assert (status, data["outcome"], data["cause"], data["counts"]) == (200, "cancelled", "enough", {"cancelled": 2})
+    status, data = await site.post(f"{path}/retry", {})
+    assert (status, data["phase"], data["counts"]) == (200, "running", {"ready": 2})
 
 
-async def test_the_graph_is_told_as_json_and_as_mermaid(site: Site) -> None:
-    told = await submit_group(site, {"mode": "sequential", "steps": [STEP, {**STEP, "ref": "a-b"}]})
-    first, second = await members(site, told["id"])
-    status, graph = await site.get(f"/v1/groups/{told['id']}/graph")
+async def test_group_graph_renders_as_json_and_mermaid(site: Site) -> None:
+    data = await submit_group(site, {"mode": "sequential", "steps": [STEP, {**STEP, "ref": "a-b"}]})
+    first, second = await members(site, data["id"])
+    status, graph = await site.get(f"/v1/groups/{data['id']}/graph")
     assert status == 200
     assert graph["edges"] == [{"before": first["id"], "after": second["id"], "kind": "after"}]
-    async with site.http.get(f"/v1/groups/{told['id']}/graph?format=mermaid") as answer:
-        text = await answer.text()
+    async with site.http.get(f"/v1/groups/{data['id']}/graph?format=mermaid") as response:
+        text = await response.text()
     assert text.startswith("flowchart TD\n")
     assert "    n0 --> n1\n" in text
     assert '    n1["a-b<br/>shop.charge"]:::blocked\n' in text
 
 
-async def test_groups_are_listed_newest_first_page_by_page(site: Site) -> None:
+async def test_group_list_is_paginated_newest_first(site: Site) -> None:
     ids = [(await submit_group(site, {"mode": "parallel", "tasks": [STEP]}))["id"] for _ in range(3)]
     _, page = await site.get("/v1/groups?limit=2")
-    assert [one["id"] for one in page["groups"]] == [ids[2], ids[1]]
+    assert [member["id"] for member in page["groups"]] == [ids[2], ids[1]]
     _, page = await site.get(f"/v1/groups?limit=2&cursor={page['cursor']}")
-    assert ([one["id"] for one in page["groups"]], page["cursor"]) == ([ids[0]], None)
+    assert ([member["id"] for member in page["groups"]], page["cursor"]) == ([ids[0]], None)
 
 
 BAD: list[tuple[dict[str, Any], str]] = [
@@ -282,18 +289,18 @@ BAD: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("body", "field"), BAD)
-async def test_what_is_wrong_is_named_and_reaches_no_log(site: Site, body: dict[str, Any], field: str) -> None:
-    status, told = await site.post("/v1/groups", body)
-    assert 400 <= status < 500, told
-    assert told["field"] == field, told
+async def test_invalid_group_is_rejected_before_the_log(site: Site, body: dict[str, Any], field: str) -> None:
+    status, data = await site.post("/v1/groups", body)
+    assert 400 <= status < 500, data
+    assert data["field"] == field, data
     assert not site.peer.called
     assert len(site.peer.machine.groups) == 0
 
 
-async def test_a_group_that_is_not_there_is_404(site: Site) -> None:
-    nobody = TaskId("01HF7YAT000000000000000000")
+async def test_unknown_group_returns_404(site: Site) -> None:
+    missing_id = TaskId("01HF7YAT000000000000000000")
     for path in ("", "/tasks", "/graph"):
-        assert (await site.get(f"/v1/groups/{nobody}{path}"))[0] == 404
+        assert (await site.get(f"/v1/groups/{missing_id}{path}"))[0] == 404
     for verb in ("cancel", "close", "retry", "resolve"):
-        assert (await site.post(f"/v1/groups/{nobody}/{verb}", {}))[0] == 404
+        assert (await site.post(f"/v1/groups/{missing_id}/{verb}", {}))[0] == 404
     assert (await site.get("/v1/groups/nonsense"))[0] == 404

@@ -1,4 +1,4 @@
-"""Kept values and checkpoints over HTTP, through the client and on the command line."""
+"""The key-value store and task checkpoints, through HTTP, the clients and the CLI."""
 
 import asyncio
 from typing import Any
@@ -17,49 +17,49 @@ from tests.node.http.conftest import OpenSite, Site
 
 
 async def put(site: Site, key: str, value: Any, **headers: str) -> tuple[int, Any, str]:
-    told = {name.replace("_", "-"): text for name, text in headers.items()}
-    async with site.http.put(f"/v1/values/{key}", json=value, headers=told) as answer:
-        return answer.status, await answer.json(content_type=None), answer.headers.get("ETag", "")
+    header_map = {name.replace("_", "-"): text for name, text in headers.items()}
+    async with site.http.put(f"/v1/values/{key}", json=value, headers=header_map) as response:
+        return response.status, await response.json(content_type=None), response.headers.get("ETag", "")
 
 
-async def test_a_value_is_kept_and_told_back_with_its_version_as_entity_tag(site: Site) -> None:
-    status, told, tag = await put(site, "rate", {"limit": 5})
-    assert (status, told["version"], tag) == (200, 1, '"1"')
-    async with site.http.get("/v1/values/rate") as answer:
-        assert answer.headers["ETag"] == '"1"'
-        told = await answer.json()
-    assert (told["value"], told["key"], told["namespace"], told["task"]) == ({"limit": 5}, "rate", "default", None)
-    assert told["principal"] == "anonymous"
+async def test_kv_put_and_get_return_version_as_etag(site: Site) -> None:
+    status, data, tag = await put(site, "rate", {"limit": 5})
+    assert (status, data["version"], tag) == (200, 1, '"1"')
+    async with site.http.get("/v1/values/rate") as response:
+        assert response.headers["ETag"] == '"1"'
+        data = await response.json()
+    assert (data["value"], data["key"], data["namespace"], data["task"]) == ({"limit": 5}, "rate", "default", None)
+    assert data["principal"] == "anonymous"
 
 
-async def test_a_name_may_be_percent_encoded_in_a_path(site: Site) -> None:
-    """Many clients encode `:` (RFC 3986, 2.4). What is no text, or none to be shown, is refused as it came."""
+async def test_kv_key_can_be_percent_encoded(site: Site) -> None:
+    """Many clients encode `:` (RFC 3986, section 2.4). Invalid UTF-8 and control characters are rejected."""
     await put(site, "shop:rate", 5)
     for path in ("shop%3Arate", "shop%3arate", "%73hop:rate"):
-        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as answer:
-            assert (answer.status, (await answer.json())["key"]) == (200, "shop:rate")
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as response:
+            assert (response.status, (await response.json())["key"]) == (200, "shop:rate")
     for path in ("a%FF", "a%0D%0AX:1", "a%2"):
-        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as answer:
-            assert (answer.status, (await answer.json())["field"]) == (400, "key")
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as response:
+            assert (response.status, (await response.json())["field"]) == (400, "key")
 
 
-async def test_if_match_changes_only_the_version_it_names(site: Site) -> None:
+async def test_kv_put_honours_version_preconditions(site: Site) -> None:
     await put(site, "k", 1)
-    status, told, _ = await put(site, "k", 2, If_Match='"9"')
-    assert (status, told["field"], told["outcome"]) == (412, "If-Match", "refused")
+    status, data, _ = await put(site, "k", 2, If_Match='"9"')
+    assert (status, data["field"], data["outcome"]) == (412, "If-Match", "refused")
     assert site.peer.machine.kv.value("default", "k").version == 1  # type: ignore[union-attr]
     assert (await put(site, "k", 2, If_Match='"1"'))[0] == 200
     assert (await put(site, "k", 3, If_None_Match="*"))[0] == 412
     assert (await put(site, "new", 3, If_None_Match="*"))[0] == 200
 
 
-async def test_a_value_is_deleted_whether_or_not_it_was_there_unless_a_version_is_named(site: Site) -> None:
+async def test_kv_delete_is_idempotent_without_precondition(site: Site) -> None:
     await put(site, "k", 1)
     for _ in range(2):
-        async with site.http.delete("/v1/values/k") as answer:
-            assert answer.status == 204
-    async with site.http.delete("/v1/values/k", headers={"If-Match": '"1"'}) as answer:
-        assert answer.status == 412
+        async with site.http.delete("/v1/values/k") as response:
+            assert response.status == 204
+    async with site.http.delete("/v1/values/k", headers={"If-Match": '"1"'}) as response:
+        assert response.status == 412
     assert (await site.get("/v1/values/k"))[0] == 404
 
 
@@ -79,27 +79,27 @@ async def test_a_value_is_deleted_whether_or_not_it_was_there_unless_a_version_i
         ("/v1/values/k", {}, b'"' + b"x" * 262_144 + b'"', 413, "value"),
     ],
 )
-async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
+async def test_invalid_kv_request_is_rejected_before_the_log(
     site: Site, path: str, headers: dict[str, str], body: bytes, status: int, field: str
 ) -> None:
     headers = {"Content-Type": "application/json", **headers}
-    async with site.http.put(path, data=body, headers=headers) as answer:
-        told = await answer.json(content_type=None)
-    assert (answer.status, told.get("field")) == (status, field)
+    async with site.http.put(path, data=body, headers=headers) as response:
+        data = await response.json(content_type=None)
+    assert (response.status, data.get("field")) == (status, field)
     assert site.peer.called == []
 
 
-async def test_a_list_goes_by_key_page_by_page(site: Site) -> None:
+async def test_kv_list_is_paginated_in_key_order(site: Site) -> None:
     for key in ("b.2", "a.1", "b.1", "b.3"):
         await put(site, key, key)
     status, first = await site.get("/v1/values?prefix=b.&limit=2")
     assert (status, [value["key"] for value in first["values"]]) == (200, ["b.1", "b.2"])
     _, second = await site.get(f"/v1/values?prefix=b.&limit=2&cursor={first['cursor']}")
     assert ([value["key"] for value in second["values"]], second["cursor"]) == (["b.3"], None)
-    status, told = await site.get("/v1/values?cursor=nonsense")
-    assert (status, told["field"]) == (400, "cursor")
-    status, told = await site.get("/v1/values?prefix=%2F")
-    assert (status, told["field"]) == (400, "prefix")
+    status, data = await site.get("/v1/values?cursor=nonsense")
+    assert (status, data["field"]) == (400, "cursor")
+    status, data = await site.get("/v1/values?prefix=%2F")
+    assert (status, data["field"]) == (400, "prefix")
 
 
 def save(site: Site, task: TaskId, state: bytes) -> None:
@@ -107,44 +107,44 @@ def save(site: Site, task: TaskId, state: bytes) -> None:
     site.peer._apply(SaveCheckpoint(task, fence, Checkpoint(state, checksum_of(state))))
 
 
-async def test_checkpoints_are_listed_and_one_is_chosen(site: Site) -> None:
+async def test_checkpoints_can_be_listed_and_restored(site: Site) -> None:
     task = site.peer.put(retry=Retry(max=3))
     site.peer.start(task)
     for state in (b'{"n":1}', b'{"n":2}'):
         save(site, task, state)
-    status, told = await site.get(f"/v1/tasks/{task}/checkpoints")
+    status, data = await site.get(f"/v1/tasks/{task}/checkpoints")
     assert status == 200
-    assert [(one["checkpoint"], one["state"], one["valid"]) for one in told["checkpoints"]] == [
+    assert [(item["checkpoint"], item["state"], item["valid"]) for item in data["checkpoints"]] == [
         (2, {"n": 2}, True),
         (1, {"n": 1}, True),
     ]
-    assert told["begins_from"] == 2
-    status, told = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 1})
-    assert (status, told["begins_from"], told["checkpoints"][1]["chosen"]) == (200, 1, True)
+    assert data["begins_from"] == 2
+    status, data = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 1})
+    assert (status, data["begins_from"], data["checkpoints"][1]["chosen"]) == (200, 1, True)
     kinds = [event["kind"] for event in (await site.get(f"/v1/tasks/{task}/events"))[1]["events"]]
     assert kinds[-1] == "restoring"
 
 
-async def test_an_unknown_checkpoint_is_404_naming_those_there_are(site: Site) -> None:
+async def test_unknown_checkpoint_error_lists_available_checkpoints(site: Site) -> None:
     task = site.peer.put()
     site.peer.start(task)
     save(site, task, b"1")
-    status, told = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 7})
-    assert (status, told["field"]) == (404, "checkpoint")
-    assert "there are 1" in told["detail"]
+    status, data = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 7})
+    assert (status, data["field"]) == (404, "checkpoint")
+    assert "there are 1" in data["detail"]
     for body, field in (({}, "checkpoint"), ({"checkpoint": 0}, "checkpoint"), ({"chekpoint": 1}, "chekpoint")):
-        status, told = await site.post(f"/v1/tasks/{task}/restore", body)
-        assert (status, told["field"]) == (400, field)
+        status, data = await site.post(f"/v1/tasks/{task}/restore", body)
+        assert (status, data["field"]) == (400, field)
 
 
-async def test_events_of_a_handler_stand_on_the_timeline_and_in_the_stream_with_their_data(site: Site) -> None:
+async def test_custom_events_appear_in_timeline_and_event_stream(site: Site) -> None:
     task = site.peer.put()
     fence = site.peer.start(task)
     site.peer._apply(Finish(task, fence, (CustomEvent("paid", '{"cents":5}'), CustomEvent("done"), SetResult(b"1"))))
-    _, told = await site.get(f"/v1/tasks/{task}/events")
-    own = [(one["detail"], one.get("data")) for one in told["events"] if one["kind"] == "event"]
+    _, data = await site.get(f"/v1/tasks/{task}/events")
+    own = [(item["detail"], item.get("data")) for item in data["events"] if item["kind"] == "event"]
     assert own == [("paid", {"cents": 5}), ("done", None)]
-    assert told["events"][-1]["kind"] == "succeeded"
+    assert data["events"][-1]["kind"] == "succeeded"
     async with site.http.get("/v1/events?after=0.0") as stream:
         seen = b""
         while b"succeeded" not in seen:
@@ -153,13 +153,13 @@ async def test_events_of_a_handler_stand_on_the_timeline_and_in_the_stream_with_
     assert b'"detail":"paid","data":{"cents":5}' in seen
 
 
-async def test_both_clients_keep_values_under_the_same_names(site: Site) -> None:
+async def test_sync_and_async_clients_support_kv_operations(site: Site) -> None:
     async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
         version = await client.kv.put("rate", [1, 2], expect=0)
         assert (await client.kv.get("rate")).value == [1, 2]
         with pytest.raises(ConflictError):
             await client.kv.put("rate", 3, expect=version + 1)
-        assert [one.key async for one in client.kv.list("ra")] == ["rate"]
+        assert [item.key async for item in client.kv.list("ra")] == ["rate"]
         await client.kv.delete("rate", expect=version)
         with pytest.raises(NotFoundError):
             await client.kv.get("rate")
@@ -169,7 +169,7 @@ async def test_both_clients_keep_values_under_the_same_names(site: Site) -> None
             client.kv.put("a", 1)
             client.kv.put("b", 2, namespace="shop")
             assert client.kv.get("b", namespace="shop").value == 2
-            assert [one.key for one in client.kv.list()] == ["a"]
+            assert [item.key for item in client.kv.list()] == ["a"]
             with pytest.raises(RequestRejectedError) as refused:
                 client.kv.put("no/slash", 1)
             assert refused.value.status in (400, 404)
@@ -179,7 +179,7 @@ async def test_both_clients_keep_values_under_the_same_names(site: Site) -> None
     await asyncio.to_thread(sync)
 
 
-async def test_the_command_line_keeps_values_and_shows_checkpoints(
+async def test_cli_supports_kv_and_checkpoint_commands(
     site: Site, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
@@ -207,22 +207,24 @@ async def test_the_command_line_keeps_values_and_shows_checkpoints(
     assert (code, "there are 1" in out) == (3, True)
 
 
-async def test_without_a_quorum_a_change_is_surely_not_done(open_site: OpenSite) -> None:
+async def test_kv_write_without_quorum_is_rejected(open_site: OpenSite) -> None:
     site = await open_site()
     site.peer.quorum = False
-    status, told, _ = await put(site, "k", 1, Quorate_Timeout="0.1")
-    assert (status, told["outcome"]) == (503, "refused")
+    status, data, _ = await put(site, "k", 1, Quorate_Timeout="0.1")
+    assert (status, data["outcome"]) == (503, "refused")
 
 
-async def test_a_change_under_a_key_is_made_once(site: Site) -> None:
+async def test_kv_write_with_idempotency_key_applies_once(site: Site) -> None:
     for _ in range(2):
-        status, told, _ = await put(site, "k", 1, If_None_Match="*", Idempotency_Key="one")
-        assert (status, told["version"]) == (200, 1)
-    status, told, _ = await put(site, "k", 2, Idempotency_Key="one")
-    assert (status, told["field"]) == (422, "Idempotency-Key")
+        status, data, _ = await put(site, "k", 1, If_None_Match="*", Idempotency_Key="one")
+        assert (status, data["version"]) == (200, 1)
+    status, data, _ = await put(site, "k", 2, Idempotency_Key="one")
+    assert (status, data["field"]) == (422, "Idempotency-Key")
     for _ in range(2):
-        async with site.http.post("/v1/values/n/count", json={"delta": 5}, headers={"Idempotency-Key": "x"}) as answer:
-            assert (await answer.json())["value"] == 5
+        async with site.http.post(
+            "/v1/values/n/count", json={"delta": 5}, headers={"Idempotency-Key": "x"}
+        ) as response:
+            assert (await response.json())["value"] == 5
 
 
 @pytest.mark.parametrize(
@@ -235,17 +237,17 @@ async def test_a_change_under_a_key_is_made_once(site: Site) -> None:
         ("session=01J.7", 400, "session"),
     ],
 )
-async def test_how_a_value_is_kept_is_checked(site: Site, query: str, status: int, field: str) -> None:
-    async with site.http.put(f"/v1/values/k?{query}", json=1) as answer:
-        assert (answer.status, (await answer.json())["field"]) == (status, field)
+async def test_invalid_kv_retention_options_are_rejected(site: Site, query: str, status: int, field: str) -> None:
+    async with site.http.put(f"/v1/values/k?{query}", json=1) as response:
+        assert (response.status, (await response.json())["field"]) == (status, field)
     assert site.peer.machine.kv.value("default", "k") is None
 
 
-async def test_clients_count_look_back_and_watch(site: Site) -> None:
+async def test_client_can_increment_read_previous_versions_and_watch(site: Site) -> None:
     async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
         assert [await client.kv.increment("n"), await client.kv.increment("n", 4)] == [1, 5]
         for number in range(4):
             await client.kv.put("k", number, keep_versions=2)
-        assert [one.value for one in await client.kv.previous_versions("k")] == [2, 1]
+        assert [item.value for item in await client.kv.previous_versions("k")] == [2, 1]
         events = client.events("0.0", primitive="value", name="n")
         assert [(await anext(events)).data["value"] for _ in range(2)] == [1, 5]

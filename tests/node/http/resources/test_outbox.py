@@ -1,4 +1,4 @@
-"""What a peer takes in while it reaches no majority, over HTTP."""
+"""HTTP endpoints for the outbox, which stores submissions while a peer has no quorum."""
 
 import pytest
 
@@ -9,78 +9,78 @@ from tests.node.http.fake_peer import START_MS
 TASK = {"handler": "shop.charge"}
 
 
-async def test_with_a_majority_local_is_as_good_as_ever(site: Site) -> None:
-    status, told = await site.post("/v1/tasks?accept=local", TASK)
-    assert (status, told["state"]) == (201, "ready")
+async def test_accept_local_submits_normally_with_quorum(site: Site) -> None:
+    status, data = await site.post("/v1/tasks?accept=local", TASK)
+    assert (status, data["state"]) == (201, "ready")
     assert (await site.get("/v1/outbox"))[1] == {"waiting": 0, "letters": [], "cursor": None}
 
 
-@pytest.mark.parametrize("noticed", [True, False])
-async def test_without_one_the_answer_says_that_only_this_peer_has_it(site: Site, noticed: bool) -> None:
-    site.peer.quorum, site.peer.isolated_s = False, 9.0 if noticed else 0.0
+@pytest.mark.parametrize("partition_detected", [True, False])
+async def test_accept_local_returns_202_without_quorum(site: Site, partition_detected: bool) -> None:
+    site.peer.quorum, site.peer.isolated_s = False, 9.0 if partition_detected else 0.0
     headers = {"Quorate-Timeout": "0.2"}
-    async with site.http.post("/v1/tasks?accept=local", json={"tasks": [TASK, TASK]}, headers=headers) as answer:
-        told = await answer.json()
-        assert (answer.status, answer.headers["Location"]) == (202, "/v1/outbox/1")
-    assert (told["state"], told["peer"], len(told["ids"]), told["became"]) == ("waiting", "a", 2, [])
-    assert (await site.get("/v1/outbox/1"))[1] == told
-    async with site.http.post("/v1/tasks", json=TASK, headers=headers) as answer:
-        assert answer.status == 503, "nobody gets it who has not asked for it"
+    async with site.http.post("/v1/tasks?accept=local", json={"tasks": [TASK, TASK]}, headers=headers) as response:
+        data = await response.json()
+        assert (response.status, response.headers["Location"]) == (202, "/v1/outbox/1")
+    assert (data["state"], data["peer"], len(data["ids"]), data["became"]) == ("waiting", "a", 2, [])
+    assert (await site.get("/v1/outbox/1"))[1] == data
+    async with site.http.post("/v1/tasks", json=TASK, headers=headers) as response:
+        assert response.status == 503, "nobody gets it who has not asked for it"
 
 
-async def test_what_an_island_did_is_told_with_its_letter_and_every_answer_says_that_the_peer_is_cut_off(
+async def test_partitioned_peer_reports_offline_results_and_island_header(
     site: Site,
 ) -> None:
     site.peer.quorum, site.peer.isolated_s, site.peer.island.members = False, 9.0, ("a", "c")
-    _, letter = await site.post("/v1/tasks?accept=local", TASK)
-    (task,) = letter["ids"]
+    _, entry = await site.post("/v1/tasks?accept=local", TASK)
+    (task,) = entry["ids"]
     site.peer.island.offline_log.results[task] = OfflineResult(
         task, None, 0, "c", 1, START_MS << 16, START_MS << 16, (SetResult(b"7"),)
     )
-    _, told = await site.get("/v1/outbox/1")
-    (done,) = told["done"]
+    _, data = await site.get("/v1/outbox/1")
+    (done,) = data["done"]
     assert (done["task"], done["peer"], done["result"], done["error"]) == (task, "c", 7, None)
     for path in ("/v1/outbox", "/readyz", "/metrics", "/v1/tasks/nothing", "/v1/cluster"):
-        async with site.http.get(path) as answer:
-            assert answer.headers["Quorate-Island"] == "a,c", path
+        async with site.http.get(path) as response:
+            assert response.headers["Quorate-Island"] == "a,c", path
     site.peer.island.members = ()
-    async with site.http.get("/v1/outbox") as answer:
-        assert "Quorate-Island" not in answer.headers
+    async with site.http.get("/v1/outbox") as response:
+        assert "Quorate-Island" not in response.headers
 
 
-async def test_letters_are_told_in_pages(site: Site) -> None:
+async def test_outbox_list_is_paginated(site: Site) -> None:
     site.peer.quorum, site.peer.isolated_s = False, 9.0
     for _ in range(5):
         await site.post("/v1/tasks?accept=local", TASK)
     seen, path = [], "/v1/outbox?limit=2"
     while True:
         _, page = await site.get(path)
-        seen.append([letter["number"] for letter in page["letters"]])
+        seen.append([entry["number"] for entry in page["letters"]])
         if page["cursor"] is None:
             break
         path = f"/v1/outbox?limit=2&cursor={page['cursor']}"
     assert seen == [[1, 2], [3, 4], [5]]
 
 
-async def test_a_request_has_as_many_tasks_at_most_as_the_cluster_takes(site: Site) -> None:
-    """Else it would be accepted here, and refused there."""
+async def test_accept_local_enforces_batch_size_limit(site: Site) -> None:
+    """Otherwise the outbox would accept a request that the cluster later rejects."""
     site.peer.quorum, site.peer.isolated_s = False, 9.0
-    status, told = await site.post("/v1/tasks?accept=local", {"tasks": [TASK] * 10_001})
-    assert (status, told["field"]) == (413, "tasks")
+    status, data = await site.post("/v1/tasks?accept=local", {"tasks": [TASK] * 10_001})
+    assert (status, data["field"]) == (413, "tasks")
 
 
-async def test_what_waits_can_be_taken_back(site: Site) -> None:
+async def test_waiting_outbox_entry_can_be_deleted(site: Site) -> None:
     site.peer.quorum, site.peer.isolated_s = False, 9.0
     await site.post("/v1/tasks?accept=local", TASK)
     for status in (204, 404):
-        async with site.http.delete("/v1/outbox/1") as answer:
-            assert answer.status == status
+        async with site.http.delete("/v1/outbox/1") as response:
+            assert response.status == status
 
 
 @pytest.mark.parametrize(
     ("path", "status", "field"),
     [("/v1/tasks?accept=maybe", 400, "accept"), ("/v1/outbox/x", 400, "number"), ("/v1/outbox/7", 404, "number")],
 )
-async def test_bad_requests_name_the_field(site: Site, path: str, status: int, field: str) -> None:
-    got, told = await (site.get(path) if "outbox" in path else site.post(path, TASK))
-    assert (got, told["field"]) == (status, field)
+async def test_invalid_outbox_request_names_the_field(site: Site, path: str, status: int, field: str) -> None:
+    actual_status, data = await (site.get(path) if "outbox" in path else site.post(path, TASK))
+    assert (actual_status, data["field"]) == (status, field)

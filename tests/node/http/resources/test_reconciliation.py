@@ -1,4 +1,4 @@
-"""`/v1/reconciliations` and `/v1/conflicts`: what islands brought back."""
+"""Tests of `/v1/reconciliations` and `/v1/conflicts`, which report on work done during a partition."""
 
 import asyncio
 from typing import Any
@@ -16,75 +16,75 @@ from tests.node.http.conftest import OpenSite, Site
 
 
 def heal(site: Site, rule: str = "ask") -> TaskId:
-    """Peer b comes back with a task that the cluster has ended as well, and one that it has not heard of."""
-    terms = with_rule(rule)  # type: ignore[arg-type]
-    task = site.peer.put(key="k", terms=terms, handler="shop.ship")
+    """Upload two offline results from peer b: one conflicts with the cluster's result and one is new."""
+    options = with_rule(rule)  # type: ignore[arg-type]
+    task = site.peer.put(key="k", terms=options, handler="shop.ship")
     site.peer.succeed(task, b'"cluster"')
     digest = site.peer.machine.tombstones[task].digest
-    deeds = (
-        offline_result(outbox_task(1, key="k", digest=digest, terms=terms)),
+    results = (
+        offline_result(outbox_task(1, key="k", digest=digest, terms=options)),
         offline_result(outbox_task(2, namespace="other")),
     )
-    site.peer.heal(episode(), *deeds)
+    site.peer.heal(episode(), *results)
     return task
 
 
-async def test_it_is_told_what_a_peer_brought_back_and_how_long_each_step_took(site: Site) -> None:
+async def test_reconciliation_reports_counts_and_phase_durations(site: Site) -> None:
     heal(site)
-    status, told = await site.get("/v1/reconciliations")
-    assert (status, told["cursor"]) == (200, None)
-    (one,) = told["reconciliations"]
-    assert (one["peer"], one["phase"], one["seen"], one["deeds"]) == ("b", "open", ["b"], 2)
-    assert (one["taken"], one["conflicts"], one["open"]) == (1, 1, 1)
-    assert one["seconds"]["cut"] == 0.99
-    assert (one["seconds"]["told"], one["seconds"]["total"]) == (0.0, None)
-    assert (await site.get(f"/v1/reconciliations/{one['id']}"))[1] == one
+    status, data = await site.get("/v1/reconciliations")
+    assert (status, data["cursor"]) == (200, None)
+    (item,) = data["reconciliations"]
+    assert (item["peer"], item["phase"], item["seen"], item["deeds"]) == ("b", "open", ["b"], 2)
+    assert (item["taken"], item["conflicts"], item["open"]) == (1, 1, 1)
+    assert item["seconds"]["cut"] == 0.99
+    assert (item["seconds"]["told"], item["seconds"]["total"]) == (0.0, None)
+    assert (await site.get(f"/v1/reconciliations/{item['id']}"))[1] == item
     assert (await site.get("/v1/reconciliations?phase=settled"))[1]["reconciliations"] == []
     assert (await site.get("/v1/reconciliations?peer=a"))[1]["reconciliations"] == []
 
 
-async def test_a_peer_says_why_the_cluster_does_not_hear_it_and_counts_what_a_person_has_to_decide(site: Site) -> None:
+async def test_peer_reports_blocked_upload_and_open_conflict_metric(site: Site) -> None:
     heal(site)
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
-    _, told = await site.get("/v1/reconciliations")
-    assert (told["untold"], told["held_up"]) == (0, "too_many_conflicts: settle some")
-    async with site.http.get("/metrics") as answer:
-        assert "quorate_conflicts_open 1.0" in await answer.text()
+    _, data = await site.get("/v1/reconciliations")
+    assert (data["untold"], data["held_up"]) == (0, "too_many_conflicts: settle some")
+    async with site.http.get("/metrics") as response:
+        assert "quorate_conflicts_open 1.0" in await response.text()
 
 
-async def test_a_person_sees_both_sides_of_a_conflict_and_decides_it(site: Site) -> None:
+async def test_conflict_shows_both_results_and_can_be_resolved(site: Site) -> None:
     task = heal(site)
-    _, told = await site.get("/v1/conflicts?phase=open")
-    (conflict,) = told["conflicts"]
+    _, data = await site.get("/v1/conflicts?phase=open")
+    (conflict,) = data["conflicts"]
     assert (conflict["task"], conflict["phase"], conflict["cause"]) == (task, "asked", "ended")
     assert (conflict["island"]["result"], conflict["cluster"]["result"]) == ("island", "cluster")
-    place = f"/v1/conflicts/{conflict['id']}"
-    status, decided = await site.post(f"{place}/resolve", {"keep": "island"})
+    path = f"/v1/conflicts/{conflict['id']}"
+    status, decided = await site.post(f"{path}/resolve", {"keep": "island"})
     assert (status, decided["phase"], decided["outcome"]) == (200, "settled", "island")
-    assert (await site.get(place))[1] == decided
+    assert (await site.get(path))[1] == decided
     assert (await site.get(f"/v1/tasks/{task}"))[1]["result"] == "island"
-    status, problem = await site.post(f"{place}/resolve", {"keep": "cluster"})
+    status, problem = await site.post(f"{path}/resolve", {"keep": "cluster"})
     assert (status, problem["type"]) == (409, "urn:quorate:problem:already_settled")
-    _, told = await site.get("/v1/reconciliations?phase=settled")
-    assert told["reconciliations"][0]["seconds"]["total"] is not None
+    _, data = await site.get("/v1/reconciliations?phase=settled")
+    assert data["reconciliations"][0]["seconds"]["total"] is not None
 
 
-async def test_lists_come_in_pages_and_are_filtered(site: Site) -> None:
-    for cut in range(3):
-        site.peer.heal(episode(cut=cut), offline_result(9, fence=1))
+async def test_conflict_list_is_paginated_and_filtered(site: Site) -> None:
+    for partition in range(3):
+        site.peer.heal(episode(cut=partition), offline_result(9, fence=1))
     _, first = await site.get("/v1/conflicts?limit=2")
     _, rest = await site.get(f"/v1/conflicts?limit=2&cursor={first['cursor']}")
     assert [len(page["conflicts"]) for page in (first, rest)] == [2, 1]
     assert rest["cursor"] is None
-    of = rest["conflicts"][0]["reconciliation"]
-    assert (await site.get(f"/v1/conflicts?reconciliation={of}"))[1]["conflicts"] == rest["conflicts"]
+    reconciliation_id = rest["conflicts"][0]["reconciliation"]
+    assert (await site.get(f"/v1/conflicts?reconciliation={reconciliation_id}"))[1]["conflicts"] == rest["conflicts"]
     assert (await site.get("/v1/conflicts?handler=x"))[1]["conflicts"] == []
 
 
-async def test_large_results_make_a_page_shorter(open_site: OpenSite) -> None:
+async def test_conflict_list_page_has_byte_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(page_bytes=1_000)))
-    for cut in range(3):
-        site.peer.heal(episode(cut=cut), offline_result(9, SetResult(b'"%s"' % (b"x" * 900)), fence=1))
+    for partition in range(3):
+        site.peer.heal(episode(cut=partition), offline_result(9, SetResult(b'"%s"' % (b"x" * 900)), fence=1))
     _, first = await site.get("/v1/conflicts")
     assert len(first["conflicts"]) == 1
     assert (await site.get(f"/v1/conflicts?cursor={first['cursor']}"))[1]["conflicts"] != first["conflicts"]
@@ -99,12 +99,12 @@ async def test_large_results_make_a_page_shorter(open_site: OpenSite) -> None:
         ("/v1/conflicts/x", "number"),
     ],
 )
-async def test_what_cannot_be_meant_is_refused_by_its_field(site: Site, path: str, field: str) -> None:
+async def test_invalid_reconciliation_query_names_the_field(site: Site, path: str, field: str) -> None:
     status, problem = await site.get(path)
     assert (status, problem["field"]) == (400, field)
 
 
-async def test_what_is_not_there_is_not_found_and_never_reaches_the_log(site: Site) -> None:
+async def test_unknown_conflict_returns_404_without_proposal(site: Site) -> None:
     for path in ("/v1/conflicts/7", "/v1/reconciliations/7", "/v1/conflicts?reconciliation=7"):
         assert (await site.get(path))[0] == 404
     assert (await site.post("/v1/conflicts/7/resolve", {"keep": "island"}))[0] == 404
@@ -112,39 +112,34 @@ async def test_what_is_not_there_is_not_found_and_never_reaches_the_log(site: Si
     assert not any(isinstance(command, ResolveConflict) for command in site.peer.called)
 
 
-async def test_the_list_says_which_peer_has_more_to_tell_and_what_holds_it_up(
-    site: Site, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Beside the list, and also where no majority is reached."""
+async def test_cli_list_warns_about_blocked_upload(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     site.peer.http = f"http://127.0.0.1:{site.port}"
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
-    words = ["--endpoints", site.peer.http, "reconcile", "list", "--consistency", "stale"]
-    assert await asyncio.to_thread(main, words) == 0
-    told = capsys.readouterr()
-    assert "PHASE" in told.out
-    assert "more that the cluster has not heard of; held up by too_many_conflicts: settle some." in told.err
+    argv = ["--endpoints", site.peer.http, "reconcile", "list", "--consistency", "stale"]
+    assert await asyncio.to_thread(main, argv) == 0
+    captured = capsys.readouterr()
+    assert "PHASE" in captured.out
+    assert "more that the cluster has not heard of; held up by too_many_conflicts: settle some." in captured.err
 
 
-async def test_the_clients_and_the_command_line_say_the_same_and_decide(
-    site: Site, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     task = heal(site)
     endpoint = f"127.0.0.1:{site.port}"
 
-    async def said(*words: str) -> Any:
-        assert await asyncio.to_thread(main, ["--endpoints", endpoint, "-o", "json", "reconcile", *words]) == 0
-        return msgspec.json.decode(capsys.readouterr().out.splitlines()[-1])  # the peer's log may stand above
+    async def run_cli(*argv: str) -> Any:
+        assert await asyncio.to_thread(main, ["--endpoints", endpoint, "-o", "json", "reconcile", *argv]) == 0
+        return msgspec.json.decode(capsys.readouterr().out.splitlines()[-1])  # Log output may precede the JSON.
 
     async with quorate.AsyncClient([endpoint]) as client:
-        (branch_told,) = await client.reconciliations.list(phase="open")
+        (reconciliation,) = await client.reconciliations.list(phase="open")
         (conflict,) = await client.reconciliations.conflicts(phase="open", namespace="default")
         assert (conflict.task, conflict.island.result) == (task, "island")
-        assert (await client.reconciliations.get(branch_told.id)).peer == "b"
-        listed = await said("list", "--peer", "b")
-        assert [one["id"] for one in listed] == [branch_told.id]
-        assert [one["id"] for one in await said("conflicts", "--open", "--of", branch_told.id)] == [conflict.id]
-        assert (await said("show", branch_told.id))["deeds"] == 2
-        assert (await said("show", conflict.id))["phase"] == "asked"
-        assert (await said("resolve", conflict.id, "island"))["outcome"] == "island"
+        assert (await client.reconciliations.get(reconciliation.id)).peer == "b"
+        listed = await run_cli("list", "--peer", "b")
+        assert [item["id"] for item in listed] == [reconciliation.id]
+        assert [item["id"] for item in await run_cli("conflicts", "--open", "--of", reconciliation.id)] == [conflict.id]
+        assert (await run_cli("show", reconciliation.id))["deeds"] == 2
+        assert (await run_cli("show", conflict.id))["phase"] == "asked"
+        assert (await run_cli("resolve", conflict.id, "island"))["outcome"] == "island"
         with pytest.raises(quorate.ConflictError):
             await client.reconciliations.resolve(conflict.id, "cluster")

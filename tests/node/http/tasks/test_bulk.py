@@ -1,4 +1,4 @@
-"""One action on everything that a filter matches: as many ordinary operations, each with its own answer."""
+"""Bulk operations apply one action to every task that matches a filter and report a result per task."""
 
 from typing import Any
 
@@ -13,11 +13,11 @@ from tests.node.http.fake_peer import START_MS
 
 
 async def post_bulk(site: Site, **body: object) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """(lines, summary) of an operation that is carried out."""
-    async with site.http.post("/v1/tasks/bulk", json=body) as answer:
-        assert answer.status == 200, await answer.text()
-        assert answer.content_type == "application/x-ndjson"
-        *lines, end = [msgspec.json.decode(line) for line in (await answer.read()).splitlines()]
+    """Run a bulk operation and return its result lines and its summary."""
+    async with site.http.post("/v1/tasks/bulk", json=body) as response:
+        assert response.status == 200, await response.text()
+        assert response.content_type == "application/x-ndjson"
+        *lines, end = [msgspec.json.decode(line) for line in (await response.read()).splitlines()]
     return lines, end["summary"]
 
 
@@ -26,8 +26,7 @@ def states(site: Site, tasks: list[TaskId]) -> list[str]:
     return [str(task.state) if task else "gone" for task in found]
 
 
-async def test_cancelling_in_bulk_cancels_what_the_filter_matches_and_nothing_else(site: Site) -> None:
-    """One line per task, newest first, then the sum."""
+async def test_bulk_cancel_affects_only_matching_tasks(site: Site) -> None:
     slow = [site.peer.put(queue="slow") for _ in range(3)]
     fast = site.peer.put(queue="fast")
     lines, summary = await post_bulk(site, action="cancel", filter={"queue": "slow"}, reason="not wanted")
@@ -39,20 +38,20 @@ async def test_cancelling_in_bulk_cancels_what_the_filter_matches_and_nothing_el
     assert all(isinstance(command, Cancel) and command.reason == "not wanted" for command in site.peer.called)
 
 
-async def test_a_dry_run_counts_and_shows_some_and_changes_nothing(site: Site) -> None:
+async def test_dry_run_returns_count_and_sample_without_changes(site: Site) -> None:
     tasks = [site.peer.put(namespace="shop") for _ in range(12)]
     body = {"action": "cancel", "filter": {"namespace": "shop"}, "dry_run": True}
-    status, told = await site.post("/v1/tasks/bulk", body)
-    assert (status, told["matched"], told["more"], len(told["sample"])) == (200, 12, False, 10)
-    assert told["sample"][0]["id"] == tasks[-1]
-    status, told = await site.post("/v1/tasks/bulk", {**body, "limit": 5})
-    assert (told["matched"], told["more"]) == (5, True)
+    status, data = await site.post("/v1/tasks/bulk", body)
+    assert (status, data["matched"], data["more"], len(data["sample"])) == (200, 12, False, 10)
+    assert data["sample"][0]["id"] == tasks[-1]
+    status, data = await site.post("/v1/tasks/bulk", {**body, "limit": 5})
+    assert (data["matched"], data["more"]) == (5, True)
     assert not site.peer.called
     assert states(site, tasks) == ["ready"] * 12
 
 
-async def test_tasks_that_failed_are_tried_again_the_oldest_first(site: Site) -> None:
-    """So that what a task depends on lives again before it."""
+async def test_bulk_retry_processes_oldest_task_first(site: Site) -> None:
+    """This order retries dependencies before their dependants."""
     failed = [site.peer.put() for _ in range(3)]
     for task in failed:
         site.peer.fail(task)
@@ -64,8 +63,7 @@ async def test_tasks_that_failed_are_tried_again_the_oldest_first(site: Site) ->
     assert states(site, [*failed, done]) == ["ready"] * 3 + ["succeeded"]
 
 
-async def test_what_is_forgotten_is_gone_with_its_key(site: Site) -> None:
-    """The same key may be used for something else at once."""
+async def test_bulk_purge_frees_idempotency_key(site: Site) -> None:
     task = site.peer.put(key="once", digest=b"1")
     site.peer.succeed(task)
     live = site.peer.put()
@@ -77,20 +75,20 @@ async def test_what_is_forgotten_is_gone_with_its_key(site: Site) -> None:
     assert states(site, [live]) == ["ready"]
 
 
-async def test_what_a_living_task_needs_is_not_forgotten(site: Site) -> None:
-    needed = site.peer.put()
-    waits = site.peer.put(after=(needed,), held=True)
-    site.peer.succeed(needed)
+async def test_bulk_purge_rejects_dependency_of_live_task(site: Site) -> None:
+    dependency = site.peer.put()
+    dependant = site.peer.put(after=(dependency,), held=True)
+    site.peer.succeed(dependency)
     lines, summary = await post_bulk(site, action="forget", all=True)
     assert [(line["id"], line["status"], line["type"]) for line in lines] == [
-        (needed, 409, "urn:quorate:problem:needed")
+        (dependency, 409, "urn:quorate:problem:needed")
     ]
     assert (summary["refused"], summary["done"]) == (1, 0)
-    assert states(site, [needed, waits]) == ["succeeded", "held"]
+    assert states(site, [dependency, dependant]) == ["succeeded", "held"]
 
 
-async def test_it_stops_at_the_limit_and_goes_on_with_the_cursor(site: Site) -> None:
-    """And what came after it had begun is not meant."""
+async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
+    """Tasks submitted after the first request are not affected."""
     tasks = [site.peer.put() for _ in range(5)]
     lines, summary = await post_bulk(site, action="cancel", all=True, limit=2)
     assert ([line["id"] for line in lines], summary["stopped"]) == ([tasks[4], tasks[3]], "limit")
@@ -102,7 +100,7 @@ async def test_it_stops_at_the_limit_and_goes_on_with_the_cursor(site: Site) -> 
     assert states(site, [later]) == ["ready"]
 
 
-async def test_thousands_go_in_batches_each_behind_a_read_of_its_own(site: Site) -> None:
+async def test_large_bulk_operation_reads_once_per_batch(site: Site) -> None:
     count = 2 * bulk.BATCH_SIZE + 1
     for _ in range(count):
         site.peer.put()
@@ -112,8 +110,7 @@ async def test_thousands_go_in_batches_each_behind_a_read_of_its_own(site: Site)
     assert site.peer.reads >= 4
 
 
-async def test_each_task_has_an_answer_of_its_own(site: Site) -> None:
-    """One that is refused does not stop the others."""
+async def test_rejected_task_does_not_stop_bulk_operation(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(2)]
     site.peer.rejection = Refused("already_ended", "it was faster")
     lines, summary = await post_bulk(site, action="cancel", filter={"ids": tasks})
@@ -121,13 +118,13 @@ async def test_each_task_has_an_answer_of_its_own(site: Site) -> None:
     assert (summary["refused"], summary["stopped"]) == (2, "")
 
 
-async def test_without_an_answer_the_outcome_is_unknown_and_it_stops_where_it_can_go_on(site: Site) -> None:
+async def test_bulk_stops_with_cursor_on_unknown_outcome(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(bulk.BATCH_SIZE + 1)]
     site.peer.lossy = True
     async with site.http.post(
         "/v1/tasks/bulk", json={"action": "cancel", "all": True}, headers={"Quorate-Timeout": "0.2"}
-    ) as answer:
-        *lines, end = [msgspec.json.decode(line) for line in (await answer.read()).splitlines()]
+    ) as response:
+        *lines, end = [msgspec.json.decode(line) for line in (await response.read()).splitlines()]
     assert {line["outcome"] for line in lines} == {"unknown"}
     assert end["summary"]["stopped"] == "unknown"
     assert end["summary"]["unknown"] == bulk.BATCH_SIZE
@@ -163,24 +160,21 @@ BAD: list[tuple[dict[str, object], str]] = [
 
 
 @pytest.mark.parametrize(("body", "field"), BAD, ids=lambda value: str(value)[:50])
-async def test_what_cannot_be_meant_is_refused_by_name_and_reaches_no_log(
-    site: Site, body: dict[str, object], field: str
-) -> None:
+async def test_invalid_bulk_request_is_rejected_before_the_log(site: Site, body: dict[str, object], field: str) -> None:
     site.peer.put()
-    status, told = await site.post("/v1/tasks/bulk", body)
-    assert (status, told.get("field"), told["outcome"]) == (400, field, "refused"), told
+    status, data = await site.post("/v1/tasks/bulk", body)
+    assert (status, data.get("field"), data["outcome"]) == (400, field, "refused"), data
     assert not site.peer.called
 
 
-async def test_the_cursor_of_another_action_is_refused(site: Site) -> None:
+async def test_cursor_from_different_action_is_rejected(site: Site) -> None:
     site.peer.put()
     lines, _ = await post_bulk(site, action="cancel", all=True)
-    status, told = await site.post("/v1/tasks/bulk", {"action": "forget", "all": True, "cursor": lines[0]["cursor"]})
-    assert (status, told["field"]) == (400, "cursor")
+    status, data = await site.post("/v1/tasks/bulk", {"action": "forget", "all": True, "cursor": lines[0]["cursor"]})
+    assert (status, data["field"]) == (400, "cursor")
 
 
-async def test_a_batch_that_history_has_overtaken_is_looked_up_again(site: Site) -> None:
-    """Not refused: the caller did nothing wrong."""
+async def test_bulk_retries_batch_after_stale_history_lookup(site: Site) -> None:
     task = site.peer.put()
     site.peer.succeed(task)
     site.peer.reject_once = Refused("stale_lookup", "look again")
@@ -189,8 +183,7 @@ async def test_a_batch_that_history_has_overtaken_is_looked_up_again(site: Site)
     assert sum(isinstance(command, PurgeTasks) for command in site.peer.called) == 2
 
 
-async def test_lists_know_the_same_filters(site: Site) -> None:
-    """Label, reason, error and time; and a word that none can have is refused."""
+async def test_task_list_supports_label_error_and_time_filters(site: Site) -> None:
     red = site.peer.put(labels={"team": "red", "day": "1"})
     site.peer.put(labels={"team": "blue"})
     failed = site.peer.put()
@@ -206,32 +199,31 @@ async def test_lists_know_the_same_filters(site: Site) -> None:
         ("ended_before=2000-01-01T00:00:00Z", []),
         ("ended_after=2000-01-01T00:00:00Z", [failed]),
     ):
-        _, told = await site.get(f"/v1/tasks?{query}")
-        assert [task["id"] for task in told["tasks"]] == expected, query
+        _, data = await site.get(f"/v1/tasks?{query}")
+        assert [task["id"] for task in data["tasks"]] == expected, query
     for query, field in (("label=team", "label"), ("error=1", "error"), (f"ended_after={instant}", "ended_after")):
-        status, told = await site.get(f"/v1/tasks?{query}")
-        assert (status, told["field"]) == (400, field)
+        status, data = await site.get(f"/v1/tasks?{query}")
+        assert (status, data["field"]) == (400, field)
 
 
-async def test_a_reason_that_the_gates_give_is_filtered_by_like_any_other(site: Site) -> None:
-    """Of tasks named by their ids as well."""
+async def test_filter_matches_blocking_reason(site: Site) -> None:
     lost, fine = site.peer.put(handler="shop.gone"), site.peer.put()
-    for wanted in ({"reason": "no_suitable_peer"}, {"reason": "no_suitable_peer", "ids": [lost, fine]}):
-        _, told = await site.post("/v1/tasks/bulk", {"action": "cancel", "filter": wanted, "dry_run": True})
-        assert [task["id"] for task in told["sample"]] == [lost]
-    _, told = await site.get("/v1/tasks?reason=no_suitable_peer")
-    assert [task["id"] for task in told["tasks"]] == [lost]
+    for task_filter in ({"reason": "no_suitable_peer"}, {"reason": "no_suitable_peer", "ids": [lost, fine]}):
+        _, data = await site.post("/v1/tasks/bulk", {"action": "cancel", "filter": task_filter, "dry_run": True})
+        assert [task["id"] for task in data["sample"]] == [lost]
+    _, data = await site.get("/v1/tasks?reason=no_suitable_peer")
+    assert [task["id"] for task in data["tasks"]] == [lost]
 
 
-async def test_what_lives_again_hides_nothing_that_is_still_failed(site: Site) -> None:
-    """History still has the rows of its earlier end; a batch of nothing else is not the end."""
+async def test_retried_tasks_do_not_hide_remaining_failed_tasks(site: Site) -> None:
+    """The history still has rows for retried tasks. A batch of only such rows must not end the scan."""
     failed = [site.peer.put() for _ in range(bulk.BATCH_SIZE + 5)]
     for task in failed:
         site.peer.fail(task)
     await post_bulk(site, action="retry", filter={"state": "failed"}, limit=bulk.BATCH_SIZE)
-    _, told = await site.get("/v1/tasks?state=failed&limit=2")
-    assert [task["id"] for task in told["tasks"]] == [failed[-1], failed[-2]]
-    _, told = await site.get("/v1/tasks?limit=1000")
-    assert [task["state"] for task in told["tasks"]] == ["failed"] * 5 + ["ready"] * bulk.BATCH_SIZE
+    _, data = await site.get("/v1/tasks?state=failed&limit=2")
+    assert [task["id"] for task in data["tasks"]] == [failed[-1], failed[-2]]
+    _, data = await site.get("/v1/tasks?limit=1000")
+    assert [task["state"] for task in data["tasks"]] == ["failed"] * 5 + ["ready"] * bulk.BATCH_SIZE
     _, summary = await post_bulk(site, action="retry", filter={"state": "failed"})
     assert summary["done"] == 5

@@ -1,4 +1,4 @@
-"""What may be asked of the place where a task runs, and what is told of it."""
+"""Placement options in task requests, and the endpoint that explains placement."""
 
 from typing import Any
 
@@ -19,15 +19,15 @@ def open_session(site: Site, peer: str = ME, **info: Any) -> None:
     site.peer._apply(OpenSession(peer, 1, SESSION_MS, PeerDescriptor("", 4, HANDLERS, **info)))
 
 
-async def test_what_is_asked_stands_in_the_log_exactly_and_is_told_back(site: Site) -> None:
-    asked = {
+async def test_placement_options_are_stored_and_returned(site: Site) -> None:
+    payload = {
         "requires": {"cpu": 1.5, "memory": "2GiB", "gpu": 0},
         "where": {"region": "eu-west", "capability": ["disk"], "label:zone": {"not in": ["c"]}},
         "prefer": {"label:rack": "r1"},
         "strategy": "cost",
     }
-    status, told = await site.post("/v1/tasks", TASK | asked)
-    assert status == 201, told
+    status, data = await site.post("/v1/tasks", TASK | payload)
+    assert status == 201, data
     ((task,),) = site.peer.submitted
     assert task.options == TaskOptions(
         requires={"cpu": 1_500, "memory": 2 * 1024**3 * 1_000},
@@ -39,20 +39,20 @@ async def test_what_is_asked_stands_in_the_log_exactly_and_is_told_back(site: Si
         prefer=(Constraint("label:rack", "=", ("r1",)),),
         strategy="cost",
     )
-    assert told["requires"] == {"cpu": 1.5, "memory": 2 * 1024**3}
-    assert {name: told[name] for name in ("where", "prefer", "strategy")} == {
-        name: asked[name] for name in ("where", "prefer", "strategy")
+    assert data["requires"] == {"cpu": 1.5, "memory": 2 * 1024**3}
+    assert {name: data[name] for name in ("where", "prefer", "strategy")} == {
+        name: payload[name] for name in ("where", "prefer", "strategy")
     }
 
 
-async def test_a_task_that_asks_for_nothing_has_no_terms_and_is_told_as_ever(site: Site) -> None:
-    _, told = await site.post("/v1/tasks", TASK | {"requires": {"gpu": 0}, "where": {}})
+async def test_empty_placement_options_are_omitted(site: Site) -> None:
+    _, data = await site.post("/v1/tasks", TASK | {"requires": {"gpu": 0}, "where": {}})
     ((task,),) = site.peer.submitted
     assert task.options is None
-    assert not told.keys() & {"requires", "where", "prefer", "strategy"}
+    assert not data.keys() & {"requires", "where", "prefer", "strategy"}
 
 
-async def test_only_the_geographic_strategy_keeps_where_the_task_came_from(open_site: OpenSite) -> None:
+async def test_only_geographic_strategy_records_origin_region(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(request_timeout_s=2.0, region="eu-west"))
     await site.post("/v1/tasks", TASK | {"strategy": "geographic"})
     await site.post("/v1/tasks", TASK | {"strategy": "load"})
@@ -63,7 +63,7 @@ async def test_only_the_geographic_strategy_keeps_where_the_task_came_from(open_
 
 
 @pytest.mark.parametrize(
-    ("asked", "field"),
+    ("payload", "field"),
     [
         ({"requires": {"cpu": -1}}, "requires.cpu"),
         ({"requires": {"cpu": "2GiB"}}, "requires.cpu"),
@@ -83,40 +83,40 @@ async def test_only_the_geographic_strategy_keeps_where_the_task_came_from(open_
         ({"strategy": "nobody-has-it"}, "strategy"),
     ],
 )
-async def test_what_means_nothing_is_refused_by_its_field_and_reaches_nobody(
-    site: Site, asked: dict[str, Any], field: str
+async def test_invalid_placement_option_is_rejected_before_the_log(
+    site: Site, payload: dict[str, Any], field: str
 ) -> None:
-    status, told = await site.post("/v1/tasks", TASK | asked)
-    assert status == 400, told
-    assert told["field"].startswith(field), told
-    assert told["outcome"] == "refused"
+    status, data = await site.post("/v1/tasks", TASK | payload)
+    assert status == 400, data
+    assert data["field"].startswith(field), data
+    assert data["outcome"] == "refused"
     assert site.peer.submitted == []
-    status, told = await site.post("/v1/tasks", {"tasks": [TASK, TASK | asked]})
-    assert (status, told["field"].startswith(f"tasks[1].{field}")) == (400, True), told
+    status, data = await site.post("/v1/tasks", {"tasks": [TASK, TASK | payload]})
+    assert (status, data["field"].startswith(f"tasks[1].{field}")) == (400, True), data
     assert site.peer.submitted == []
 
 
-async def test_a_strategy_that_any_live_peer_has_is_accepted(site: Site) -> None:
+async def test_strategy_offered_by_any_live_peer_is_accepted(site: Site) -> None:
     open_session(site, "b", strategies=("nearest-cache",))
     status, _ = await site.post("/v1/tasks", TASK | {"strategy": "nearest-cache"})
     assert status == 201
 
 
 @pytest.mark.parametrize("field", ["requires", "where", "prefer", "strategy"])
-async def test_the_same_key_with_another_place_is_another_task(site: Site, field: str) -> None:
+async def test_key_reuse_with_different_placement_is_rejected(site: Site, field: str) -> None:
     values = {"requires": {"cpu": 1}, "where": {"region": "a"}, "prefer": {"region": "a"}, "strategy": "load"}
-    asked = TASK | {"key": "k"}
-    assert (await site.post("/v1/tasks", asked | {field: values[field]}))[0] == 201
-    assert (await site.post("/v1/tasks", asked | {field: values[field]}))[0] == 201
-    status, told = await site.post("/v1/tasks", asked)
-    assert status == 422, told
+    payload = TASK | {"key": "k"}
+    assert (await site.post("/v1/tasks", payload | {field: values[field]}))[0] == 201
+    assert (await site.post("/v1/tasks", payload | {field: values[field]}))[0] == 201
+    status, data = await site.post("/v1/tasks", payload)
+    assert status == 422, data
 
 
-async def test_no_suitable_peer_is_told_with_what_each_lacks_and_ends_when_one_joins(site: Site) -> None:
+async def test_placement_lists_unmet_requirements_until_suitable_peer_joins(site: Site) -> None:
     open_session(site, resources={"gpu": 500}, region="us")
-    _, told = await site.post("/v1/tasks", TASK | {"requires": {"gpu": 1}, "where": {"region": "eu"}})
-    assert (told["state"], told["reason"]) == ("ready", "no_suitable_peer")
-    status, placement = await site.get(f"/v1/tasks/{told['id']}/placement")
+    _, data = await site.post("/v1/tasks", TASK | {"requires": {"gpu": 1}, "where": {"region": "eu"}})
+    assert (data["state"], data["reason"]) == ("ready", "no_suitable_peer")
+    status, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     assert status == 200, placement
     assert placement["recommended"] == []
     assert placement["unsuitable"] == [{"peer": ME, "missing": ["region = eu", "gpu 1: it has 0.5"]}]
@@ -125,9 +125,9 @@ async def test_no_suitable_peer_is_told_with_what_each_lacks_and_ends_when_one_j
     assert 'quorate_waiting_tasks{reason="no_suitable_peer"} 1.0' in await text
 
     open_session(site, "b", resources={"gpu": 2_000}, region="eu")
-    _, told = await site.get(f"/v1/tasks/{told['id']}")
-    assert told["reason"] is None
-    _, placement = await site.get(f"/v1/tasks/{told['id']}/placement")
+    _, data = await site.get(f"/v1/tasks/{data['id']}")
+    assert data["reason"] is None
+    _, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     (best,) = placement["recommended"]
     assert (best["peer"], best["region"], best["obstacle"]) == ("b", "eu", None)
     assert best["score"] == pytest.approx(
@@ -142,34 +142,33 @@ async def test_no_suitable_peer_is_told_with_what_each_lacks_and_ends_when_one_j
     assert placement["expected_start"] is not None
 
 
-async def test_without_any_peer_nobody_is_recommended(site: Site) -> None:
+async def test_placement_is_empty_without_live_peers(site: Site) -> None:
     site.peer._apply(CloseSession(ME, 1))
-    _, told = await site.post("/v1/tasks", TASK)
-    status, placement = await site.get(f"/v1/tasks/{told['id']}/placement")
+    _, data = await site.post("/v1/tasks", TASK)
+    status, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     assert (status, placement["recommended"], placement["unsuitable"]) == (200, [], [])
 
 
-async def test_placement_follows_the_strategy_of_this_peer(open_site: OpenSite) -> None:
+async def test_placement_uses_default_strategy_of_serving_peer(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(request_timeout_s=2.0, placement=PlacementPolicy("cost")))
     open_session(site, cost=5_000)
     open_session(site, "b", cost=1_000)
-    _, told = await site.post("/v1/tasks", TASK)
-    _, placement = await site.get(f"/v1/tasks/{told['id']}/placement")
+    _, data = await site.post("/v1/tasks", TASK)
+    _, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     assert placement["strategy"] == "cost"
-    assert [one["peer"] for one in placement["recommended"]] == ["b", ME]
+    assert [item["peer"] for item in placement["recommended"]] == ["b", ME]
 
 
-async def test_a_task_that_is_not_there_has_no_placement(site: Site) -> None:
-    status, told = await site.get("/v1/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV/placement")
-    assert (status, told["outcome"]) == (404, "refused")
+async def test_placement_of_unknown_task_returns_404(site: Site) -> None:
+    status, data = await site.get("/v1/tasks/01ARZ3NDEKTSV4RRFFQ69G5FAV/placement")
+    assert (status, data["outcome"]) == (404, "refused")
 
 
-async def test_metrics_tell_what_each_peer_has_holds_and_how_it_does(site: Site) -> None:
-    """Of every live peer, from any of them."""
+async def test_metrics_report_resources_and_load_of_every_peer(site: Site) -> None:
     open_session(site, "b", resources={"gpu": 2_500})
     site.peer._apply(RenewSession("b", 1, 1, PeerLoad(cpu=300, per_minute=60, failed=100, mean_ms=12)))
-    async with site.http.get("/metrics") as answer:
-        lines = (await answer.text()).splitlines()
+    async with site.http.get("/metrics") as response:
+        lines = (await response.text()).splitlines()
     for line in (
         'quorate_resource{peer="b",resource="gpu"} 2.5',
         'quorate_resource_held{peer="b",resource="gpu"} 0.0',

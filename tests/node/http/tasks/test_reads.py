@@ -1,4 +1,4 @@
-"""Reads of tasks: one, its timeline, why, lists."""
+"""HTTP endpoints that read, list, wait for and act on tasks, plus cluster status and health."""
 
 import asyncio
 from typing import Any
@@ -15,119 +15,119 @@ from tests.node.http.fake_peer import FakePeer
 from tests.polling import eventually_async
 
 
-async def test_reads_are_linearizable_unless_asked_otherwise(site: Site) -> None:
+async def test_reads_are_linearizable_by_default(site: Site) -> None:
     task = site.peer.put()
-    async with site.http.get(f"/v1/tasks/{task}") as answer:
-        assert answer.status == 200
-        assert "Quorate-Stale-Seconds" not in answer.headers
+    async with site.http.get(f"/v1/tasks/{task}") as response:
+        assert response.status == 200
+        assert "Quorate-Stale-Seconds" not in response.headers
     assert site.peer.reads == 1
-    async with site.http.get(f"/v1/tasks/{task}?consistency=stale") as answer:
-        assert answer.status == 200
-        assert float(answer.headers["Quorate-Stale-Seconds"]) >= 0
+    async with site.http.get(f"/v1/tasks/{task}?consistency=stale") as response:
+        assert response.status == 200
+        assert float(response.headers["Quorate-Stale-Seconds"]) >= 0
     assert site.peer.reads == 1
 
 
 @pytest.mark.parametrize("path", ["/v1/tasks", "/v1/tasks/{}", "/v1/tasks/{}/events", "/v1/tasks/{}/why"])
-async def test_without_a_quorum_only_stale_reads_are_answered(site: Site, path: str) -> None:
+async def test_only_stale_reads_succeed_without_quorum(site: Site, path: str) -> None:
     path = path.format(site.peer.put())
     site.peer.quorum = False
-    status, told = await site.get(path, Quorate_Timeout="0.05")
-    assert (status, told["outcome"]) == (503, "refused")
-    async with site.http.get(path, params={"consistency": "stale"}) as answer:
-        assert answer.status == 200
-        assert answer.headers["Quorate-Stale-Seconds"] == "9.000"
+    status, data = await site.get(path, Quorate_Timeout="0.05")
+    assert (status, data["outcome"]) == (503, "refused")
+    async with site.http.get(path, params={"consistency": "stale"}) as response:
+        assert response.status == 200
+        assert response.headers["Quorate-Stale-Seconds"] == "9.000"
 
 
-async def test_what_does_not_exist_is_404(site: Site) -> None:
+async def test_unknown_task_returns_404(site: Site) -> None:
     for task in ("01J00000000000000000000000", "nothing", "%252e"):
         for path in (f"/v1/tasks/{task}", f"/v1/tasks/{task}/events", f"/v1/tasks/{task}/why"):
-            async with site.http.get(path) as answer:
-                assert answer.status == 404, path
-    async with site.http.head("/v1/tasks/01J00000000000000000000000") as answer:
-        assert answer.status == 404
-        assert await answer.read() == b""
+            async with site.http.get(path) as response:
+                assert response.status == 404, path
+    async with site.http.head("/v1/tasks/01J00000000000000000000000") as response:
+        assert response.status == 404
+        assert await response.read() == b""
 
 
-async def test_head_tells_that_a_task_exists(site: Site) -> None:
-    async with site.http.head(f"/v1/tasks/{site.peer.put()}") as answer:
-        assert answer.status == 200
-        assert await answer.read() == b""
+async def test_head_returns_200_for_existing_task(site: Site) -> None:
+    async with site.http.head(f"/v1/tasks/{site.peer.put()}") as response:
+        assert response.status == 200
+        assert await response.read() == b""
 
 
-async def test_a_wait_ends_with_the_task(site: Site) -> None:
+async def test_wait_returns_when_task_ends(site: Site) -> None:
     task = site.peer.put()
-    asking = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=5"))
+    pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=5"))
     await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
     site.peer.succeed(task, b"42")
-    status, told = await asking
-    assert (status, told["state"], told["result"]) == (200, "succeeded", 42)
+    status, data = await pending
+    assert (status, data["state"], data["result"]) == (200, "succeeded", 42)
 
 
-async def test_a_wait_for_what_has_ended_is_over_at_once(site: Site) -> None:
+async def test_wait_for_finished_task_returns_immediately(site: Site) -> None:
     task = site.peer.put()
     site.peer.succeed(task)
     assert (await asyncio.wait_for(site.get(f"/v1/tasks/{task}?wait=60"), 2.0))[1]["state"] == "succeeded"
 
 
-async def test_a_wait_is_cut_at_the_requests_own_deadline(site: Site) -> None:
-    status, told = await asyncio.wait_for(site.get(f"/v1/tasks/{site.peer.put()}?wait=60", Quorate_Timeout="0.1"), 2.0)
-    assert (status, told["state"]) == (200, "ready")
+async def test_wait_is_limited_by_request_timeout(site: Site) -> None:
+    status, data = await asyncio.wait_for(site.get(f"/v1/tasks/{site.peer.put()}?wait=60", Quorate_Timeout="0.1"), 2.0)
+    assert (status, data["state"]) == (200, "ready")
 
 
-async def test_whoever_goes_away_waits_no_longer(site: Site) -> None:
+async def test_client_disconnect_removes_waiter(site: Site) -> None:
     task = site.peer.put()
-    asking = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
+    pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
     await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
-    asking.cancel()
+    pending.cancel()
     await eventually_async(lambda: _is(not site.peer.reactor.waiting), 2.0)
     assert site.server._service.waiters.waiting == 0
 
 
-async def test_too_many_waiters_are_429(open_site: OpenSite) -> None:
+async def test_waiter_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(waiters=1)))
     task = site.peer.put()
-    asking = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
+    pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
     await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
-    status, told = await site.get(f"/v1/tasks/{task}?wait=60")
-    assert (status, told["outcome"]) == (429, "refused")
+    status, data = await site.get(f"/v1/tasks/{task}?wait=60")
+    assert (status, data["outcome"]) == (429, "refused")
     site.peer.succeed(task)
-    assert (await asking)[0] == 200
+    assert (await pending)[0] == 200
 
 
-async def test_the_timeline_is_told_oldest_first(site: Site) -> None:
+async def test_timeline_is_ordered_oldest_first(site: Site) -> None:
     task = site.peer.put()
     site.peer.fail(task)
-    _, told = await site.get(f"/v1/tasks/{task}/events")
-    kinds = [event["kind"] for event in told["events"]]
+    _, data = await site.get(f"/v1/tasks/{task}/events")
+    kinds = [event["kind"] for event in data["events"]]
     assert kinds[0] == "submitted"
     assert kinds[-1] == "failed"
-    assert told["dropped"] == 0
-    assert [event["at"] for event in told["events"]] == sorted(event["at"] for event in told["events"])
-    assert [event["meaning"] for event in told["events"]] == [
-        EVENT_DESCRIPTIONS[event["kind"]] for event in told["events"]
+    assert data["dropped"] == 0
+    assert [event["at"] for event in data["events"]] == sorted(event["at"] for event in data["events"])
+    assert [event["meaning"] for event in data["events"]] == [
+        EVENT_DESCRIPTIONS[event["kind"]] for event in data["events"]
     ]
 
 
-async def test_why_says_what_a_task_waits_for(site: Site) -> None:
+async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
     first = site.peer.put()
     second = site.peer.put(after=(first,))
     held = site.peer.put(held=True)
     later = site.peer.put(not_before_ms=2_000_000_000_000)
     lost = site.peer.put(handler="shop.gone")
-    _, told = await site.get(f"/v1/tasks/{second}/why")
-    assert (told["state"], [(need["id"], need["state"]) for need in told["waits_for"]]) == (
+    _, data = await site.get(f"/v1/tasks/{second}/why")
+    assert (data["state"], [(need["id"], need["state"]) for need in data["waits_for"]]) == (
         "blocked",
         [(first, "ready")],
     )
     assert "/ready" in (await site.get(f"/v1/tasks/{held}/why"))[1]["why"]
     assert (await site.get(f"/v1/tasks/{later}/why"))[1]["until"] == "2033-05-18T03:33:20.000Z"
-    _, told = await site.get(f"/v1/tasks/{lost}/why")
-    assert (told["reason"], "shop.gone" in told["why"]) == ("no_suitable_peer", True)
+    _, data = await site.get(f"/v1/tasks/{lost}/why")
+    assert (data["reason"], "shop.gone" in data["why"]) == ("no_suitable_peer", True)
     site.peer.start(first)
     assert "runs on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["why"]
 
 
-async def test_lists_show_live_and_ended_newest_first_in_stable_pages(site: Site) -> None:
+async def test_task_list_merges_live_and_finished_tasks_in_stable_pages(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(25)]
     for task in tasks[::2]:
         site.peer.succeed(task)
@@ -138,7 +138,7 @@ async def test_lists_show_live_and_ended_newest_first_in_stable_pages(site: Site
         _, page = await site.get(f"/v1/tasks?limit=4{cursor}")
         assert len(page["tasks"]) <= 4
         seen += [task["id"] for task in page["tasks"]]
-        site.peer.put()  # what comes later never moves a page
+        site.peer.put()  # New tasks must not shift the pages.
         for live in list(site.peer.machine.tasks)[:1]:
             site.peer.succeed(live)
         if page["cursor"] is None:
@@ -148,7 +148,7 @@ async def test_lists_show_live_and_ended_newest_first_in_stable_pages(site: Site
 
 
 class Busy(FakePeer):
-    """While its history is read, a failed task is tried again."""
+    """A peer that retries a failed task while its history is being read."""
 
     failed: TaskId | None = None
 
@@ -161,8 +161,8 @@ class Busy(FakePeer):
         return await super().list_history(wanted, window, limit, floor)
 
 
-async def test_a_task_that_is_tried_again_while_a_list_is_made_is_in_it(open_site: OpenSite) -> None:
-    """It was not live when the live ones were read, and has left history when that is."""
+async def test_task_retried_during_listing_is_included(open_site: OpenSite) -> None:
+    """The task is not yet live when live tasks are read, and is no longer finished when the history is read."""
     peer = Busy()
     site = await open_site(peer=peer)
     tasks = [peer.put() for _ in range(3)]
@@ -175,7 +175,7 @@ async def test_a_task_that_is_tried_again_while_a_list_is_made_is_in_it(open_sit
         peer.fail(tasks[1])
 
 
-async def test_a_page_is_bounded_in_bytes_too(open_site: OpenSite) -> None:
+async def test_task_list_page_has_byte_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(page_bytes=1_000)))
     tasks = [site.peer.put() for _ in range(5)]
     for task in tasks:
@@ -191,7 +191,7 @@ async def test_a_page_is_bounded_in_bytes_too(open_site: OpenSite) -> None:
     assert (seen, page["cursor"]) == (tasks[::-1], None)
 
 
-async def test_lists_are_filtered(site: Site) -> None:
+async def test_task_list_filters(site: Site) -> None:
     plain = site.peer.put()
     other = site.peer.put(handler="shop.ship", namespace="team", queue="vip")
     ended = site.peer.put(queue="vip")
@@ -211,31 +211,30 @@ async def test_lists_are_filtered(site: Site) -> None:
     assert await ids("state=held&queue=vip") == []
 
 
-async def test_a_held_task_is_let_go_cancelled_and_tried_again(site: Site) -> None:
+async def test_ready_cancel_and_retry_check_task_state(site: Site) -> None:
     task = site.peer.put(held=True)
-    status, told = await site.post(f"/v1/tasks/{task}/ready", {"not_before": "2035-01-01T00:00:00Z"})
-    assert (status, told["state"]) == (200, "scheduled")
-    status, told = await site.post(f"/v1/tasks/{task}/cancel", {"reason": "changed my mind"})
-    assert (status, told["state"]) == (200, "cancelled")
+    status, data = await site.post(f"/v1/tasks/{task}/ready", {"not_before": "2035-01-01T00:00:00Z"})
+    assert (status, data["state"]) == (200, "scheduled")
+    status, data = await site.post(f"/v1/tasks/{task}/cancel", {"reason": "changed my mind"})
+    assert (status, data["state"]) == (200, "cancelled")
     assert site.peer.called[-1] == Cancel(task, "changed my mind")
-    async with site.http.post(f"/v1/tasks/{task}/cancel") as answer:
-        assert answer.status == 200, "cancelled again is still cancelled"
-    async with site.http.post(f"/v1/tasks/{task}/retry") as answer:
-        assert answer.status == 409
+    async with site.http.post(f"/v1/tasks/{task}/cancel") as response:
+        assert response.status == 200, "cancelled again is still cancelled"
+    async with site.http.post(f"/v1/tasks/{task}/retry") as response:
+        assert response.status == 409
     failed = site.peer.put()
     site.peer.fail(failed)
-    async with site.http.post(f"/v1/tasks/{failed}/cancel") as answer:
-        assert (answer.status, (await answer.json())["outcome"]) == (409, "refused")
-    async with site.http.post(f"/v1/tasks/{failed}/retry") as answer:
-        assert (answer.status, (await answer.json())["state"]) == (200, "ready")
-    async with site.http.post(f"/v1/tasks/{failed}/ready") as answer:
-        assert answer.status == 409
-    async with site.http.post("/v1/tasks/01J00000000000000000000000/cancel") as answer:
-        assert answer.status == 404
+    async with site.http.post(f"/v1/tasks/{failed}/cancel") as response:
+        assert (response.status, (await response.json())["outcome"]) == (409, "refused")
+    async with site.http.post(f"/v1/tasks/{failed}/retry") as response:
+        assert (response.status, (await response.json())["state"]) == (200, "ready")
+    async with site.http.post(f"/v1/tasks/{failed}/ready") as response:
+        assert response.status == 409
+    async with site.http.post("/v1/tasks/01J00000000000000000000000/cancel") as response:
+        assert response.status == 404
 
 
-async def test_what_is_done_to_a_task_under_a_key_is_done_once(site: Site) -> None:
-    """Also when so much has happened since that it could be done again."""
+async def test_task_action_with_idempotency_key_applies_once(site: Site) -> None:
     task, key = site.peer.put(), {"Idempotency_Key": "k"}
     site.peer.fail(task)
     path = f"/v1/tasks/{task}/retry"
@@ -249,25 +248,25 @@ async def test_what_is_done_to_a_task_under_a_key_is_done_once(site: Site) -> No
         assert (await site.post(f"/v1/tasks/{held}/ready", {}, Idempotency_Key="m"))[0] == 200
 
 
-async def test_cancelling_what_ended_long_ago_is_answered_as_when_it_had_just_ended(site: Site) -> None:
-    """The replicated state forgets an ended task within seconds; history answers for it."""
+async def test_actions_on_finished_task_fall_back_to_history(site: Site) -> None:
+    """The state machine drops a finished task within seconds, but the response must stay the same."""
     cancelled, failed = site.peer.put(), site.peer.put()
     await site.post(f"/v1/tasks/{cancelled}/cancel", {})
     site.peer.fail(failed)
     site.peer.expire_tombstones()
-    status, told = await site.post(f"/v1/tasks/{cancelled}/cancel", {})
-    assert (status, told["state"]) == (200, "cancelled")
+    status, data = await site.post(f"/v1/tasks/{cancelled}/cancel", {})
+    assert (status, data["state"]) == (200, "cancelled")
     for path in (f"/v1/tasks/{failed}/cancel", f"/v1/tasks/{failed}/ready", f"/v1/tasks/{cancelled}/ready"):
-        status, told = await site.post(path, {})
-        assert (status, told["outcome"]) == (409, "refused"), told
-        assert "has ended" in told["detail"]
-    async with site.http.post("/v1/tasks/01J00000000000000000000000/cancel") as answer:
-        assert answer.status == 404
+        status, data = await site.post(path, {})
+        assert (status, data["outcome"]) == (409, "refused"), data
+        assert "has ended" in data["detail"]
+    async with site.http.post("/v1/tasks/01J00000000000000000000000/cancel") as response:
+        assert response.status == 404
 
 
-async def test_the_cluster_is_shown_without_a_quorum_too(site: Site) -> None:
-    status, told = await site.get("/v1/cluster")
-    wanted: dict[str, Any] = {
+async def test_cluster_status_is_available_without_quorum(site: Site) -> None:
+    status, data = await site.get("/v1/cluster")
+    expected: dict[str, Any] = {
         "leader": "a",
         "term": 3,
         "cluster": "test",
@@ -276,46 +275,46 @@ async def test_the_cluster_is_shown_without_a_quorum_too(site: Site) -> None:
         "skew_ms": 4,
     }
     assert status == 200
-    assert {name: told[name] for name in wanted} == wanted
-    assert [peer["id"] for peer in told["peers"]] == ["a", "b"]
+    assert {name: data[name] for name in expected} == expected
+    assert [peer["id"] for peer in data["peers"]] == ["a", "b"]
     site.peer.quorum = False
-    status, told = await site.get("/v1/cluster")
-    assert (status, told["leader"]) == (200, None)
+    status, data = await site.get("/v1/cluster")
+    assert (status, data["leader"]) == (200, None)
 
 
-async def test_health_endpoints_tell_progress_in_kubernetes_form(site: Site) -> None:
-    async with site.http.get("/livez?verbose") as answer:
-        assert await answer.text() == "[+]loop ok: turning\nok\n"
-    async with site.http.get("/readyz") as answer:
-        assert (answer.status, await answer.text()) == (200, "ok\n")
-    async with site.http.get("/readyz?verbose") as answer:
-        assert "[+]quorum ok: leader a" in await answer.text()
+async def test_health_endpoints_use_kubernetes_format(site: Site) -> None:
+    async with site.http.get("/livez?verbose") as response:
+        assert await response.text() == "[+]loop ok: turning\nok\n"
+    async with site.http.get("/readyz") as response:
+        assert (response.status, await response.text()) == (200, "ok\n")
+    async with site.http.get("/readyz?verbose") as response:
+        assert "[+]quorum ok: leader a" in await response.text()
     site.peer.quorum = False
-    async with site.http.get("/readyz") as answer:
-        assert answer.status == 503
-        assert "[-]quorum failed" in await answer.text()
-    async with site.http.get("/readyz?exclude=quorum") as answer:
-        assert answer.status == 200
-    async with site.http.get("/livez") as answer:
-        assert answer.status == 200
+    async with site.http.get("/readyz") as response:
+        assert response.status == 503
+        assert "[-]quorum failed" in await response.text()
+    async with site.http.get("/readyz?exclude=quorum") as response:
+        assert response.status == 200
+    async with site.http.get("/livez") as response:
+        assert response.status == 200
 
 
-async def test_metrics_count_requests_by_call_and_tell_of_the_cluster(site: Site) -> None:
+async def test_metrics_report_http_requests_and_cluster_state(site: Site) -> None:
     await site.post("/v1/tasks", {"handler": "shop.ship"})
     await site.post("/v1/tasks", {"handler": "no one"})
     await site.get("/v1/tasks/none")
-    async with site.http.get("/metrics") as answer:
-        text = await answer.text()
-        assert answer.headers["Content-Type"].startswith("text/plain")
+    async with site.http.get("/metrics") as response:
+        text = await response.text()
+        assert response.headers["Content-Type"].startswith("text/plain")
     assert 'quorate_http_requests_total{call="submit",status="201"} 1.0' in text
     assert 'quorate_http_requests_total{call="submit",status="400"} 1.0' in text
     assert 'quorate_http_requests_total{call="get",status="404"} 1.0' in text
     assert 'quorate_http_request_seconds_bucket{call="submit",le="+Inf"} 2.0' in text
     assert "quorate_is_leader 1.0" in text
     assert 'quorate_tasks{queue="default",state="ready"} 1.0' in text
-    async with site.http.get("/metrics", headers={"Accept": "application/openmetrics-text; version=1.0.0"}) as answer:
-        assert (await answer.text()).endswith("# EOF\n")
+    async with site.http.get("/metrics", headers={"Accept": "application/openmetrics-text; version=1.0.0"}) as response:
+        assert (await response.text()).endswith("# EOF\n")
 
 
-async def _is(fact: bool) -> bool:
-    return fact
+async def _is(condition: bool) -> bool:
+    return condition

@@ -1,4 +1,4 @@
-"""Namespaces, pauses and throttles over HTTP: what is asked is what is kept, and bad input never reaches the log."""
+"""HTTP endpoints for namespaces, pauses and throttles."""
 
 from typing import Any
 
@@ -20,28 +20,27 @@ FULL = {
 
 
 async def put(site: Site, path: str, body: object) -> tuple[int, Any]:
-    async with site.http.put(path, json=body) as answer:
-        return answer.status, await answer.json(content_type=None)
+    async with site.http.put(path, json=body) as response:
+        return response.status, await response.json(content_type=None)
 
 
 async def delete(site: Site, path: str) -> int:
-    async with site.http.delete(path) as answer:
-        return answer.status
+    async with site.http.delete(path) as response:
+        return response.status
 
 
-async def test_a_namespace_has_what_it_was_given_last_and_nothing_else(site: Site) -> None:
-    status, told = await put(site, "/v1/namespaces/shop", FULL)
+async def test_namespace_put_replaces_all_settings(site: Site) -> None:
+    status, data = await put(site, "/v1/namespaces/shop", FULL)
     assert status == 200
-    assert told["queues"] == {"vip": 10}
-    assert (told["weight"], told["live"], told["running"], told["rate"], told["burst"]) == (3, 10, 2, 5, 7)
-    assert told["retry"]["max"] == 2
-    assert (await site.get("/v1/namespaces/shop"))[1] == told
-    status, told = await put(site, "/v1/namespaces/shop", {"closed": True})
-    assert (told["weight"], told["live"], told["rate"], told["retry"], told["closed"]) == (1, None, None, None, True)
+    assert data["queues"] == {"vip": 10}
+    assert (data["weight"], data["live"], data["running"], data["rate"], data["burst"]) == (3, 10, 2, 5, 7)
+    assert data["retry"]["max"] == 2
+    assert (await site.get("/v1/namespaces/shop"))[1] == data
+    status, data = await put(site, "/v1/namespaces/shop", {"closed": True})
+    assert (data["weight"], data["live"], data["rate"], data["retry"], data["closed"]) == (1, None, None, None, True)
 
 
-async def test_a_namespace_without_its_settings_is_as_if_it_was_never_set(site: Site) -> None:
-    """Taken away by DELETE, twice if need be, or by putting nothing; its tasks stay."""
+async def test_namespace_delete_resets_settings_and_keeps_tasks(site: Site) -> None:
     plain = (await site.get("/v1/namespaces/shop"))[1]
     await put(site, "/v1/namespaces/shop", FULL)
     for _ in range(2):
@@ -56,21 +55,21 @@ async def test_a_namespace_without_its_settings_is_as_if_it_was_never_set(site: 
     assert await delete(site, "/v1/namespaces/-x") == 400
 
 
-async def test_a_namespace_that_nobody_set_has_no_limits_and_is_listed_while_it_has_tasks(site: Site) -> None:
+async def test_unconfigured_namespace_is_listed_while_it_has_tasks(site: Site) -> None:
     assert (await site.get("/v1/namespaces"))[1] == {"namespaces": [], "cursor": None}
     await site.post("/v1/tasks", {"handler": "builtin.noop", "namespace": "guest"})
-    status, told = await site.get("/v1/namespaces")
+    status, data = await site.get("/v1/namespaces")
     assert status == 200
-    (guest,) = told["namespaces"]
+    (guest,) = data["namespaces"]
     assert (guest["name"], guest["weight"], guest["live"], guest["live_now"]) == ("guest", 1, None, 1)
 
 
-async def test_namespaces_are_listed_page_by_page(site: Site) -> None:
+async def test_namespace_list_is_paginated(site: Site) -> None:
     for name in "cab":
         await put(site, f"/v1/namespaces/{name}", {"weight": 2})
     _, first = await site.get("/v1/namespaces?limit=2")
     _, second = await site.get(f"/v1/namespaces?limit=2&cursor={first['cursor']}")
-    assert [one["name"] for one in first["namespaces"] + second["namespaces"]] == ["a", "b", "c"]
+    assert [item["name"] for item in first["namespaces"] + second["namespaces"]] == ["a", "b", "c"]
     assert second["cursor"] is None
 
 
@@ -89,16 +88,16 @@ async def test_namespaces_are_listed_page_by_page(site: Site) -> None:
         ({"colour": "red"}, "colour"),
     ],
 )
-async def test_settings_that_make_no_sense_are_refused_by_field(site: Site, body: dict[str, Any], field: str) -> None:
-    status, told = await put(site, "/v1/namespaces/shop", body)
+async def test_invalid_namespace_settings_are_rejected(site: Site, body: dict[str, Any], field: str) -> None:
+    status, data = await put(site, "/v1/namespaces/shop", body)
     assert status == 400
-    assert field in told["field"] + told["detail"]
+    assert field in data["field"] + data["detail"]
     assert not [command for command in site.peer.called if isinstance(command, SetNamespace)]
 
 
-async def test_a_name_that_cannot_be_one_is_refused(site: Site) -> None:
-    status, told = await put(site, "/v1/namespaces/-x", {})
-    assert (status, told["field"]) == (400, "name")
+async def test_invalid_namespace_name_is_rejected(site: Site) -> None:
+    status, data = await put(site, "/v1/namespaces/-x", {})
+    assert (status, data["field"]) == (400, "name")
 
 
 @pytest.mark.parametrize(
@@ -109,57 +108,55 @@ async def test_a_name_that_cannot_be_one_is_refused(site: Site) -> None:
         ({"closed": True}, 409, "namespace_closed"),
     ],
 )
-async def test_what_a_namespace_does_not_take_is_refused_whole_and_by_name(
+async def test_namespace_limits_reject_the_whole_batch(
     site: Site, settings: dict[str, Any], status: int, kind: str
 ) -> None:
     await put(site, "/v1/namespaces/shop", settings)
     task = {"handler": "builtin.noop", "namespace": "shop"}
-    got, told = await site.post("/v1/tasks", {"tasks": [task] * 3})
-    assert (got, told["type"].split(":")[-1], told["outcome"]) == (status, kind, "refused")
+    actual_status, data = await site.post("/v1/tasks", {"tasks": [task] * 3})
+    assert (actual_status, data["type"].split(":")[-1], data["outcome"]) == (status, kind, "refused")
     assert (await site.get("/v1/namespaces/shop"))[1]["live_now"] == 0
 
 
-async def test_a_full_namespace_says_so_and_takes_more_when_something_has_ended(site: Site) -> None:
+async def test_full_namespace_accepts_tasks_again_after_one_ends(site: Site) -> None:
     await put(site, "/v1/namespaces/shop", {"live": 1})
     task = {"handler": "builtin.noop", "namespace": "shop", "held": True}
     status, first = await site.post("/v1/tasks", task)
     assert status == 201
-    status, told = await site.post("/v1/tasks", task)
-    assert (status, told["type"].split(":")[-1], told["outcome"]) == (429, "quota", "refused")
+    status, data = await site.post("/v1/tasks", task)
+    assert (status, data["type"].split(":")[-1], data["outcome"]) == (429, "quota", "refused")
     await site.post(f"/v1/tasks/{first['id']}/cancel", {})
     assert (await site.post("/v1/tasks", task))[0] == 201
 
 
-async def test_a_rate_is_told_with_a_time_to_wait(site: Site) -> None:
+async def test_rate_limited_submission_has_retry_after_header(site: Site) -> None:
     await put(site, "/v1/namespaces/shop", {"rate": 1})
     task = {"handler": "builtin.noop", "namespace": "shop"}
     assert (await site.post("/v1/tasks", task))[0] == 201
-    async with site.http.post("/v1/tasks", json=task) as answer:
-        assert answer.status == 429
-        assert int(answer.headers["Retry-After"]) >= 1
+    async with site.http.post("/v1/tasks", json=task) as response:
+        assert response.status == 429
+        assert int(response.headers["Retry-After"]) >= 1
 
 
 @pytest.mark.parametrize(
     ("kind", "name"),
     [("cluster", ""), ("namespace", "shop"), ("queue", "shop/slow"), ("handler", "shop.charge"), ("peer", "a")],
 )
-async def test_a_pause_is_shown_until_it_is_ended_and_ending_it_again_is_no_error(
-    site: Site, kind: str, name: str
-) -> None:
-    status, told = await site.post("/v1/pauses", {"kind": kind, "name": name, "why": "a look"})
-    assert (status, told["kind"], told["name"], told["why"]) == (200, kind, name, "a look")
+async def test_pause_is_listed_until_resumed_and_resume_is_idempotent(site: Site, kind: str, name: str) -> None:
+    status, data = await site.post("/v1/pauses", {"kind": kind, "name": name, "why": "a look"})
+    assert (status, data["kind"], data["name"], data["why"]) == (200, kind, name, "a look")
     (shown,) = (await site.get("/v1/pauses"))[1]["pauses"]
-    assert shown["since"] == told["since"]
+    assert shown["since"] == data["since"]
     for _ in range(2):
         assert await delete(site, f"/v1/pauses?kind={kind}&name={name}") == 204
     assert (await site.get("/v1/pauses"))[1] == {"pauses": []}
 
 
-async def test_a_peer_is_paused_and_resumed_by_the_calls_of_the_contract(site: Site) -> None:
-    status, told = await site.post("/v1/peers/a/pause", {"why": "disk"})
-    assert (status, told["kind"], told["name"]) == (200, "peer", "a")
-    async with site.http.post("/v1/peers/a/resume") as answer:
-        assert answer.status == 204
+async def test_peer_pause_and_resume(site: Site) -> None:
+    status, data = await site.post("/v1/peers/a/pause", {"why": "disk"})
+    assert (status, data["kind"], data["name"]) == (200, "peer", "a")
+    async with site.http.post("/v1/peers/a/resume") as response:
+        assert response.status == 204
     assert (await site.get("/v1/pauses"))[1] == {"pauses": []}
     assert (await site.post("/v1/peers/nobody/pause", {}))[0] == 404
 
@@ -177,27 +174,27 @@ async def test_a_peer_is_paused_and_resumed_by_the_calls_of_the_contract(site: S
         {"kind": "cluster", "why": "x" * 501},
     ],
 )
-async def test_a_pause_of_nothing_is_refused(site: Site, body: dict[str, str]) -> None:
+async def test_invalid_pause_request_is_rejected(site: Site, body: dict[str, str]) -> None:
     status, _ = await site.post("/v1/pauses", body)
     assert status == 400
     assert not [command for command in site.peer.called if isinstance(command, Pause | Resume)]
 
 
-async def test_a_ready_task_says_what_keeps_it(site: Site) -> None:
+async def test_ready_task_reports_blocking_reason(site: Site) -> None:
     await site.post("/v1/pauses", {"kind": "namespace", "name": "shop"})
     _, task = await site.post("/v1/tasks", {"handler": "builtin.noop", "namespace": "shop"})
     assert (task["state"], task["reason"]) == ("ready", "paused")
 
 
-async def test_a_throttle_is_kept_and_told_as_it_was_asked(site: Site) -> None:
+async def test_throttle_is_stored_and_returned_unchanged(site: Site) -> None:
     throttle = {"key": "gateway", "running": 1, "starts": 5, "per": 1.5}
-    asked = {"handler": "builtin.noop", "throttle": throttle, "key": "k"}
-    status, task = await site.post("/v1/tasks", asked)
+    payload = {"handler": "builtin.noop", "throttle": throttle, "key": "k"}
+    status, task = await site.post("/v1/tasks", payload)
     assert (status, task["throttle"]) == (201, throttle)
     _, other = await site.post("/v1/tasks", {"handler": "builtin.noop", "throttle": throttle})
     assert (task["reason"], other["reason"]) == (None, "throttled")
-    status, told = await site.post("/v1/tasks", {**asked, "throttle": {"key": "gateway", "running": 2}})
-    assert (status, told["type"].split(":")[-1]) == (422, "key_reused")
+    status, data = await site.post("/v1/tasks", {**payload, "throttle": {"key": "gateway", "running": 2}})
+    assert (status, data["type"].split(":")[-1]) == (422, "key_reused")
 
 
 @pytest.mark.parametrize(
@@ -213,10 +210,8 @@ async def test_a_throttle_is_kept_and_told_as_it_was_asked(site: Site) -> None:
         ({"key": "k", "running": 1, "colour": 1}, "throttle"),
     ],
 )
-async def test_a_throttle_that_makes_no_sense_is_refused_by_field(
-    site: Site, throttle: dict[str, Any], field: str
-) -> None:
-    status, told = await site.post("/v1/tasks", {"handler": "builtin.noop", "throttle": throttle})
+async def test_invalid_throttle_is_rejected(site: Site, throttle: dict[str, Any], field: str) -> None:
+    status, data = await site.post("/v1/tasks", {"handler": "builtin.noop", "throttle": throttle})
     assert status == 400
-    assert told["field"].startswith(field)
+    assert data["field"].startswith(field)
     assert not site.peer.submitted

@@ -1,4 +1,4 @@
-"""Streams: tasks as NDJSON, ends of tasks, events."""
+"""Streaming endpoints: NDJSON submission, waiting for many tasks, and the event stream."""
 
 import asyncio
 import json
@@ -22,12 +22,12 @@ NDJSON = {"Content-Type": "application/x-ndjson"}
 
 async def _stream(site: Site, *lines: object, **headers: str) -> tuple[int, list[dict[str, Any]]]:
     body = b"\n".join(line if isinstance(line, bytes) else json.dumps(line).encode() for line in lines)
-    told = NDJSON | {name.replace("_", "-"): value for name, value in headers.items()}
-    async with site.http.post("/v1/tasks", data=body, headers=told) as answer:
-        return answer.status, [json.loads(line) for line in (await answer.text()).splitlines()]
+    header_map = NDJSON | {name.replace("_", "-"): value for name, value in headers.items()}
+    async with site.http.post("/v1/tasks", data=body, headers=header_map) as response:
+        return response.status, [json.loads(line) for line in (await response.text()).splitlines()]
 
 
-async def test_every_line_gets_its_own_answer_in_order(site: Site) -> None:
+async def test_ndjson_returns_one_result_per_line_in_order(site: Site) -> None:
     status, lines = await _stream(
         site,
         {"handler": "shop.charge"},
@@ -44,7 +44,7 @@ async def test_every_line_gets_its_own_answer_in_order(site: Site) -> None:
     assert [line["id"] for line in (lines[0], lines[4])] == list(site.peer.machine.tasks)
 
 
-async def test_lines_are_keyed_and_may_be_sent_again(site: Site) -> None:
+async def test_ndjson_derives_idempotency_key_per_line(site: Site) -> None:
     first = await _stream(site, {"handler": "shop.charge"}, {"handler": "shop.ship"}, Idempotency_Key="batch")
     again = await _stream(
         site, {"handler": "shop.charge"}, {"handler": "shop.ship"}, {"handler": "shop.ship"}, Idempotency_Key="batch"
@@ -54,7 +54,7 @@ async def test_lines_are_keyed_and_may_be_sent_again(site: Site) -> None:
     assert [task.key for task in site.peer.machine.tasks.values()] == ["batch/1", "batch/2", "batch/3"]
 
 
-async def test_one_refused_line_does_not_take_its_batch_with_it(site: Site) -> None:
+async def test_rejected_ndjson_line_does_not_fail_its_batch(site: Site) -> None:
     await site.post("/v1/tasks", {"handler": "shop.charge", "key": "taken"})
     _, lines = await _stream(
         site, {"handler": "shop.ship"}, {"handler": "shop.ship", "key": "taken"}, {"handler": "shop.ship"}
@@ -62,7 +62,7 @@ async def test_one_refused_line_does_not_take_its_batch_with_it(site: Site) -> N
     assert [line["status"] for line in lines] == [201, 422, 201]
 
 
-async def test_later_lines_may_wait_for_earlier_ones(site: Site) -> None:
+async def test_ndjson_line_can_depend_only_on_earlier_lines(site: Site) -> None:
     _, lines = await _stream(
         site,
         {"handler": "shop.charge", "ref": "c"},
@@ -74,17 +74,14 @@ async def test_later_lines_may_wait_for_earlier_ones(site: Site) -> None:
     assert site.peer.machine.tasks[lines[1]["id"]].after == (lines[0]["id"],)
 
 
-async def test_a_line_waits_for_a_configuration_that_has_not_come_here_yet(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As a single task does; one that nobody has is refused by name."""
+async def test_ndjson_catches_up_before_rejecting_unknown_config(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     read = site.peer.read
 
-    def hear_first(deadline: float, reply: Callable[[int | None], None]) -> None:
+    def catch_up_then_read(deadline: float, reply: Callable[[int | None], None]) -> None:
         site.peer._apply(PutConfig("new", TaskConfig(retries=2)))
         read(deadline, reply)
 
-    monkeypatch.setattr(site.peer, "read", hear_first)
+    monkeypatch.setattr(site.peer, "read", catch_up_then_read)
     _, lines = await _stream(
         site, {"handler": "shop.ship", "config": "new"}, {"handler": "shop.ship", "config": "nobody's"}
     )
@@ -92,13 +89,13 @@ async def test_a_line_waits_for_a_configuration_that_has_not_come_here_yet(
     assert site.peer.machine.tasks[lines[0]["id"]].retry == Retry(max=2)
 
 
-async def test_thousands_of_lines_are_submitted_in_batches(site: Site) -> None:
+async def test_ndjson_lines_are_submitted_in_batches(site: Site) -> None:
     _, lines = await _stream(site, *[{"handler": "shop.ship"}] * 5_000)
     assert len({line["id"] for line in lines}) == 5_000
     assert len(site.peer.submitted) < 100
 
 
-async def test_answers_come_while_the_stream_is_still_open(site: Site) -> None:
+async def test_ndjson_results_arrive_before_request_ends(site: Site) -> None:
     more = asyncio.Event()
 
     async def body() -> AsyncIterator[bytes]:
@@ -106,88 +103,88 @@ async def test_answers_come_while_the_stream_is_still_open(site: Site) -> None:
         await more.wait()
         yield b'{"handler":"shop.ship"}'
 
-    async with site.http.post("/v1/tasks", data=body(), headers=NDJSON) as answer:
-        first = json.loads(await asyncio.wait_for(answer.content.readline(), 2.0))
+    async with site.http.post("/v1/tasks", data=body(), headers=NDJSON) as response:
+        first = json.loads(await asyncio.wait_for(response.content.readline(), 2.0))
         assert first["status"] == 201
         more.set()
-        assert json.loads(await asyncio.wait_for(answer.content.readline(), 2.0))["line"] == 2
+        assert json.loads(await asyncio.wait_for(response.content.readline(), 2.0))["line"] == 2
 
 
-async def test_a_stream_is_not_waited_for(site: Site) -> None:
+async def test_ndjson_rejects_prefer_wait(site: Site) -> None:
     async with site.http.post(
         "/v1/tasks", data=b'{"handler":"shop.ship"}', headers=NDJSON | {"Prefer": "wait=5"}
-    ) as answer:
-        told = await answer.json(content_type=None)
-        assert (answer.status, told["field"]) == (400, "Prefer")
-        assert "/v1/tasks/wait" in told["detail"]
+    ) as response:
+        data = await response.json(content_type=None)
+        assert (response.status, data["field"]) == (400, "Prefer")
+        assert "/v1/tasks/wait" in data["detail"]
     assert not site.peer.submitted
 
 
-async def test_an_empty_stream_and_an_endless_line_are_refused(site: Site) -> None:
+async def test_ndjson_rejects_empty_body_and_oversized_line(site: Site) -> None:
     assert (await _stream(site, b"\n\n"))[0] == 400
 
     async def endless() -> AsyncIterator[bytes]:
         while True:
             yield b"x" * 100_000
 
-    async with site.http.post("/v1/tasks", data=endless(), headers=NDJSON) as answer:
-        assert answer.status == 413
+    async with site.http.post("/v1/tasks", data=endless(), headers=NDJSON) as response:
+        assert response.status == 413
     assert not site.peer.submitted
 
 
-async def test_without_a_quorum_each_line_says_so(site: Site) -> None:
+async def test_ndjson_reports_503_per_line_without_quorum(site: Site) -> None:
     site.peer.quorum = False
     status, lines = await _stream(site, {"handler": "shop.ship"}, {"handler": "shop.ship"}, Quorate_Timeout="0.05")
     assert (status, [line["status"] for line in lines]) == (200, [503, 503])
     assert {line["outcome"] for line in lines} == {"refused"}
 
 
-# --- ends -----------------------------------------------------------------------------------------
+# --- Waiting for tasks
 
 
-async def test_ends_are_told_as_they_come_one_line_per_task(site: Site) -> None:
-    one, two, three = (site.peer.put() for _ in range(3))
-    site.peer.succeed(two, b"2")
-    body = {"ids": [one, two, three, "01J00000000000000000000000"], "wait": 0.5}
-    async with site.http.post("/v1/tasks/wait", json=body) as answer:
-        assert answer.status == 200
-        lines = [json.loads(await answer.content.readline()) for _ in range(2)]
+async def test_wait_streams_each_task_as_it_finishes(site: Site) -> None:
+    first, second, third = (site.peer.put() for _ in range(3))
+    site.peer.succeed(second, b"2")
+    body = {"ids": [first, second, third, "01J00000000000000000000000"], "wait": 0.5}
+    async with site.http.post("/v1/tasks/wait", json=body) as response:
+        assert response.status == 200
+        lines = [json.loads(await response.content.readline()) for _ in range(2)]
         assert (lines[0]["id"], lines[0]["status"]) == ("01J00000000000000000000000", 404)
-        assert (lines[1]["id"], lines[1]["result"]) == (two, 2)
-        site.peer.fail(one)
-        line = json.loads(await asyncio.wait_for(answer.content.readline(), 0.4))
-        assert (line["id"], line["state"]) == (one, "failed")
-        line = json.loads(await answer.content.readline())
-        assert (line["id"], line["state"]) == (three, "ready"), "when the wait is over: as it is"
-        assert await answer.content.readline() == b""
+        assert (lines[1]["id"], lines[1]["result"]) == (second, 2)
+        site.peer.fail(first)
+        line = json.loads(await asyncio.wait_for(response.content.readline(), 0.4))
+        assert (line["id"], line["state"]) == (first, "failed")
+        line = json.loads(await response.content.readline())
+        assert (line["id"], line["state"]) == (third, "ready"), "when the wait is over: as it is"
+        assert await response.content.readline() == b""
     assert not site.peer.reactor.waiting
 
 
-async def test_thousands_of_ends_on_one_connection(site: Site) -> None:
+async def test_wait_handles_thousands_of_tasks_on_one_connection(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(2_000)]
 
-    async def ask() -> list[dict[str, Any]]:
-        async with site.http.post("/v1/tasks/wait", json={"ids": tasks, "wait": 20}) as answer:
-            return [json.loads(line) async for line in answer.content]
+    async def wait_for_all() -> list[dict[str, Any]]:
+        async with site.http.post("/v1/tasks/wait", json={"ids": tasks, "wait": 20}) as response:
+            return [json.loads(line) async for line in response.content]
 
-    asking = asyncio.create_task(ask())
+    pending = asyncio.create_task(wait_for_all())
     await eventually_async(lambda: _is(site.peer.reactor.waiting == 2_000), 5.0)
     for task in tasks:
         site.peer.succeed(task)
-    told = await asking
-    assert sorted(line["id"] for line in told) == sorted(tasks)
-    assert {line["state"] for line in told} == {"succeeded"}
+    data = await pending
+    assert sorted(line["id"] for line in data) == sorted(tasks)
+    assert {line["state"] for line in data} == {"succeeded"}
 
 
 # --- events ---------------------------------------------------------------------------------------
 
 
-async def _events(answer: aiohttp.ClientResponse, count: int) -> list[dict[str, str]]:
-    """The next `count` events, comments left out."""
+async def _events(response: aiohttp.ClientResponse, count: int) -> list[dict[str, str]]:
+    """Read the next `count` server-sent events, skipping comments."""
     events: list[dict[str, str]] = []
     event: dict[str, str] = {}
     while len(events) < count:
-        line = (await asyncio.wait_for(answer.content.readline(), 2.0)).decode().rstrip("\n")
+        line = (await asyncio.wait_for(response.content.readline(), 2.0)).decode().rstrip("\n")
         name, _, value = line.partition(": ")
         if line and name:
             event[name] = value
@@ -199,72 +196,71 @@ async def _events(answer: aiohttp.ClientResponse, count: int) -> list[dict[str, 
     return events
 
 
-async def test_events_come_in_order_and_can_be_resumed(site: Site) -> None:
-    async with site.http.get("/v1/events") as answer:
-        assert answer.headers["Content-Type"] == "text/event-stream"
+async def test_event_stream_is_ordered_and_resumable(site: Site) -> None:
+    async with site.http.get("/v1/events") as response:
+        assert response.headers["Content-Type"] == "text/event-stream"
         task = site.peer.put()
         site.peer.succeed(task)
-        events = await _events(answer, 3)
+        events = await _events(response, 3)
     assert [json.loads(event["data"])["kind"] for event in events] == ["submitted", "running", "succeeded"]
     assert {event["event"] for event in events} == {"task"}
     await eventually_async(lambda: _is(site.server._service.event_streams == 0), 2.0)
-    async with site.http.get("/v1/events", headers={"Last-Event-ID": events[0]["id"]}) as answer:
-        assert await _events(answer, 2) == events[1:]
+    async with site.http.get("/v1/events", headers={"Last-Event-ID": events[0]["id"]}) as response:
+        assert await _events(response, 2) == events[1:]
 
 
-async def test_a_reader_that_asks_for_more_than_is_kept_is_told_of_the_gap(open_site: OpenSite) -> None:
+async def test_resuming_before_retained_events_reports_gap(open_site: OpenSite) -> None:
     site = await open_site(peer=FakePeer(events_kept=3))
     for _ in range(10):
         site.peer.put()
-    async with site.http.get("/v1/events", headers={"Last-Event-ID": "1.0"}) as answer:
-        events = await _events(answer, 4)
+    async with site.http.get("/v1/events", headers={"Last-Event-ID": "1.0"}) as response:
+        events = await _events(response, 4)
     assert [event["event"] for event in events] == ["gap", "task", "task", "task"]
     assert "id" not in events[0]
 
 
-async def test_a_reader_from_before_a_restore_is_told_so_and_goes_on_from_now(site: Site) -> None:
-    """The log has begun again from an older copy. He would wait until it has come as far as he has once been."""
-    async with site.http.get("/v1/events", headers={"Last-Event-ID": "90000.0"}) as answer:
+async def test_resuming_ahead_of_restored_log_reports_gap(site: Site) -> None:
+    """After a restore the log index is lower. Without the gap event, the subscriber would wait for its old index."""
+    async with site.http.get("/v1/events", headers={"Last-Event-ID": "90000.0"}) as response:
         site.peer.put()
-        events = await _events(answer, 2)
+        events = await _events(response, 2)
     assert [event["event"] for event in events] == ["gap", "task"]
 
 
-async def test_a_reader_is_told_where_a_snapshot_stood_for_events(site: Site) -> None:
-    """Otherwise a follower that catches up by a snapshot would leave out events in silence."""
-    async with site.http.get("/v1/events") as answer:
+async def test_snapshot_install_reports_gap_to_subscribers(site: Site) -> None:
+    async with site.http.get("/v1/events") as response:
         site.peer.put()
-        first = (await _events(answer, 1))[0]
+        first = (await _events(response, 1))[0]
         site.peer.reactor.restart(1_000)
-        told = (await _events(answer, 1))[0]
-    assert told["event"] == "gap"
-    assert json.loads(told["data"])["after"] == first["id"]
+        data = (await _events(response, 1))[0]
+    assert data["event"] == "gap"
+    assert json.loads(data["data"])["after"] == first["id"]
 
 
-async def test_a_reader_that_goes_on_at_a_peer_that_is_behind_is_told_nothing_twice(site: Site) -> None:
-    async with site.http.get("/v1/events") as answer:
+async def test_resuming_on_lagging_peer_does_not_repeat_events(site: Site) -> None:
+    async with site.http.get("/v1/events") as response:
         for _ in range(5):
             site.peer.put()
-        seen = await _events(answer, 5)
+        seen = await _events(response, 5)
     ahead = f"{int(seen[-1]['id'].split('.')[0]) + 2}.0"
     site.peer.quorum = False
-    async with site.http.get("/v1/events", headers={"Last-Event-ID": ahead}) as answer:
+    async with site.http.get("/v1/events", headers={"Last-Event-ID": ahead}) as response:
         for _ in range(4):
             site.peer.put()
-        told = (await _events(answer, 1))[0]
-    assert tuple(map(int, told["id"].split("."))) > tuple(map(int, ahead.split(".")))
+        data = (await _events(response, 1))[0]
+    assert tuple(map(int, data["id"].split("."))) > tuple(map(int, ahead.split(".")))
 
 
-async def test_events_are_filtered(site: Site) -> None:
-    async with site.http.get("/v1/events?handler=shop.ship&state=succeeded") as answer:
+async def test_event_stream_filters(site: Site) -> None:
+    async with site.http.get("/v1/events?handler=shop.ship&state=succeeded") as response:
         site.peer.succeed(site.peer.put())
         task = site.peer.put(handler="shop.ship")
         site.peer.succeed(task)
-        (event,) = await _events(answer, 1)
+        (event,) = await _events(response, 1)
     assert json.loads(event["data"])["task"] == task
 
 
-async def test_a_reader_that_takes_nothing_is_dropped(open_site: OpenSite) -> None:
+async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(event_buffer_bytes=100_000)))
     with socket.socket() as reader:
         reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -283,14 +279,14 @@ async def test_a_reader_that_takes_nothing_is_dropped(open_site: OpenSite) -> No
     assert (await site.get("/v1/cluster"))[0] == 200
 
 
-async def test_too_many_event_streams_are_429(open_site: OpenSite) -> None:
+async def test_event_stream_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(event_streams=1)))
-    async with site.http.get("/v1/events") as answer:
-        assert answer.status == 200
+    async with site.http.get("/v1/events") as response:
+        assert response.status == 200
         assert (await site.get("/v1/events"))[0] == 429
 
 
-async def test_a_server_that_stops_ends_waits_and_streams(site: Site) -> None:
+async def test_server_shutdown_ends_waits_and_streams(site: Site) -> None:
     task = site.peer.put()
     waiting = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
     await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
@@ -300,20 +296,19 @@ async def test_a_server_that_stops_ends_waits_and_streams(site: Site) -> None:
         assert b"retry" in await events.content.read()
 
 
-async def _is(fact: bool) -> bool:
-    return fact
+async def _is(condition: bool) -> bool:
+    return condition
 
 
-async def test_events_are_exported_as_one_document_a_line(site: Site) -> None:
-    """The timeline of a task, and the stream of all, with the ids that the other form has."""
+async def test_events_are_available_as_ndjson(site: Site) -> None:
     lines = {"Accept": "application/x-ndjson"}
     async with site.http.get("/v1/events", headers=lines) as stream:
         assert stream.content_type == "application/x-ndjson"
         task = site.peer.put()
-        told = json.loads(await stream.content.readline())
-    assert (told["event"], told["task"], told["kind"], told["meaning"]) == ("task", task, "submitted", "accepted")
-    assert told["id"].endswith(".0")
+        data = json.loads(await stream.content.readline())
+    assert (data["event"], data["task"], data["kind"], data["meaning"]) == ("task", task, "submitted", "accepted")
+    assert data["id"].endswith(".0")
     site.peer.succeed(task)
-    async with site.http.get(f"/v1/tasks/{task}/events", headers=lines) as answer:
-        kinds = [json.loads(line)["kind"] for line in (await answer.read()).splitlines()]
+    async with site.http.get(f"/v1/tasks/{task}/events", headers=lines) as response:
+        kinds = [json.loads(line)["kind"] for line in (await response.read()).splitlines()]
     assert kinds == ["submitted", "running", "succeeded"]

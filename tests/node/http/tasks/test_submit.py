@@ -1,4 +1,4 @@
-"""`POST /v1/tasks`: one and many."""
+"""Single and batch submission through `POST /v1/tasks`."""
 
 import asyncio
 from typing import Any
@@ -13,16 +13,16 @@ from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
 
-async def test_a_task_is_stored_and_told_back(site: Site) -> None:
-    async with site.http.post("/v1/tasks", json={"handler": "shop.charge", "args": {"cents": 999}}) as answer:
-        told = await answer.json()
-        assert answer.status == 201
-        assert answer.headers["Location"] == f"/v1/tasks/{told['id']}"
-        assert answer.headers["Quorate-Peer"] == "a"
-        assert int(answer.headers["Quorate-Index"]) > 0
-    assert told["state"] == "ready"
-    assert told["args"] == {"cents": 999}
-    assert await site.get(f"/v1/tasks/{told['id']}") == (200, told)
+async def test_submit_stores_and_returns_task(site: Site) -> None:
+    async with site.http.post("/v1/tasks", json={"handler": "shop.charge", "args": {"cents": 999}}) as response:
+        data = await response.json()
+        assert response.status == 201
+        assert response.headers["Location"] == f"/v1/tasks/{data['id']}"
+        assert response.headers["Quorate-Peer"] == "a"
+        assert int(response.headers["Quorate-Index"]) > 0
+    assert data["state"] == "ready"
+    assert data["args"] == {"cents": 999}
+    assert await site.get(f"/v1/tasks/{data['id']}") == (200, data)
 
 
 FULL: dict[str, Any] = {
@@ -58,17 +58,17 @@ FULL: dict[str, Any] = {
 }
 
 
-async def test_every_field_reaches_the_log_and_comes_back(site: Site) -> None:
-    status, told = await site.post("/v1/tasks", FULL, traceparent=f"00-{'a' * 32}-{'b' * 16}-01")
+async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
+    status, data = await site.post("/v1/tasks", FULL, traceparent=f"00-{'a' * 32}-{'b' * 16}-01")
     assert status == 201
     (stored,) = site.peer.submitted[0]
     assert stored.trace.startswith("00-aaaa")
     assert stored.principal == "anonymous"
     assert stored.digest
-    assert told["state"] == "scheduled"
-    assert told["args"] == FULL["args"]
-    assert told["deadline"] == "2036-01-02T02:04:05.678Z"
-    assert told["not_before"] == "2035-01-02T03:04:05.000Z"
+    assert data["state"] == "scheduled"
+    assert data["args"] == FULL["args"]
+    assert data["deadline"] == "2036-01-02T02:04:05.678Z"
+    assert data["not_before"] == "2035-01-02T03:04:05.000Z"
     for name in (
         "key",
         "namespace",
@@ -80,28 +80,28 @@ async def test_every_field_reaches_the_log_and_comes_back(site: Site) -> None:
         "throttle",
         "on_dependency_failure",
     ):
-        assert told[name] == FULL[name], name
+        assert data[name] == FULL[name], name
     for name in ("requires", "where", "prefer", "strategy", "on_partition", "island", "on_conflict", "merge"):
-        assert told[name] == FULL[name], name
-    assert told["compensate"]["args"] == {"refund": {"$result": told["id"], "path": "id", "or": None}}
+        assert data[name] == FULL[name], name
+    assert data["compensate"]["args"] == {"refund": {"$result": data["id"], "path": "id", "or": None}}
 
 
-async def test_what_becomes_of_a_task_on_an_island_is_filled_in_from_its_handler_and_its_queue(
+async def test_partition_options_default_from_handler_and_queue(
     open_site: OpenSite,
 ) -> None:
     declared = Declaration("mine.add", idempotent=True, islands=IslandRule(on_partition="finish"))
     queues = {"edge": IslandRule(on_partition="continue", island="run"), "default": IslandRule(on_conflict="ask")}
     site = await open_site(HttpSettings(handlers={"mine.add": declared}, queues=queues))
-    _, told = await site.post("/v1/tasks", {"handler": "mine.add", "queue": "edge"})
-    assert (told["on_partition"], told["island"], told["on_conflict"]) == ("finish", "run", "keep_majority")
-    _, told = await site.post("/v1/tasks", {"handler": "shop.ship", "queue": "edge"})
-    assert (told["on_partition"], told["island"]) == ("continue", "wait"), "nobody said that it may run twice"
+    _, data = await site.post("/v1/tasks", {"handler": "mine.add", "queue": "edge"})
+    assert (data["on_partition"], data["island"], data["on_conflict"]) == ("finish", "run", "keep_majority")
+    _, data = await site.post("/v1/tasks", {"handler": "shop.ship", "queue": "edge"})
+    assert (data["on_partition"], data["island"]) == ("continue", "wait"), "nobody said that it may run twice"
     assert (await site.post("/v1/tasks", {"handler": "mine.add"}))[1]["on_conflict"] == "ask"
 
 
-async def test_defaults_are_those_of_the_contract(site: Site) -> None:
-    _, told = await site.post("/v1/tasks", {"handler": "shop.ship"})
-    wanted = {
+async def test_submit_applies_documented_defaults(site: Site) -> None:
+    _, data = await site.post("/v1/tasks", {"handler": "shop.ship"})
+    expected = {
         "args": {},
         "namespace": "default",
         "queue": "default",
@@ -110,11 +110,11 @@ async def test_defaults_are_those_of_the_contract(site: Site) -> None:
         "key": None,
         "after": [],
     }
-    assert {name: told[name] for name in wanted} == wanted
-    assert (told["result"], told["error"], told["started_at"], told["ended_at"]) == (None, None, None, None)
+    assert {name: data[name] for name in expected} == expected
+    assert (data["result"], data["error"], data["started_at"], data["ended_at"]) == (None, None, None, None)
 
 
-async def test_many_tasks_are_one_submission_and_refs_become_ids(site: Site) -> None:
+async def test_batch_is_one_proposal_and_refs_resolve_to_ids(site: Site) -> None:
     tasks = [
         {
             "handler": "shop.ship",
@@ -124,9 +124,9 @@ async def test_many_tasks_are_one_submission_and_refs_become_ids(site: Site) -> 
         },
         {"handler": "shop.charge", "ref": "charge"},
     ]
-    status, told = await site.post("/v1/tasks", {"tasks": tasks}, Idempotency_Key="k")
+    status, data = await site.post("/v1/tasks", {"tasks": tasks}, Idempotency_Key="k")
     assert status == 201
-    ship, charge = told["tasks"]
+    ship, charge = data["tasks"]
     assert len(site.peer.submitted) == 1
     assert ship["after"] == [charge["id"]]
     assert ship["args"] == {"receipt": {"$result": charge["id"], "path": "a.b"}}
@@ -134,62 +134,62 @@ async def test_many_tasks_are_one_submission_and_refs_become_ids(site: Site) -> 
     assert [task.key for task in site.peer.submitted[0]] == ["k/1", "k/2"]
 
 
-async def test_the_same_key_gives_the_first_answer_and_other_contents_are_refused(site: Site) -> None:
+async def test_idempotency_key_replays_response_and_rejects_different_body(site: Site) -> None:
     first = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"b": 1, "a": 2}}, Idempotency_Key="k-1")
     for again in (
         {"handler": "shop.ship", "args": {"a": 2, "b": 1}},
         {"args": {"b": 1, "a": 2}, "priority": 0, "handler": "shop.ship"},
     ):
-        async with site.http.post("/v1/tasks", json=again, headers={"Idempotency-Key": '"k-1"'}) as answer:
-            assert (answer.status, await answer.json()) == first
-            assert answer.headers["Idempotent-Replayed"] == "true"
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"a": 3}, "key": "k-1"})
-    assert (status, told["outcome"], told["field"]) == (422, "refused", "key")
+        async with site.http.post("/v1/tasks", json=again, headers={"Idempotency-Key": '"k-1"'}) as response:
+            assert (response.status, await response.json()) == first
+            assert response.headers["Idempotent-Replayed"] == "true"
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"a": 3}, "key": "k-1"})
+    assert (status, data["outcome"], data["field"]) == (422, "refused", "key")
     assert len(site.peer.machine.tasks) == 1
 
 
-async def test_a_whole_batch_asked_again_is_answered_with_the_first_ids(site: Site) -> None:
+async def test_repeated_batch_returns_original_ids(site: Site) -> None:
     tasks = {"tasks": [{"handler": "shop.charge", "ref": "c"}, {"handler": "shop.ship", "after": ["c"]}]}
     first = await site.post("/v1/tasks", tasks, Idempotency_Key="k")
     assert await site.post("/v1/tasks", tasks, Idempotency_Key="k") == first
     assert len(site.peer.machine.tasks) == 2
 
 
-async def test_prefer_wait_answers_with_the_end(site: Site) -> None:
-    async def ask() -> dict[str, Any]:
+async def test_prefer_wait_returns_finished_task(site: Site) -> None:
+    async def submit_and_wait() -> dict[str, Any]:
         async with site.http.post(
             "/v1/tasks", json={"handler": "shop.ship"}, headers={"Prefer": "respond-async, wait=5"}
-        ) as answer:
-            assert answer.status == 201
-            assert answer.headers["Preference-Applied"] == "wait=5"
-            told: dict[str, Any] = await answer.json()
-            return told
+        ) as response:
+            assert response.status == 201
+            assert response.headers["Preference-Applied"] == "wait=5"
+            data: dict[str, Any] = await response.json()
+            return data
 
-    asking = asyncio.create_task(ask())
+    pending = asyncio.create_task(submit_and_wait())
     await eventually_async(lambda: _is(bool(site.peer.reactor.waiting)), 2.0)
     site.peer.succeed(next(iter(site.peer.machine.tasks)), b'{"ok":1}')
-    told = await asking
-    assert (told["state"], told["result"], told["attempt"]) == ("succeeded", {"ok": 1}, 1)
+    data = await pending
+    assert (data["state"], data["result"], data["attempt"]) == ("succeeded", {"ok": 1}, 1)
     assert site.server._service.waiters.waiting == 0
 
 
-async def test_an_expired_wait_answers_with_the_task_as_it_is(site: Site) -> None:
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship"}, Prefer="wait=0.05")
-    assert (status, told["state"]) == (201, "ready")
+async def test_expired_prefer_wait_returns_current_state(site: Site) -> None:
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Prefer="wait=0.05")
+    assert (status, data["state"]) == (201, "ready")
     assert site.peer.reactor.waiting == 0
 
 
-async def test_many_are_awaited_together(site: Site) -> None:
-    asking = asyncio.create_task(
+async def test_prefer_wait_waits_for_whole_batch(site: Site) -> None:
+    pending = asyncio.create_task(
         site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.ship"}]}, Prefer="wait=5")
     )
     await eventually_async(lambda: _is(site.peer.reactor.waiting == 2), 2.0)
-    one, other = list(site.peer.machine.tasks)
-    site.peer.succeed(one)
-    site.peer.fail(other)
-    _, told = await asking
-    assert [task["state"] for task in told["tasks"]] == ["succeeded", "failed"]
-    assert told["tasks"][1]["error"] == {
+    first, second = list(site.peer.machine.tasks)
+    site.peer.succeed(first)
+    site.peer.fail(second)
+    _, data = await pending
+    assert [task["state"] for task in data["tasks"]] == ["succeeded", "failed"]
+    assert data["tasks"][1]["error"] == {
         "type": "GatewayDown",
         "message": "no answer",
         "code": "503",
@@ -197,62 +197,64 @@ async def test_many_are_awaited_together(site: Site) -> None:
     }
 
 
-async def test_an_unknown_handler_is_refused_unless_asked_otherwise(site: Site) -> None:
-    status, told = await site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.shpi"}]})
-    assert (status, told["field"]) == (400, "tasks[1].handler")
+async def test_unknown_handler_is_rejected_unless_allowed(site: Site) -> None:
+    status, data = await site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.shpi"}]})
+    assert (status, data["field"]) == (400, "tasks[1].handler")
     assert not site.peer.submitted
     assert site.peer.reads == 1, "a replica that is behind must not refuse"
-    status, told = await site.post("/v1/tasks", {"handler": "shop.shpi", "allow_unknown_handler": True})
-    assert (status, told["state"], told["reason"]) == (201, "ready", "no_suitable_peer")
+    status, data = await site.post("/v1/tasks", {"handler": "shop.shpi", "allow_unknown_handler": True})
+    assert (status, data["state"], data["reason"]) == (201, "ready", "no_suitable_peer")
 
 
-async def test_the_shell_that_is_off_is_refused_with_what_turns_it_on(site: Site) -> None:
-    status, told = await site.post("/v1/tasks", {"handler": "builtin.shell", "args": {"command": "ls"}})
-    assert (status, told["field"]) == (400, "handler")
-    assert "`builtin_shell: true`" in told["detail"]
+async def test_disabled_shell_handler_error_names_the_setting(site: Site) -> None:
+    status, data = await site.post("/v1/tasks", {"handler": "builtin.shell", "args": {"command": "ls"}})
+    assert (status, data["field"]) == (400, "handler")
+    assert "`builtin_shell: true`" in data["detail"]
     assert not site.peer.submitted
 
 
-async def test_a_handler_of_the_peer_itself_is_known_before_its_session_is(open_site: OpenSite) -> None:
-    """A program that embeds a peer submits to it at once, and what the handler declares holds for this task too."""
+async def test_local_handler_is_usable_before_session_opens(open_site: OpenSite) -> None:
+    """A program that embeds a peer can submit immediately, and the handler's declared defaults apply."""
     declared = Declaration("mine.first", Signature(), Retry(max=5), timeout_ms=30_000)
     site = await open_site(HttpSettings(handlers={"mine.first": declared}))
-    status, told = await site.post("/v1/tasks", {"handler": "mine.first"})
-    assert (status, told["state"], told["timeout"], told["retry"]["max"]) == (201, "ready", 30, 5)
+    status, data = await site.post("/v1/tasks", {"handler": "mine.first"})
+    assert (status, data["state"], data["timeout"], data["retry"]["max"]) == (201, "ready", 30, 5)
     assert (await site.post("/v1/tasks", {"handler": "mine.first", "args": {"too": "much"}}))[0] == 400
     assert (await site.post("/v1/tasks", {"handler": "mine.other"}))[0] == 400
 
 
-async def test_without_a_quorum_it_is_503_within_the_deadline(site: Site) -> None:
+async def test_submit_without_quorum_returns_503_within_deadline(site: Site) -> None:
     site.peer.quorum = False
     started = asyncio.get_running_loop().time()
-    async with site.http.post("/v1/tasks", json={"handler": "shop.ship"}, headers={"Quorate-Timeout": "0.2"}) as answer:
-        told = await answer.json()
-        assert answer.status == 503
-        assert answer.headers["Retry-After"] == "1"
-    assert told["outcome"] == "refused"
+    async with site.http.post(
+        "/v1/tasks", json={"handler": "shop.ship"}, headers={"Quorate-Timeout": "0.2"}
+    ) as response:
+        data = await response.json()
+        assert response.status == 503
+        assert response.headers["Retry-After"] == "1"
+    assert data["outcome"] == "refused"
     assert asyncio.get_running_loop().time() - started < 1.0
 
 
-async def test_no_answer_after_it_left_is_504_unknown(site: Site) -> None:
+async def test_unacknowledged_proposal_returns_504_unknown(site: Site) -> None:
     site.peer.lossy = True
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.1")
-    assert (status, told["outcome"]) == (504, "unknown")
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.1")
+    assert (status, data["outcome"]) == (504, "unknown")
 
 
-async def test_a_peer_that_never_replies_does_not_hang_its_caller(site: Site) -> None:
+async def test_request_times_out_if_peer_never_replies(site: Site) -> None:
     site.peer.silent = True
-    status, told = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.05")
-    assert (status, told["outcome"]) == (504, "unknown")
-    status, told = await site.get("/v1/tasks", Quorate_Timeout="0.05")
-    assert (status, told["outcome"]) == (503, "refused")
+    status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.05")
+    assert (status, data["outcome"]) == (504, "unknown")
+    status, data = await site.get("/v1/tasks", Quorate_Timeout="0.05")
+    assert (status, data["outcome"]) == (503, "refused")
 
 
-def test_who_may_ask_again_is_told_when() -> None:
+def test_retryable_rejections_have_retry_after() -> None:
     assert [reason for reason, (status, after_s) in _REJECTIONS.items() if status in (429, 503) and not after_s] == []
 
 
-async def test_refusals_of_the_peer_keep_their_meaning(site: Site) -> None:
+async def test_peer_rejections_map_to_http_statuses(site: Site) -> None:
     for reason, status in (
         ("overloaded", 429),
         ("too_many_tasks", 429),
@@ -261,22 +263,22 @@ async def test_refusals_of_the_peer_keep_their_meaning(site: Site) -> None:
         ("unknown_dependency", 400),
     ):
         site.peer.rejection = Refused(reason, "because")
-        async with site.http.post("/v1/tasks", json={"handler": "shop.ship"}) as answer:
-            told = await answer.json()
-            assert (answer.status, told["outcome"], told["detail"]) == (status, "refused", "because"), reason
-            assert ("Retry-After" in answer.headers) == (status in (429, 503))
+        async with site.http.post("/v1/tasks", json={"handler": "shop.ship"}) as response:
+            data = await response.json()
+            assert (response.status, data["outcome"], data["detail"]) == (status, "refused", "because"), reason
+            assert ("Retry-After" in response.headers) == (status in (429, 503))
     assert not site.peer.machine.tasks
 
 
-async def test_times_are_those_of_the_stamps(site: Site) -> None:
+async def test_task_times_come_from_log_timestamps(site: Site) -> None:
     task = site.peer.put()
     site.peer.succeed(task)
-    _, told = await site.get(f"/v1/tasks/{task}")
-    assert told["submitted_at"] <= told["started_at"] <= told["ended_at"]
-    assert told["ended_at"].startswith("2026-05-28T")
-    assert told["ended_at"].endswith("Z")
-    assert State(told["state"]) is State.SUCCEEDED
+    _, data = await site.get(f"/v1/tasks/{task}")
+    assert data["submitted_at"] <= data["started_at"] <= data["ended_at"]
+    assert data["ended_at"].startswith("2026-05-28T")
+    assert data["ended_at"].endswith("Z")
+    assert State(data["state"]) is State.SUCCEEDED
 
 
-async def _is(fact: bool) -> bool:
-    return fact
+async def _is(condition: bool) -> bool:
+    return condition
