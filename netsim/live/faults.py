@@ -254,7 +254,9 @@ class LiveFaultInjector:
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
             if code != EXIT_REFUSED or "damaged" not in self._cluster.log_tail(peer):
                 message = f"with {where} changed it ended with {code}: {self._cluster.log_tail(peer)}"
-                self._run_log.record_incident(Incident(self._run_log.now(), peer, "damage_is_refused", message))
+                self._run_log.record_incident(
+                    Incident(self._run_log.now(), peer, "corruption_prevents_startup", message)
+                )
         finally:
             self._cluster.processes.kill(peer)
             wal_files.restore(flipped)

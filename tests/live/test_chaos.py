@@ -58,7 +58,11 @@ def test_after_kills_freezes_cuts_and_lost_disks_every_promise_was_kept(tmp_path
     assert told["requests"]["submit done"] > 50
     checks = {row["check"]: row for row in told["checks"]}
     not_met = {name for name, row in checks.items() if not row["looked_at"]}
-    assert not_met <= {"damage_is_refused", "refused_is_never_applied", "cancelled_stays_cancelled"}, not_met
+    assert not_met <= {
+        "corruption_prevents_startup",
+        "rejected_submissions_have_no_effect",
+        "cancelled_stays_cancelled",
+    }, not_met
     assert checks["client_history_is_linearizable"]["verdict"] == "kept"
     assert "No promise was broken" in drawn.read_text("utf-8")
     assert not peer_pids(tmp_path)
@@ -98,8 +102,8 @@ def test_orders_flow_on_both_sides_of_cuts_and_the_book_balances(tmp_path: Path,
     assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
     told = json.loads(ran.stdout)
     checks = {row["check"]: row["looked_at"] for row in told["checks"]}
-    assert checks["the_book_balances"] > 100
-    assert checks["nothing_that_an_island_did_is_untold"] > 10
+    assert checks["ledger_matches_order_amounts"] > 100
+    assert checks["offline_runs_are_reported"] > 10
     assert not peer_pids(tmp_path)
 
 

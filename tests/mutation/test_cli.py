@@ -26,7 +26,10 @@ def row(mutant: str, caught_by: str) -> Any:
     )
 
 
-ROWS = {"open_the_gate": row("open_the_gate", "plain"), "forget_keys": row("forget_keys", "")}
+ROWS = {
+    "skip_fsync_wait": row("skip_fsync_wait", "plain"),
+    "ignore_live_idempotency_keys": row("ignore_live_idempotency_keys", ""),
+}
 
 
 @pytest.fixture
@@ -48,26 +51,26 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[object, int, int]]:
 def test_a_survivor_is_7_and_named(asked: list[object], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["netsim", "mutants", "--jobs", "1"]) == 7
     out, error = capsys.readouterr()
-    assert "1 of 2 mutants were caught by nothing: forget_keys." in error
-    assert "open_the_gate: caught by plain (4 runs, 0.5 s)" in error
-    assert "open_the_gate" in out
+    assert "1 of 2 mutants were caught by nothing: ignore_live_idempotency_keys." in error
+    assert "skip_fsync_wait: caught by plain (4 runs, 0.5 s)" in error
+    assert "skip_fsync_wait" in out
     assert asked == [(None, 20, 1)]
 
 
 def test_one_that_is_caught_is_0_and_programs_get_json(asked: list[object], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["netsim", "mutants", "open_the_gate", "--seeds", "3", "--jobs", "2", "-o", "json"]) == 0
+    assert main(["netsim", "mutants", "skip_fsync_wait", "--seeds", "3", "--jobs", "2", "-o", "json"]) == 0
     (told,) = json.loads(capsys.readouterr().out)
-    assert (told["mutant"], told["caught_by"], told["survived"]) == ("open_the_gate", "plain", False)
-    assert main(["netsim", "mutants", "open_the_gate", "--seeds", "3", "--jobs", "2"]) == 0
+    assert (told["mutant"], told["caught_by"], told["survived"]) == ("skip_fsync_wait", "plain", False)
+    assert main(["netsim", "mutants", "skip_fsync_wait", "--seeds", "3", "--jobs", "2"]) == 0
     assert capsys.readouterr().out.endswith("Every mutant was caught (1 of 1).\n")
-    assert asked == [(("open_the_gate",), 3, 2)] * 2
+    assert asked == [(("skip_fsync_wait",), 3, 2)] * 2
 
 
 def test_a_name_that_is_none_is_1_and_nothing_is_hunted(
     asked: list[object], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["netsim", "mutants", "open_the_gates"]) == 1
-    assert "got 'open_the_gates', which is no mutant; expected, for example, open_the_gate" in capsys.readouterr().err
+    assert "got 'open_the_gates', which is no mutant; expected, for example, skip_fsync_wait" in capsys.readouterr().err
     assert main(["netsim", "mutants", "no_such_bug"]) == 1
     assert "without names all are played and listed" in capsys.readouterr().err
     assert asked == []

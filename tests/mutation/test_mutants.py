@@ -15,7 +15,7 @@ RELIED_ON = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios
 
 
 @pytest.fixture(autouse=True)
-def little_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the wait for mutants that prevent convergence. Correct runs still converge in time."""
     for module in ("play", "directed.stage"):
         monkeypatch.setattr(f"quorate.netsim.{module}.HEAL_WITHIN_S", 25.0)
@@ -64,7 +64,7 @@ def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPat
     def harmless(_patch: Patcher) -> None:
         """It changes nothing."""
 
-    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("somebody_waits",), (("alone", 0),)))
+    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("waiters_on_every_peer",), (("alone", 0),)))
     seen: list[MutantResult] = []
     (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
     assert seen == [result]

@@ -40,7 +40,7 @@ Findings = Iterator[str | None]
 """One element per examined item: None if it is valid, otherwise a description of the violation."""
 
 
-def acknowledged_is_never_lost(evidence: Evidence) -> Findings:
+def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
     for request in evidence.asked:
         if request.do == SUBMIT and request.outcome == DONE:
             missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
@@ -51,7 +51,7 @@ def acknowledged_is_never_lost(evidence: Evidence) -> Findings:
             )
 
 
-def refused_is_never_applied(evidence: Evidence) -> Findings:
+def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
     outcomes: dict[str, set[str]] = defaultdict(set)
     for request in evidence.asked:
         if request.do == SUBMIT:
@@ -62,7 +62,7 @@ def refused_is_never_applied(evidence: Evidence) -> Findings:
             yield f"every try of key {key} was refused, and {present[key]} exists" if key in present else None
 
 
-def repeated_is_never_doubled(evidence: Evidence) -> Findings:
+def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
     """Check that each key maps to the same task in every response and on every peer."""
     ids: dict[str, set[str]] = defaultdict(set)
     for request in evidence.asked:
@@ -76,7 +76,7 @@ def repeated_is_never_doubled(evidence: Evidence) -> Findings:
         yield f"key {key} belongs to {len(found)} tasks: {sorted(found)}" if len(found) > 1 else None
 
 
-def nothing_exists_that_nobody_asked_for(evidence: Evidence) -> Findings:
+def no_phantom_tasks(evidence: Evidence) -> Findings:
     submitted_keys = {request.key for request in evidence.asked if request.do == SUBMIT}
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
@@ -114,7 +114,7 @@ def one_result_on_all_peers(evidence: Evidence) -> Findings:
             yield None
 
 
-def fences_rise(evidence: Evidence) -> Findings:
+def fencing_tokens_increase(evidence: Evidence) -> Findings:
     """Check that a task's fencing tokens increase with each attempt, and that each token is used by one run."""
     runs: dict[str, dict[int, set[int]]] = defaultdict(lambda: defaultdict(set))
     calls: dict[tuple[str, int], list[HandlerRun]] = defaultdict(list)
@@ -152,7 +152,7 @@ def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
             yield f"task {request.task} was told to be cancelled, and is {wrong}" if wrong else None
 
 
-def what_was_acknowledged_is_seen(evidence: Evidence) -> Findings:
+def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
     """Check that a request sent after a task was acknowledged finds that task on any peer."""
     acknowledged_at: dict[str, int] = {}
     for request in evidence.asked:
@@ -164,7 +164,7 @@ def what_was_acknowledged_is_seen(evidence: Evidence) -> Findings:
             yield f"{request.via} did not find task {request.task}, acknowledged before it was asked" if gone else None
 
 
-def an_end_is_never_taken_back(evidence: Evidence) -> Findings:
+def terminal_states_are_final(evidence: Evidence) -> Findings:
     """Check that once a response shows a terminal state, all later responses show the same state."""
     ends: dict[str, tuple[int, str]] = {}
     reported = [item for item in evidence.asked if item.outcome == DONE and item.state in TERMINAL_STATES]
@@ -205,7 +205,7 @@ def replicas_agree(evidence: Evidence) -> Findings:
         yield f"{sample.peer} is quarantined: {sample.quarantined}" if sample.quarantined else None
 
 
-def answers_are_defined(evidence: Evidence) -> Findings:
+def response_statuses_are_expected(evidence: Evidence) -> Findings:
     """Check that no valid request received a 500 or a validation error."""
     expected = {SUBMIT: {201, 503, 429, 504, 0}, LOOK: {200, 404, 503, 429, 504, 0}}
     expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
@@ -220,8 +220,8 @@ def peers_stay_up(evidence: Evidence) -> Findings:
     yield from (None for _ in evidence.tasks)
 
 
-def damage_is_refused(evidence: Evidence) -> Findings:
-    yield from _incidents(evidence, damage_is_refused)
+def corruption_prevents_startup(evidence: Evidence) -> Findings:
+    yield from _incidents(evidence, corruption_prevents_startup)
     yield from (None for _ in range(evidence.struck.get("damage", 0)))
 
 
@@ -234,23 +234,23 @@ def _incidents(evidence: Evidence, check: "Check") -> Findings:
 Check = Callable[[Evidence], Findings]
 
 RESPONSE_CHECKS: dict[Check, str] = {
-    acknowledged_is_never_lost: "1: what was answered with 201 is there, on every peer",
-    refused_is_never_applied: "7: what was surely not done was not done",
-    repeated_is_never_doubled: "6: one key, one task, in every answer and on every peer",
-    nothing_exists_that_nobody_asked_for: "7: nothing is there that no client submitted",
+    acknowledged_tasks_are_durable: "1: what was answered with 201 is there, on every peer",
+    rejected_submissions_have_no_effect: "7: what was surely not done was not done",
+    one_task_per_idempotency_key: "6: one key, one task, in every answer and on every peer",
+    no_phantom_tasks: "7: nothing is there that no client submitted",
     every_accepted_task_ends: "2: every accepted task comes to an end once all has healed",
     one_result_on_all_peers: "2: one committed result, the same on all peers",
     cancelled_stays_cancelled: "2: what was told to be cancelled is",
-    what_was_acknowledged_is_seen: "5: whoever asks after the acknowledgement finds the task",
-    an_end_is_never_taken_back: "5: an end that was told is the end everybody is told from then on",
+    reads_see_acknowledged_tasks: "5: whoever asks after the acknowledgement finds the task",
+    terminal_states_are_final: "5: an end that was told is the end everybody is told from then on",
     one_leader_per_term: "one leader per term",
     replicas_agree: "equal states at equal indexes; at rest, all at one index",
-    answers_are_defined: "7: every answer is one of those the API names; none is a fault of ours",
+    response_statuses_are_expected: "7: every answer is one of those the API names; none is a fault of ours",
     peers_stay_up: "no peer ends unless it was made to, and each comes back",
-    damage_is_refused: "1: a peer whose log was changed while it was down does not start",
+    corruption_prevents_startup: "1: a peer whose log was changed while it was down does not start",
 }
 EFFECT_CHECKS: dict[Check, str] = {
-    fences_rise: "3: fences rise with attempts, and each was run under once",
+    fencing_tokens_increase: "3: fences rise with attempts, and each was run under once",
     results_belong_to_attempts_that_ran: "2: each result is that of a run that really took place, under its fence",
 }
 

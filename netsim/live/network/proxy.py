@@ -183,7 +183,7 @@ class LinkProxy:
         return [rule for rule in self._rules if isinstance(rule, kind)]
 
     def _is_held(self, direction: LinkDirection) -> bool:
-        return any(rule.way in (direction, LinkDirection.BOTH) for rule in self._rules_of_type(HoldTraffic))
+        return any(rule.direction in (direction, LinkDirection.BOTH) for rule in self._rules_of_type(HoldTraffic))
 
     async def _wait_until_open(self, direction: LinkDirection) -> None:
         async with self._changed:

@@ -14,7 +14,7 @@ from quorate.netsim.live.orders.workload import ACCEPTED, ACCEPTED_LOCALLY, KEY_
 EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 
 
-def what_a_site_accepted_is_the_clusters(orders: OrderIndex) -> Findings:
+def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
     """Check that each order accepted with 202 became a task, unless it reused another order's key."""
     for receipt, entry in orders.outbox_entries:
         key, where = receipt.order.key, f"order {receipt.order.key}, letter {receipt.letter} of {receipt.peer},"
@@ -30,19 +30,19 @@ def what_a_site_accepted_is_the_clusters(orders: OrderIndex) -> Findings:
             yield None if is_there else f"{where} became {entry.became}, and the cluster has {task}"
 
 
-def one_number_is_one_order(orders: OrderIndex) -> Findings:
+def one_order_per_key(orders: OrderIndex) -> Findings:
     """Check that two different orders were never accepted under the same key."""
     for key, accepted in orders.accepted.items():
         yield f"two orders were accepted as {key}: {accepted}" if len(accepted) > 1 else None
 
 
-def every_order_was_carried_out(orders: OrderIndex) -> Findings:
+def every_order_succeeds(orders: OrderIndex) -> Findings:
     """Check that every order task succeeded. The handlers have no permanent failures."""
     for key, task in orders.tasks.items():
         yield None if task.state == "succeeded" else f"order {key} is {task.state}: {task.error}"
 
 
-def each_order_is_in_the_book_once(orders: OrderIndex) -> Findings:
+def each_order_is_charged_once(orders: OrderIndex) -> Findings:
     """Check that each order has exactly one ledger line that was not compensated."""
     for key in orders.tasks:
         found = orders.active_lines.get(key, [])
@@ -51,7 +51,7 @@ def each_order_is_in_the_book_once(orders: OrderIndex) -> Findings:
         yield f"the book has {orders.active_lines[key]}, and the cluster no order {key}"
 
 
-def the_book_shows_the_run_that_counts(orders: OrderIndex) -> Findings:
+def ledger_matches_committed_results(orders: OrderIndex) -> Findings:
     """Check that each order's ledger line is the one named in its committed result."""
     for key, task in orders.tasks.items():
         for line in orders.active_lines.get(key, [])[:1]:
@@ -59,14 +59,14 @@ def the_book_shows_the_run_that_counts(orders: OrderIndex) -> Findings:
             yield None if line.run == line_of(task) else message
 
 
-def the_book_balances(orders: OrderIndex) -> Findings:
+def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
     """Check that the amount charged for each order equals the amount ordered."""
     for key, owed in orders.owed.items():
         charged = sum(line.cents for line in orders.active_lines.get(key, ()))
         yield None if charged in owed else f"order {key} is one of {sorted(owed)} cents, and the book has {charged}"
 
 
-def nothing_that_an_island_did_is_untold(orders: OrderIndex) -> Findings:
+def offline_runs_are_reported(orders: OrderIndex) -> Findings:
     """Check that each run without a fencing token is either its order's result or part of a conflict."""
     reported = {run_of(task) for task in orders.tasks.values()}
     for conflict in orders.observed.told.conflicts:
@@ -77,7 +77,7 @@ def nothing_that_an_island_did_is_untold(orders: OrderIndex) -> Findings:
             yield None if run.run in reported else message
 
 
-def what_was_undone_is_on_record(orders: OrderIndex) -> Findings:
+def compensations_have_conflicts(orders: OrderIndex) -> Findings:
     """Check that each compensated ledger line belongs to a conflict with that outcome."""
     undone = {item.island.run for item in orders.observed.told.conflicts if item.outcome == "undone"}
     for line in orders.observed.book.lines:
@@ -85,7 +85,7 @@ def what_was_undone_is_on_record(orders: OrderIndex) -> Findings:
             yield None if line.run in undone else f"{line} was undone, and no conflict says so"
 
 
-def every_cut_was_reconciled(orders: OrderIndex) -> Findings:
+def partitions_are_reconciled(orders: OrderIndex) -> Findings:
     """Check that all reconciliations and conflicts are settled and that their counts match."""
     observed = orders.observed
     for peer, pending_uploads in observed.told.untold.items():
@@ -98,7 +98,7 @@ def every_cut_was_reconciled(orders: OrderIndex) -> Findings:
         yield None if conflict.phase == "settled" else f"{conflict} is open after all has healed"
 
 
-def answers_to_orders_are_defined(orders: OrderIndex) -> Findings:
+def order_statuses_are_expected(orders: OrderIndex) -> Findings:
     """Check that no order received a 500 or a validation error, except for a reused key."""
     for request in orders.observed.evidence.asked:
         is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
@@ -109,20 +109,20 @@ def answers_to_orders_are_defined(orders: OrderIndex) -> Findings:
 Check = Callable[[OrderIndex], Findings]
 
 ORDER_CHECKS: dict[Check, str] = {
-    what_a_site_accepted_is_the_clusters: "what was answered with 202 is the cluster's when all has healed",
-    one_number_is_one_order: "6: the same key with other contents is refused, on whichever side it came second",
-    every_order_was_carried_out: "2: every order comes to its end once all has healed",
-    each_order_is_in_the_book_once: "the effect of each order is there once; whatever was done twice is undone",
-    the_book_shows_the_run_that_counts: "3: a stale attempt does not write over the one that counts",
-    the_book_balances: "the book has what was ordered, to the cent",
-    nothing_that_an_island_did_is_untold: "nothing that an island did is dropped in silence",
-    what_was_undone_is_on_record: "whatever was undone is on record as a conflict",
-    every_cut_was_reconciled: "every cut is reconciled, and every conflict settled by its rule",
-    answers_to_orders_are_defined: "7: every answer is one of those the API names; none is a fault of ours",
+    outbox_entries_become_tasks: "what was answered with 202 is the cluster's when all has healed",
+    one_order_per_key: "6: the same key with other contents is refused, on whichever side it came second",
+    every_order_succeeds: "2: every order comes to its end once all has healed",
+    each_order_is_charged_once: "the effect of each order is there once; whatever was done twice is undone",
+    ledger_matches_committed_results: "3: a stale attempt does not write over the one that counts",
+    ledger_matches_order_amounts: "the book has what was ordered, to the cent",
+    offline_runs_are_reported: "nothing that an island did is dropped in silence",
+    compensations_have_conflicts: "whatever was undone is on record as a conflict",
+    partitions_are_reconciled: "every cut is reconciled, and every conflict settled by its rule",
+    order_statuses_are_expected: "7: every answer is one of those the API names; none is a fault of ours",
 }
 COMMON_CHECKS: Sequence[guarantees.Check] = (
-    guarantees.acknowledged_is_never_lost,
-    guarantees.repeated_is_never_doubled,
+    guarantees.acknowledged_tasks_are_durable,
+    guarantees.one_task_per_idempotency_key,
     guarantees.one_result_on_all_peers,
     guarantees.one_leader_per_term,
     guarantees.replicas_agree,

@@ -20,12 +20,12 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
-def overlook_a_slow_disk(patch: Patcher) -> None:
+def ignore_slow_disk(patch: Patcher) -> None:
     """Report zero disk latency in leader health."""
     patch.setattr(TimedDisk, "take_flush_ms", always(0))
 
 
-def overlook_a_starved_loop(patch: Patcher) -> None:
+def ignore_event_loop_lag(patch: Patcher) -> None:
     """Ignore event-loop lag in leader health."""
     original = TransferPolicy.record_health
 
@@ -35,7 +35,7 @@ def overlook_a_starved_loop(patch: Patcher) -> None:
     patch.setattr(TransferPolicy, "record_health", mutated)
 
 
-def hand_on_without_rest(patch: Patcher) -> None:
+def ignore_minimum_tenure(patch: Patcher) -> None:
     """Transfer leadership automatically without waiting for the minimum tenure."""
     step = TransferPolicy.step
 
@@ -46,12 +46,12 @@ def hand_on_without_rest(patch: Patcher) -> None:
     patch.setattr(TransferPolicy, "step", mutated)
 
 
-def forget_where_the_leader_should_be(patch: Patcher) -> None:
+def ignore_preferred_region(patch: Patcher) -> None:
     """Ignore the preferred regions when choosing a leader."""
     patch.setattr(TransferPolicy, "_region_rank", always(0))
 
 
-def call_a_transfer_done_when_it_is_asked_for(patch: Patcher) -> None:
+def acknowledge_transfer_early(patch: Patcher) -> None:
     """Report a leadership transfer as complete before the target leads."""
 
     def mutated(_self: ManualTransfers, _number: int, request: PendingTransfer, _now: float) -> Outcome:
@@ -60,22 +60,22 @@ def call_a_transfer_done_when_it_is_asked_for(patch: Patcher) -> None:
     patch.setattr(ManualTransfers, "_advance", mutated)
 
 
-def lead_on_while_drained(patch: Patcher) -> None:
+def keep_leading_while_drained(patch: Patcher) -> None:
     """Transfer leadership on shutdown, but not on drain."""
     patch.setattr(Peer, "leaving", property(lambda self: self.stopping))
 
 
-def keep_what_runs_on_a_drained_peer(patch: Patcher) -> None:
+def never_requeue_on_drain(patch: Patcher) -> None:
     """Keep attempts running after the drain timeout."""
     patch.setattr(AttemptManager, "requeue_all", always(None))
 
 
-def drop_a_snapshot_that_is_read(patch: Patcher) -> None:
+def delete_snapshot_during_backup(patch: Patcher) -> None:
     """Delete a snapshot while a backup is reading it."""
     patch.setattr(Compaction, "hold", always(_nothing))
 
 
-def copy_whatever_snapshot_there_is(patch: Patcher) -> None:
+def back_up_outdated_snapshot(patch: Patcher) -> None:
     """Back up the latest snapshot even if it predates the request."""
     original = BackupService.request
 
@@ -89,7 +89,7 @@ def copy_whatever_snapshot_there_is(patch: Patcher) -> None:
 def _nothing() -> None: ...
 
 
-def talk_to_the_cluster_of_before(patch: Patcher) -> None:
+def accept_peers_of_old_cluster(patch: Patcher) -> None:
     """Accept any peer with the same cluster name, ignoring its bootstrap ID."""
     original = Bootstrap._record_status
 
@@ -100,7 +100,7 @@ def talk_to_the_cluster_of_before(patch: Patcher) -> None:
     patch.setattr(Bootstrap, "_record_status", mutated)
 
 
-def let_the_absent_vote_in_a_new_cluster(patch: Patcher) -> None:
+def restore_with_absent_voters(patch: Patcher) -> None:
     """Make all members voters in a restored cluster, although only one has the data."""
 
     def all_voters(me: PeerId, disk: str, members: Iterable[PeerId], _known: object) -> dict[PeerId, RaftMember]:

@@ -28,7 +28,7 @@ from tests.mutation.patch import Patcher
 # --- startup (S3, S6, S12, L5) ---
 
 
-def forget_the_log_at_a_start(patch: Patcher) -> None:
+def discard_wal_on_startup(patch: Patcher) -> None:
     """Treat every WAL entry as a torn write during recovery."""
     recover = wal_recovery.recover
 
@@ -40,17 +40,17 @@ def forget_the_log_at_a_start(patch: Patcher) -> None:
     patch.setattr(recovery, "recover", mutated)
 
 
-def drop_the_log_after_a_snapshot_at_a_start(patch: Patcher) -> None:
+def discard_wal_after_snapshot(patch: Patcher) -> None:
     """Ignore the WAL at startup if a snapshot exists (S3)."""
     patch.setattr(recovery, "_continues", always(False))
 
 
-def believe_changed_bytes(patch: Patcher) -> None:
+def skip_wal_checksums(patch: Patcher) -> None:
     """Disable the checksums of WAL records (S12)."""
     patch.setattr(wal_format, "crc32", always(0))
 
 
-def believe_a_damaged_snapshot(patch: Patcher) -> None:
+def skip_snapshot_verification(patch: Patcher) -> None:
     """Disable all three snapshot checks: frame checksums, the file digest and the state hash (L5)."""
     take = SnapshotParser._frame
 
@@ -75,7 +75,7 @@ class _IgnoredError(Exception):
     """Replaces the corrupt-snapshot error so that the mutant can swallow it."""
 
 
-def live_again_under_the_same_number(patch: Patcher) -> None:
+def reuse_incarnation_after_restart(patch: Patcher) -> None:
     """Keep the incarnation across a restart, so that proposal numbers repeat (S6)."""
     original = components._next_identity
 
@@ -86,7 +86,7 @@ def live_again_under_the_same_number(patch: Patcher) -> None:
     patch.setattr(components, "_next_identity", same)
 
 
-def begin_every_folder_as_life_1(patch: Patcher) -> None:
+def reset_incarnation_after_wipe(patch: Patcher) -> None:
     """Start every empty data directory at incarnation 1."""
     patch.setattr(components, "_first_incarnation", always(1))
 
@@ -94,7 +94,7 @@ def begin_every_folder_as_life_1(patch: Patcher) -> None:
 # --- applying (S9, S10, S11) ---
 
 
-def run_an_entry_again_after_an_error(patch: Patcher) -> None:
+def reapply_entry_after_error(patch: Patcher) -> None:
     """Advance the applied index only on success, and keep running after an error (S9, S10)."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
@@ -112,7 +112,7 @@ def run_an_entry_again_after_an_error(patch: Patcher) -> None:
     patch.setattr(Raft, "step", ignore_error)
 
 
-def pass_over_without_counting(patch: Patcher) -> None:
+def skip_entry_without_advancing_index(patch: Patcher) -> None:
     """Skip non-command entries without advancing the applied index (S11)."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
@@ -123,12 +123,12 @@ def pass_over_without_counting(patch: Patcher) -> None:
     patch.setattr(Applier, "_run", run)
 
 
-def raise_on_data(patch: Patcher) -> None:
+def raise_on_undecodable_entry(patch: Patcher) -> None:
     """Let decoding errors escape from `apply`."""
     patch.setattr(codec, "_DECODE_ERRORS", ())
 
 
-def report_a_mark_that_was_not_crossed(patch: Patcher) -> None:
+def report_hash_for_unapplied_index(patch: Patcher) -> None:
     """After starting from a snapshot, report the current state hash for an earlier index."""
     applied = DivergenceDetector.on_applied
 
@@ -141,22 +141,22 @@ def report_a_mark_that_was_not_crossed(patch: Patcher) -> None:
 # --- retries ---
 
 
-def forget_what_was_answered(patch: Patcher) -> None:
+def skip_proposal_dedup(patch: Patcher) -> None:
     """Apply a proposal again each time it is resent."""
     patch.setattr(ProposalDedup, "apply_once", lambda _self, op, apply_command: apply_command(op))
 
 
-def forget_keys(patch: Patcher) -> None:
+def ignore_live_idempotency_keys(patch: Patcher) -> None:
     """Ignore the idempotency keys of live tasks."""
     patch.setattr(tasks_submit, "_first_with_key", always(None))
 
 
-def forget_keys_of_history(patch: Patcher) -> None:
+def ignore_idempotency_keys_in_history(patch: Patcher) -> None:
     """Ignore the idempotency keys of finished tasks."""
     patch.setattr(history, "_find_by_key", always(None))
 
 
-def let_a_key_be_reused(patch: Patcher) -> None:
+def skip_body_check_on_key_reuse(patch: Patcher) -> None:
     """Accept the key of a finished task without comparing the request bodies."""
     used_before = history._find_by_key
 
@@ -167,7 +167,7 @@ def let_a_key_be_reused(patch: Patcher) -> None:
     patch.setattr(history, "_find_by_key", mutated)
 
 
-def look_into_old_history(patch: Patcher) -> None:
+def accept_stale_history_lookup(patch: Patcher) -> None:
     """Accept a submission however old its history lookup is."""
     submit = tasks_submit.submit
 
@@ -180,7 +180,7 @@ def look_into_old_history(patch: Patcher) -> None:
 # --- reported outcomes ---
 
 
-def answer_before_it_is_applied(patch: Patcher) -> None:
+def acknowledge_before_commit(patch: Patcher) -> None:
     """Report success as soon as a proposal is sent to the leader."""
     sent = Proposer.mark_sent
 
@@ -193,7 +193,7 @@ def answer_before_it_is_applied(patch: Patcher) -> None:
     patch.setattr(Proposer, "mark_sent", sent_and_done)
 
 
-def tell_unknown_as_refused(patch: Patcher) -> None:
+def report_unknown_as_rejected(patch: Patcher) -> None:
     """Report a definite rejection for a proposal that may still commit."""
     expire = Proposer.expire
 
@@ -205,7 +205,7 @@ def tell_unknown_as_refused(patch: Patcher) -> None:
     patch.setattr(Proposer, "expire", mutated)
 
 
-def tell_refused_as_done(patch: Patcher) -> None:
+def report_rejected_as_success(patch: Patcher) -> None:
     """Report success for a command that the state machine rejected."""
     applied = Proposer.on_applied
 
@@ -215,7 +215,7 @@ def tell_refused_as_done(patch: Patcher) -> None:
     patch.setattr(Proposer, "on_applied", mutated)
 
 
-def never_answer(patch: Patcher) -> None:
+def drop_reply_on_timeout(patch: Patcher) -> None:
     """Drop expired proposals without replying to the caller."""
     expire = Proposer.expire
 
@@ -227,7 +227,7 @@ def never_answer(patch: Patcher) -> None:
     patch.setattr(Proposer, "expire", mutated)
 
 
-def take_one_refusal_for_all(patch: Patcher) -> None:
+def treat_one_rejection_as_final(patch: Patcher) -> None:
     """Treat one rejection as covering every copy of a resent proposal."""
     not_taken = Proposer.on_rejected
 

@@ -28,7 +28,7 @@ from tests.mutation.patch import Patcher
 # --- atomic results and fencing ---
 
 
-def forget_the_fence_check(patch: Patcher) -> None:
+def skip_fence_check(patch: Patcher) -> None:
     """Accept a result without checking its fencing token."""
     finish = attempts.finish
 
@@ -39,7 +39,7 @@ def forget_the_fence_check(patch: Patcher) -> None:
     patch.setitem(dispatch.APPLY, Finish, finish_any)
 
 
-def quarantine_at_the_first_death(patch: Patcher) -> None:
+def quarantine_on_first_peer_failure(patch: Patcher) -> None:
     """Quarantine a task the first time that its peer fails."""
     patch.setattr(
         poison,
@@ -48,7 +48,7 @@ def quarantine_at_the_first_death(patch: Patcher) -> None:
     )
 
 
-def claim_without_compare(patch: Patcher) -> None:
+def claim_without_attempt_check(patch: Patcher) -> None:
     """Grant a claim even if another peer has already claimed the task."""
     claim = attempts.claim
 
@@ -63,7 +63,7 @@ def claim_without_compare(patch: Patcher) -> None:
     patch.setitem(dispatch.APPLY, Claim, claim_any)
 
 
-def give_out_a_fence_again(patch: Patcher) -> None:
+def reuse_attempt_fencing_token(patch: Patcher) -> None:
     """Do not increment the fencing token when an attempt starts."""
     start = transitions.start
 
@@ -74,7 +74,7 @@ def give_out_a_fence_again(patch: Patcher) -> None:
     patch.setattr(transitions, "start", start_without_counting)
 
 
-def commit_the_result_without_what_was_staged(patch: Patcher) -> None:
+def commit_result_without_staged_tasks(patch: Patcher) -> None:
     """Commit a result although its staged tasks were rejected."""
     examine = submit.plan_submission
 
@@ -96,22 +96,22 @@ def release_a_dependant_early(patch: Patcher) -> None:
     patch.setattr(submit, "enqueue", place_at_once)
 
 
-def run_after_every_failure(patch: Patcher) -> None:
+def run_despite_failed_dependency(patch: Patcher) -> None:
     """Run a task although a dependency that must succeed has failed."""
     patch.setattr(dependencies, "fails_dependant", always(False))
 
 
-def recall_no_dependant(patch: Patcher) -> None:
+def skip_reblocking_on_retry(patch: Patcher) -> None:
     """Do not block dependants again when a failed task is retried manually."""
     patch.setattr(submit, "retract_notifications", always(None))
 
 
-def tell_no_dependant(patch: Patcher) -> None:
+def never_unblock_dependants(patch: Patcher) -> None:
     """Do not unblock dependants when a task finishes."""
     patch.setattr(dependencies, "unblock", always(None))
 
 
-def drop_the_row_of_an_ended_task(patch: Patcher) -> None:
+def drop_history_row(patch: Patcher) -> None:
     """Remove a finished task without writing it to the history."""
     end = transitions._end
 
@@ -122,7 +122,7 @@ def drop_the_row_of_an_ended_task(patch: Patcher) -> None:
     patch.setattr(transitions, "_end", end_without_a_row)
 
 
-def drop_a_timer(patch: Patcher) -> None:
+def drop_retry_timer(patch: Patcher) -> None:
     """Never fire the backoff timer of a retry."""
     add, remove = TaskTimers.add, TaskTimers.remove
 
@@ -143,7 +143,7 @@ def lose_a_wakeup(patch: Patcher) -> None:
     patch.setattr(Reactor, "_wake", always(None))
 
 
-def start_nothing_while_a_completion_is_on_its_way(patch: Patcher) -> None:
+def skip_snapshot_grants_while_finishing(patch: Patcher) -> None:
     """Never start attempts that were granted inside a snapshot if a completion is in flight."""
     compare = AttemptManager.resync
 
@@ -191,7 +191,7 @@ def ignore_the_clock_rate_bound(patch: Patcher) -> None:
     patch.setattr(Proctor, "_on_outcome", exact)
 
 
-def trust_from_the_answer_on(patch: Patcher) -> None:
+def start_lease_at_renewal_reply(patch: Patcher) -> None:
     """Measure the lease from the renewal's reply instead of from its send time."""
     original = Proctor._on_outcome
 
@@ -236,7 +236,7 @@ def read_without_confirming_leadership(patch: Patcher) -> None:
     patch.setattr(Replication, "echoed_by_majority", lambda self: self.probe)
 
 
-def take_any_answer_for_an_echo(patch: Patcher) -> None:
+def confirm_read_with_old_reply(patch: Patcher) -> None:
     """Treat any follower reply as confirmation of the newest leadership probe."""
     original = Replication._record_response
 
@@ -246,7 +246,7 @@ def take_any_answer_for_an_echo(patch: Patcher) -> None:
     patch.setattr(Replication, "_record_response", mutated)
 
 
-def read_the_own_replica(patch: Patcher) -> None:
+def read_at_local_commit_index(patch: Patcher) -> None:
     """Use the local commit index as the read index, without contacting the leader."""
 
     def read_index(self: ReadIndexTracker, reply: IndexReply) -> None:
@@ -255,18 +255,18 @@ def read_the_own_replica(patch: Patcher) -> None:
     patch.setattr(ReadIndexTracker, "read_index", read_index)
 
 
-def read_before_the_replica_has_it(patch: Patcher) -> None:
+def read_before_index_is_applied(patch: Patcher) -> None:
     """Serve a read before the replica has applied the read index."""
     step = LinearizableReads.step
     patch.setattr(LinearizableReads, "step", lambda self, now, _: step(self, now, 1 << 60))
 
 
-def read_before_the_own_term_has_committed(patch: Patcher) -> None:
+def read_before_first_commit_of_term(patch: Patcher) -> None:
     """Let a new leader serve reads before it commits an entry of its term."""
     patch.setattr(RaftState, "first_of_term", property(always(0), always(None)), raising=False)
 
 
-def number_questions_from_one(patch: Patcher) -> None:
+def reuse_read_request_ids(patch: Patcher) -> None:
     """Restart ReadIndex request IDs in each incarnation, so that old replies match new requests (S6)."""
     original_init = ReadIndexTracker.__init__
 
@@ -277,7 +277,7 @@ def number_questions_from_one(patch: Patcher) -> None:
     patch.setattr(ReadIndexTracker, "__init__", from_one)
 
 
-def claim_a_stale_answer_is_fresh(patch: Patcher) -> None:
+def report_zero_staleness(patch: Patcher) -> None:
     """Always report the age of a stale read as zero."""
     patch.setattr(RaftView, "leader_contact", property(lambda self: self.clock.monotonic()))
 
@@ -293,7 +293,7 @@ def read_with_a_gap_in_history(patch: Patcher) -> None:
     patch.setattr(HistoryBackfill, "refresh", refresh_and_answer)
 
 
-def take_an_older_answer(patch: Patcher) -> None:
+def share_pending_read_index(patch: Patcher) -> None:
     """Attach a new read to a ReadIndex request that is already in flight."""
 
     def join(self: LinearizableReads, deadline: float, reply: Any) -> None:
@@ -303,7 +303,7 @@ def take_an_older_answer(patch: Patcher) -> None:
     patch.setattr(LinearizableReads, "add", join)
 
 
-def join_a_probe_that_is_out(patch: Patcher) -> None:
+def share_pending_leader_probe(patch: Patcher) -> None:
     """Confirm a read with a leadership probe that was sent before the read arrived."""
     lead = ReadIndexTracker._step_leader
 

@@ -26,7 +26,7 @@ def _replace_housekeeping_step(patch: Patcher, step: Callable[[Store], bool], ot
     patch.setattr(housekeeping, "JOBS", parts)
 
 
-def grant_without_a_new_fence(patch: Patcher) -> None:
+def reuse_lock_fencing_token(patch: Patcher) -> None:
     """Grant a lock with the previous fencing token."""
     grant = wait_queues.grant
 
@@ -37,7 +37,7 @@ def grant_without_a_new_fence(patch: Patcher) -> None:
     patch.setattr(wait_queues, "grant", grant_again)
 
 
-def begin_fences_anew(patch: Patcher) -> None:
+def wrap_lock_fencing_tokens(patch: Patcher) -> None:
     """Restart lock fencing tokens at 1 after a few grants."""
     grant = wait_queues.grant
 
@@ -50,7 +50,7 @@ def begin_fences_anew(patch: Patcher) -> None:
     patch.setattr(wait_queues, "grant", grant_low)
 
 
-def expire_programs_by_the_wall_clock(patch: Patcher) -> None:
+def expire_client_sessions_by_wall_clock(patch: Patcher) -> None:
     """Expire client sessions by the wall clock instead of monotonic time."""
     expire_one = sessions.expire_one
 
@@ -71,12 +71,12 @@ def expire_programs_by_the_wall_clock(patch: Patcher) -> None:
     _replace_housekeeping_step(patch, expire_one, expire)
 
 
-def renew_no_program_after_an_outage(patch: Patcher) -> None:
+def skip_client_renewal_after_election(patch: Patcher) -> None:
     """Renew only peer sessions, not client sessions, when a new leader takes over."""
     patch.setattr(leases, "renew_clients", lambda _store: None)
 
 
-def release_under_any_fence(patch: Patcher) -> None:
+def release_without_fence_check(patch: Patcher) -> None:
     """Let a late release free a newer grant of the same owner."""
 
     def held(store: Store, command: Release | Proclaim) -> LockTicket | Refused:
@@ -89,7 +89,7 @@ def release_under_any_fence(patch: Patcher) -> None:
     patch.setattr(locks, "_held_ticket", held)
 
 
-def serve_who_came_last(patch: Patcher) -> None:
+def grant_locks_in_lifo_order(patch: Patcher) -> None:
     """Grant a lock to the newest waiter instead of the oldest."""
 
     def last_waiter(store: Store, address: Address) -> LockTicket | None:
@@ -102,7 +102,7 @@ def serve_who_came_last(patch: Patcher) -> None:
     patch.setattr(wait_queues, "next_grantable", last_waiter)
 
 
-def forget_to_serve_the_next(patch: Patcher) -> None:
+def skip_next_waiter_on_release(patch: Patcher) -> None:
     """Do not grant a released lock to the next waiter."""
     close_if_idle = wait_queues.close_if_idle
 
@@ -113,7 +113,7 @@ def forget_to_serve_the_next(patch: Patcher) -> None:
     patch.setattr(wait_queues, "close_if_idle", close)
 
 
-def keep_the_places_of_the_dead(patch: Patcher) -> None:
+def keep_locks_of_expired_sessions(patch: Patcher) -> None:
     """Keep the locks of a session after it ends."""
 
     def keep(store: Store) -> bool:
@@ -124,22 +124,22 @@ def keep_the_places_of_the_dead(patch: Patcher) -> None:
     _replace_housekeeping_step(patch, sessions.remove_one_orphan, keep)
 
 
-def give_everybody_room(patch: Patcher) -> None:
+def ignore_lock_capacity(patch: Patcher) -> None:
     """Grant a lock or semaphore however many holders it has."""
     patch.setattr(wait_queues, "_fits", lambda _primitive, _queue, _share: True)
 
 
-def lose_the_timers_of_a_snapshot(patch: Patcher) -> None:
+def drop_session_timers_on_restore(patch: Patcher) -> None:
     """Do not rebuild client session timers when a snapshot is restored."""
     patch.setitem(snapshot._INDEXERS, ClientSession, lambda _store, _session: None)
 
 
-def forget_what_was_done_once(patch: Patcher) -> None:
+def skip_idempotency_record(patch: Patcher) -> None:
     """Apply a command again when it is repeated with the same idempotency key."""
     patch.setattr(idempotency, "_store_result", lambda _store, _key, _digest, _result: None)
 
 
-def count_an_arrival_as_often_as_it_comes(patch: Patcher) -> None:
+def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
     """Count a repeated barrier arrival as another party."""
     original = barriers._replay_result
 
@@ -153,7 +153,7 @@ def count_an_arrival_as_often_as_it_comes(patch: Patcher) -> None:
     patch.setattr(barriers, "_replay_result", count_again)
 
 
-def let_whoever_is_ready_leave(patch: Patcher) -> None:
+def open_barrier_exit_early(patch: Patcher) -> None:
     """Open the exit of a double barrier for the first party that leaves."""
     original = barriers._open_exit
 
@@ -164,7 +164,7 @@ def let_whoever_is_ready_leave(patch: Patcher) -> None:
     patch.setattr(barriers, "_open_exit", mutated)
 
 
-def decide_by_the_first_votes(patch: Patcher) -> None:
+def close_vote_at_quorum(patch: Patcher) -> None:
     """Close a vote as soon as the quorum has voted, ignoring the remaining voters."""
 
     def decide(rule: VoteRule, quorum: int, tally: Tally, *, is_over: bool) -> VoteDecision | None:
@@ -173,7 +173,7 @@ def decide_by_the_first_votes(patch: Patcher) -> None:
     patch.setattr(votes, "decide_vote", decide)
 
 
-def forget_what_was_let_through(patch: Patcher) -> None:
+def discard_rate_limiter_state(patch: Patcher) -> None:
     """Discard a rate limiter's state in the entry that used it."""
 
     def forget(store: Store) -> bool:
@@ -187,12 +187,12 @@ def forget_what_was_let_through(patch: Patcher) -> None:
     _replace_housekeeping_step(patch, limiters.expire_one, forget)
 
 
-def serve_a_ring_like_a_line(patch: Patcher) -> None:
+def pass_ring_token_by_priority(patch: Patcher) -> None:
     """Always pass a ring's token to the member with the highest priority."""
     patch.setattr(wait_queues, "RING", "")
 
 
-def take_a_part_for_the_whole(patch: Patcher) -> None:
+def report_partial_multi_lock_grant(patch: Patcher) -> None:
     """Report a multi-lock request as granted when only its first lock is."""
     original = wait_queues.emit
 
@@ -202,12 +202,12 @@ def take_a_part_for_the_whole(patch: Patcher) -> None:
     patch.setattr(wait_queues, "emit", mutated)
 
 
-def wake_nobody_whose_turn_has_come(patch: Patcher) -> None:
+def skip_lock_waiter_wakeup(patch: Patcher) -> None:
     """Do not wake a waiter when its lock is granted."""
     patch.setattr(CoordinationWaiters, "on_events", lambda _self, _events: None)
 
 
-def tell_a_loss_twice(patch: Patcher) -> None:
+def emit_lock_loss_twice(patch: Patcher) -> None:
     """Emit the `lost` event twice when a session ends."""
     original = wait_queues.emit
 
@@ -218,6 +218,6 @@ def tell_a_loss_twice(patch: Patcher) -> None:
     patch.setattr(wait_queues, "emit", mutated)
 
 
-def wait_for_the_most_patient(patch: Patcher) -> None:
+def use_latest_keepalive_deadline(patch: Patcher) -> None:
     """Time out batched keepalives only at the latest of their deadlines."""
     patch.setattr(keepalive.KeepaliveBatcher, "wake_at", lambda _self: float("inf"))

@@ -18,7 +18,7 @@ from tests.mutation.patch import Patcher
 LATE_S = 3.0
 
 
-def keep_values_of_an_attempt_that_was_refused(patch: Patcher) -> None:
+def apply_kv_writes_of_rejected_attempt(patch: Patcher) -> None:
     """Apply an attempt's staged key-value writes before validating its other effects."""
     commit = effects.commit
 
@@ -31,7 +31,7 @@ def keep_values_of_an_attempt_that_was_refused(patch: Patcher) -> None:
     patch.setattr(effects, "commit", mutated)
 
 
-def tell_events_that_were_not_committed(patch: Patcher) -> None:
+def emit_uncommitted_events(patch: Patcher) -> None:
     """Emit an attempt's staged events even if its commit fails."""
     commit = effects.commit
 
@@ -44,7 +44,7 @@ def tell_events_that_were_not_committed(patch: Patcher) -> None:
     patch.setattr(effects, "commit", mutated)
 
 
-def save_under_any_fence(patch: Patcher) -> None:
+def save_checkpoint_without_fence_check(patch: Patcher) -> None:
     """Accept a checkpoint from a stale attempt."""
 
     def save_any(store: Store, command: SaveCheckpoint) -> Applied:
@@ -54,13 +54,13 @@ def save_under_any_fence(patch: Patcher) -> None:
     patch.setitem(dispatch.APPLY, SaveCheckpoint, save_any)
 
 
-def begin_from_the_oldest_checkpoint(patch: Patcher) -> None:
+def resume_from_oldest_checkpoint(patch: Patcher) -> None:
     """Resume an attempt from the oldest checkpoint instead of the newest."""
     original = checkpoint_retention.resume_candidates
     patch.setattr(checkpoint_retention, "resume_candidates", lambda store, task: original(store, task)[::-1])
 
 
-def count_versions_by_key(patch: Patcher) -> None:
+def reset_kv_version_after_delete(patch: Patcher) -> None:
     """Restart a key's version at 1 when it is deleted and written again."""
     apply_command = kv.apply_changes
 
@@ -75,12 +75,12 @@ def count_versions_by_key(patch: Patcher) -> None:
     patch.setattr(kv, "apply_changes", by_key)
 
 
-def put_values_without_compare(patch: Patcher) -> None:
+def ignore_expected_kv_version(patch: Patcher) -> None:
     """Write a key without checking the expected version."""
     patch.setattr(kv, "_check_version", lambda _store, _change: None)
 
 
-def keep_the_key_of_what_is_forgotten(patch: Patcher) -> None:
+def keep_key_of_purged_task(patch: Patcher) -> None:
     """Keep the idempotency key of a purged task."""
     drop = tombstones.drop
 
@@ -93,12 +93,12 @@ def keep_the_key_of_what_is_forgotten(patch: Patcher) -> None:
     patch.setattr(actions, "drop", drop_but_for_its_key)
 
 
-def forget_in_words_only(patch: Patcher) -> None:
+def acknowledge_purge_without_purging(patch: Patcher) -> None:
     """Report a purge as successful without removing the task."""
     patch.setattr(actions, "_purge_one", lambda _store, _task, _end_seq: "")
 
 
-def let_history_forget_later(patch: Patcher) -> None:
+def delay_history_purge(patch: Patcher) -> None:
     """Keep serving a purged task from the history for a few seconds."""
     forget, step = HistoryBackfill.purge, HistoryBackfill.step
     late: dict[HistoryBackfill, list[tuple[float, int, Sequence[int]]]] = {}

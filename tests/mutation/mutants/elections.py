@@ -23,7 +23,7 @@ def grant_two_votes_in_a_term(patch: Patcher) -> None:
     patch.setattr(ElectionManager, "on_request_vote", mutated)
 
 
-def vote_before_it_is_flushed(patch: Patcher) -> None:
+def send_vote_before_flush(patch: Patcher) -> None:
     """Send a vote before it is flushed to disk (S12)."""
     on_request_vote = ElectionManager.on_request_vote
 
@@ -36,7 +36,7 @@ def vote_before_it_is_flushed(patch: Patcher) -> None:
     patch.setattr(ElectionManager, "on_request_vote", mutated)
 
 
-def vote_for_whom_lacks_entries(patch: Patcher) -> None:
+def skip_log_up_to_date_check(patch: Patcher) -> None:
     """Vote for a candidate without comparing logs."""
     patch.setattr(ElectionManager, "_is_up_to_date", always(True))
 
@@ -48,7 +48,7 @@ def let_a_wiped_disk_vote(patch: Patcher) -> None:
     patch.setattr(VoterEligibility, "eligible", property(lambda self: {*self._heard}, always(None)), raising=False)
 
 
-def count_a_vote_as_often_as_it_comes(patch: Patcher) -> None:
+def count_duplicate_votes(patch: Patcher) -> None:
     """Count vote messages instead of distinct voters (S15)."""
 
     def on_vote(self: ElectionManager, _frm: str, message: RequestVoteReply) -> None:
@@ -60,7 +60,7 @@ def count_a_vote_as_often_as_it_comes(patch: Patcher) -> None:
     patch.setattr(ElectionManager, "on_vote", on_vote)
 
 
-def forget_a_configuration_at_a_start(patch: Patcher) -> None:
+def ignore_logged_config_on_startup(patch: Patcher) -> None:
     """Ignore the configuration entries in the log at startup (S7)."""
     original_init = RaftLog.__init__
 
@@ -71,13 +71,13 @@ def forget_a_configuration_at_a_start(patch: Patcher) -> None:
     patch.setattr(RaftLog, "__init__", mutated)
 
 
-def write_no_vote(patch: Patcher) -> None:
+def persist_term_without_vote(patch: Patcher) -> None:
     """Persist the term but not the vote."""
     original = WriteAheadLog.save_hard_state
     patch.setattr(WriteAheadLog, "save_hard_state", lambda self, term, _vote: original(self, term, None))
 
 
-def lead_without_a_majority(patch: Patcher) -> None:
+def disable_check_quorum(patch: Patcher) -> None:
     """Make the leader treat every follower as responsive."""
     original = Engine.check_quorum_failed
 

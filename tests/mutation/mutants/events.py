@@ -10,7 +10,7 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
-def keep_quiet_about_a_gap(patch: Patcher) -> None:
+def hide_event_gap_on_resume(patch: Patcher) -> None:
     """Do not report a gap when a subscriber resumes before the oldest retained event."""
     subscribe = Reactor.subscribe
 
@@ -22,7 +22,7 @@ def keep_quiet_about_a_gap(patch: Patcher) -> None:
     patch.setattr(Reactor, "subscribe", mutated)
 
 
-def keep_quiet_about_an_install(patch: Patcher) -> None:
+def hide_event_gap_on_snapshot(patch: Patcher) -> None:
     """Do not report a gap to subscribers when a snapshot is installed."""
     restart = Reactor.restart
 
@@ -34,7 +34,7 @@ def keep_quiet_about_an_install(patch: Patcher) -> None:
     patch.setattr(Reactor, "restart", mutated)
 
 
-def tell_a_reader_again(patch: Patcher) -> None:
+def redeliver_events_on_resume(patch: Patcher) -> None:
     """Deliver events again when a subscriber resumes on a lagging replica."""
 
     def mutated(self: Subscription, stamped: list[IndexedEvent]) -> None:
@@ -58,7 +58,7 @@ def resume_at_the_next_entry(patch: Patcher) -> None:
     patch.setattr(Reactor, "subscribe", mutated)
 
 
-def let_late_waiters_sleep(patch: Patcher) -> None:
+def block_waiters_of_finished_task(patch: Patcher) -> None:
     """Do not wake a waiter if its task has already finished."""
     wait: Callable[..., Any] = Peer.wait
 

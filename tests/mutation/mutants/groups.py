@@ -20,7 +20,7 @@ from tests.mutation.patch import Patcher
 # --- sagas ---
 
 
-def undo_from_the_first_step(patch: Patcher) -> None:
+def compensate_in_forward_order(patch: Patcher) -> None:
     """Compensate saga steps in execution order instead of reverse order."""
 
     def first_owed(self: GroupIndex, group: TaskId) -> TaskId | None:
@@ -30,7 +30,7 @@ def undo_from_the_first_step(patch: Patcher) -> None:
     patch.setattr(GroupIndex, "last_uncompensated", first_owed)
 
 
-def undo_everything_at_once(patch: Patcher) -> None:
+def compensate_in_parallel(patch: Patcher) -> None:
     """Start all compensations at once."""
     undo_one = groups._compensate_one
 
@@ -43,7 +43,7 @@ def undo_everything_at_once(patch: Patcher) -> None:
     patch.setattr(groups, "_compensate_one", undo_all)
 
 
-def undo_while_steps_live(patch: Patcher) -> None:
+def compensate_before_cancelling(patch: Patcher) -> None:
     """Start compensating before the running steps are cancelled."""
     work_of = GroupIndex.next_action
 
@@ -54,7 +54,7 @@ def undo_while_steps_live(patch: Patcher) -> None:
     patch.setattr(GroupIndex, "next_action", mutated)
 
 
-def leave_what_was_interrupted(patch: Patcher) -> None:
+def skip_interrupted_step_compensation(patch: Patcher) -> None:
     """Compensate only the steps that succeeded."""
 
     def has_succeeded(task: Task) -> bool:
@@ -63,12 +63,12 @@ def leave_what_was_interrupted(patch: Patcher) -> None:
     patch.setattr(group_members, "may_have_effects", has_succeeded)
 
 
-def undo_what_never_began(patch: Patcher) -> None:
+def compensate_unstarted_steps(patch: Patcher) -> None:
     """Compensate steps that never started."""
     patch.setattr(group_members, "may_have_effects", always(True))
 
 
-def pass_over_what_cannot_be_undone(patch: Patcher) -> None:
+def ignore_failed_compensation(patch: Patcher) -> None:
     """Count a permanently failed compensation as successful."""
     count = group_members._count_compensation
 
@@ -79,7 +79,7 @@ def pass_over_what_cannot_be_undone(patch: Patcher) -> None:
     patch.setattr(group_members, "_count_compensation", mutated)
 
 
-def go_on_after_a_person_as_if_resolved(patch: Patcher) -> None:
+def treat_saga_retry_as_resolve(patch: Patcher) -> None:
     """Treat an operator's retry of a compensation as a manual resolution."""
 
     def assume(store: Store, command: ResumeSaga) -> Applied:
@@ -91,7 +91,7 @@ def go_on_after_a_person_as_if_resolved(patch: Patcher) -> None:
 # --- counts ---
 
 
-def tolerate_one_less(patch: Patcher) -> None:
+def failure_tolerance_off_by_one(patch: Patcher) -> None:
     """Abort a group when its failures reach the tolerance, not when they exceed it."""
 
     def is_reached(failed: int, of: int, tolerance_percent: int) -> bool:
@@ -101,12 +101,12 @@ def tolerate_one_less(patch: Patcher) -> None:
     patch.setattr(groups, "exceeds_tolerance", is_reached)
 
 
-def tolerate_everything(patch: Patcher) -> None:
+def ignore_failure_tolerance(patch: Patcher) -> None:
     """Never abort a group because of failures."""
     patch.setattr(group_members, "exceeds_tolerance", always(False))
 
 
-def count_what_is_tried_again_twice(patch: Patcher) -> None:
+def count_retried_member_twice(patch: Patcher) -> None:
     """Keep a member in the failed and cancelled counts when it is retried."""
     revive = group_members.revive_member
 
@@ -120,7 +120,7 @@ def count_what_is_tried_again_twice(patch: Patcher) -> None:
     patch.setattr(submit, "revive_member", keep)
 
 
-def let_children_join_what_has_ended(patch: Patcher) -> None:
+def add_children_to_finished_group(patch: Patcher) -> None:
     """Let child tasks join a group that has finished."""
     takes = group_members._accepts
 
@@ -130,7 +130,7 @@ def let_children_join_what_has_ended(patch: Patcher) -> None:
     patch.setattr(group_members, "_accepts", mutated)
 
 
-def run_one_more_than_allowed(patch: Patcher) -> None:
+def max_parallel_off_by_one(patch: Patcher) -> None:
     """Run one member more than `max_parallel` allows."""
 
     def mutated(key: str, running: int) -> Throttle:
@@ -139,7 +139,7 @@ def run_one_more_than_allowed(patch: Patcher) -> None:
     patch.setattr(group_members, "Throttle", mutated)
 
 
-def forget_what_follows_at_a_restore(patch: Patcher) -> None:
+def drop_pending_group_work_on_restore(patch: Patcher) -> None:
     """Do not rebuild the list of groups with pending work when a snapshot is restored."""
     settle_in = GroupIndex.finish_restore
 
@@ -176,7 +176,7 @@ def never_end_a_group(patch: Patcher) -> None:
     patch.setattr(GroupIndex, "next_action", idle)
 
 
-def end_while_members_live(patch: Patcher) -> None:
+def end_group_with_live_members(patch: Patcher) -> None:
     """End a cancelled group without waiting for its members."""
     work_of = GroupIndex.next_action
 
@@ -189,7 +189,7 @@ def end_while_members_live(patch: Patcher) -> None:
 # --- work queues ---
 
 
-def never_give_back_an_item(patch: Patcher) -> None:
+def never_requeue_work_item(patch: Patcher) -> None:
     """Keep a work item assigned after its worker's attempt ends."""
     patch.setattr(transitions, "requeue_item", always(None))
 
@@ -213,7 +213,7 @@ def count_an_item_twice(patch: Patcher) -> None:
     patch.setattr(transitions, "finish_item", counted)
 
 
-def hand_an_item_to_two(patch: Patcher) -> None:
+def assign_work_item_twice(patch: Patcher) -> None:
     """Leave a work item in the queue while a worker holds it."""
     leave = GroupIndex.remove_item
 

@@ -20,7 +20,7 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
-def begin_without_a_trusted_session(patch: Patcher) -> None:
+def start_attempt_with_expired_session(patch: Patcher) -> None:
     """Start a granted attempt without checking that the session is still valid."""
     start = AttemptManager._start
 
@@ -34,7 +34,7 @@ def begin_without_a_trusted_session(patch: Patcher) -> None:
     patch.setattr(AttemptManager, "_start", start_trusting)
 
 
-def begin_an_attempt_twice(patch: Patcher) -> None:
+def start_attempt_twice(patch: Patcher) -> None:
     """Start the handler twice for one grant."""
     start = AttemptManager._start
 
@@ -46,7 +46,7 @@ def begin_an_attempt_twice(patch: Patcher) -> None:
     patch.setattr(AttemptManager, "_start", twice)
 
 
-def let_what_was_taken_away_run_on(patch: Patcher) -> None:
+def skip_handler_cancellation(patch: Patcher) -> None:
     """Do not signal a handler when its attempt is revoked."""
     follow = AttemptManager.on_events
 
@@ -56,12 +56,12 @@ def let_what_was_taken_away_run_on(patch: Patcher) -> None:
     patch.setattr(AttemptManager, "on_events", mutated)
 
 
-def keep_the_loss_of_a_session_secret(patch: Patcher) -> None:
+def skip_session_loss_signal(patch: Patcher) -> None:
     """Do not signal handlers when the peer's session is lost."""
     patch.setattr(AttemptManager, "on_lease_lost", always(None))
 
 
-def never_take_an_attempt_away(patch: Patcher) -> None:
+def disable_attempt_timeout(patch: Patcher) -> None:
     """Never time out a running attempt."""
     add, remove = TaskTimers.add, TaskTimers.remove
 
@@ -77,7 +77,7 @@ def never_take_an_attempt_away(patch: Patcher) -> None:
     patch.setattr(TaskTimers, "remove", remove_others)
 
 
-def forget_a_result_somebody_waits_for(patch: Patcher) -> None:
+def expire_result_with_dependants(patch: Patcher) -> None:
     """Drop a finished task's result on schedule, even if a dependant still needs it."""
 
     def is_spent(store: Store, tombstone: Tombstone) -> bool:
@@ -87,12 +87,12 @@ def forget_a_result_somebody_waits_for(patch: Patcher) -> None:
     patch.setattr(housekeeping, "is_unused", is_spent)
 
 
-def hand_over_no_results(patch: Patcher) -> None:
+def omit_dependency_results(patch: Patcher) -> None:
     """Do not pass dependency results to the handler."""
     patch.setattr(StateMachine, "results_for", always({}))
 
 
-def never_try_again(patch: Patcher) -> None:
+def disable_task_retries(patch: Patcher) -> None:
     """Fail a task on its first error, ignoring its retry policy."""
     plan = RecoveryPlanner.plan
 
@@ -102,7 +102,7 @@ def never_try_again(patch: Patcher) -> None:
     patch.setattr(RecoveryPlanner, "plan", give_up)
 
 
-def cry_wolf(patch: Patcher) -> None:
+def report_false_divergence(patch: Patcher) -> None:
     """Quarantine a peer although its state matches the other replicas."""
     applied = DivergenceDetector.on_applied
 

@@ -12,12 +12,12 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
-def keep_letters_in_memory(patch: Patcher) -> None:
+def keep_outbox_in_memory(patch: Patcher) -> None:
     """Do not write outbox entries to disk."""
     patch.setattr(outbox, "_write_entry", always([]))
 
 
-def let_everybody_lead(patch: Patcher) -> None:
+def assign_island_work_on_every_peer(patch: Patcher) -> None:
     """Let each peer of an island assign its own outbox tasks, without a coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
@@ -28,12 +28,12 @@ def let_everybody_lead(patch: Patcher) -> None:
     patch.setattr(IslandExchange, "request_assignments", share)
 
 
-def trust_the_session_while_it_lasts(patch: Patcher) -> None:
+def delay_session_loss_in_island(patch: Patcher) -> None:
     """Do not signal handlers in an island until the full session TTL has passed."""
     patch.setattr(Proctor, "distrust", always(None))
 
 
-def call_every_silence_an_island(patch: Patcher) -> None:
+def enter_island_mode_early(patch: Patcher) -> None:
     """Enter island mode after a few missed heartbeats."""
     original = Island._check_quorum
 
@@ -46,7 +46,7 @@ def call_every_silence_an_island(patch: Patcher) -> None:
     patch.setattr(Island, "_check_quorum", mutated)
 
 
-def begin_with_a_fence(patch: Patcher) -> None:
+def give_island_attempts_a_fence(patch: Patcher) -> None:
     """Give a fencing token to attempts that were not granted through the log."""
     original = OfflineRunner._start
 

@@ -11,22 +11,22 @@ from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
-def change_two_things_at_once(patch: Patcher) -> None:
+def overlap_membership_changes(patch: Patcher) -> None:
     """Start a membership change before the previous one is committed (S5)."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: commit_index >= self._state.first_of_term)
 
 
-def change_before_anything_of_the_term_is_committed(patch: Patcher) -> None:
+def change_membership_before_first_commit(patch: Patcher) -> None:
     """Let a new leader change membership before it commits an entry of its term (Ongaro's 2015 correction)."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: self._roster.config.index <= commit_index)
 
 
-def vote_without_learning(patch: Patcher) -> None:
+def promote_lagging_learner(patch: Patcher) -> None:
     """Promote any connected learner to voter, however far behind it is."""
     patch.setattr(ConfChanger, "_has_caught_up", lambda _self, progress: progress.connected)
 
 
-def count_who_has_no_vote(patch: Patcher) -> None:
+def count_nonvoters_in_quorum(patch: Patcher) -> None:
     """Count a non-voter's match index in place of a lagging voter's."""
     show_matches = Replication.publish_match_indexes
 
@@ -56,7 +56,7 @@ def commit_with_the_old_majority(patch: Patcher) -> None:
     patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
 
 
-def lead_on_without_a_vote(patch: Patcher) -> None:
+def keep_leading_after_removal(patch: Patcher) -> None:
     """Let a leader stay in office after it is removed."""
     patch.setattr(ConfChanger, "_transfer_leadership", always(None))
 
@@ -76,6 +76,6 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
     patch.setattr(VoterReplacer, "_replace", swap)
 
 
-def forget_who_runs_again(patch: Patcher) -> None:
+def skip_recovery_tracking(patch: Patcher) -> None:
     """Never record that a task lost with its peer is running again."""
     patch.setattr(transitions, "record_recovery", always(None))

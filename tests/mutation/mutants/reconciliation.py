@@ -6,7 +6,7 @@ from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, l
 from tests.mutation.patch import Patcher
 
 
-def drop_what_is_in_conflict(patch: Patcher) -> None:
+def drop_conflicting_offline_result(patch: Patcher) -> None:
     """Discard an offline result that conflicts with the cluster's, without recording the conflict."""
     original = upload._reconcile_one
 
@@ -17,7 +17,7 @@ def drop_what_is_in_conflict(patch: Patcher) -> None:
     patch.setattr(upload, "_reconcile_one", mutated)
 
 
-def let_the_first_to_tell_win(patch: Patcher) -> None:
+def let_first_upload_win(patch: Patcher) -> None:
     """Resolve a conflict by upload order instead of completion time."""
 
     def for_the_cluster(store: Any, conflict: Any, *_: Any) -> None:
@@ -26,7 +26,7 @@ def let_the_first_to_tell_win(patch: Patcher) -> None:
     patch.setattr(conflict_policies, "_compare", for_the_cluster)
 
 
-def merge_without_compare(patch: Patcher) -> None:
+def merge_without_version_check(patch: Patcher) -> None:
     """Commit a merged result even if the task's result changed during the merge."""
     commit = conflict_policies._commit_merged
 
@@ -38,7 +38,7 @@ def merge_without_compare(patch: Patcher) -> None:
     patch.setattr(conflict_policies, "_commit_merged", mutated)
 
 
-def hear_every_deed_anew(patch: Patcher) -> None:
+def skip_offline_result_dedup(patch: Patcher) -> None:
     """Process an offline result again each time it is uploaded."""
     original, original_match = upload._reconcile_one, lookup.match_task
 

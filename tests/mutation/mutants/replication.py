@@ -24,7 +24,7 @@ def always(value: Any) -> Callable[..., Any]:
 # --- flush before acknowledging (S12) ---
 
 
-def open_the_gate(patch: Patcher) -> None:
+def skip_fsync_wait(patch: Patcher) -> None:
     """Treat a batch as durable as soon as it is submitted to the disk."""
     flush = FlushGate.flush
 
@@ -54,7 +54,7 @@ def count_an_unflushed_leader(patch: Patcher) -> None:
     patch.setattr(RaftState, "flushed_index", property(flushed_index, keep), raising=False)
 
 
-def commit_alone(patch: Patcher) -> None:
+def commit_without_quorum(patch: Patcher) -> None:
     """Treat every follower as if it had the leader's whole log."""
 
     def show_matches(self: Replication) -> None:
@@ -68,7 +68,7 @@ def commit_alone(patch: Patcher) -> None:
 # --- commit and truncation (S1, S2) ---
 
 
-def commit_what_was_not_verified(patch: Patcher) -> None:
+def commit_unverified_entries(patch: Patcher) -> None:
     """Apply the leader's commit index to entries that the follower has not matched against the leader's log."""
     accepts = RaftFollower.accept_leader
 
@@ -80,7 +80,7 @@ def commit_what_was_not_verified(patch: Patcher) -> None:
     patch.setattr(RaftFollower, "accept_leader", mutated)
 
 
-def commit_on_a_slice_of_a_snapshot(patch: Patcher) -> None:
+def commit_on_snapshot_chunk(patch: Patcher) -> None:
     """Commit the follower's own entries when a snapshot chunk arrives (S1)."""
     on_chunk = SnapshotReceiver.on_chunk
 
@@ -91,7 +91,7 @@ def commit_on_a_slice_of_a_snapshot(patch: Patcher) -> None:
     patch.setattr(SnapshotReceiver, "on_chunk", commit_first)
 
 
-def cut_what_matches(patch: Patcher) -> None:
+def truncate_matching_entries(patch: Patcher) -> None:
     """Truncate the log on every append, even if the existing entries match (S2)."""
 
     def take(self: RaftFollower, message: Any) -> bool:
@@ -122,7 +122,7 @@ class _ZeroCommitState:
         return getattr(self._state, name)
 
 
-def go_back_to_an_old_snapshot(patch: Patcher) -> None:
+def install_outdated_snapshot(patch: Patcher) -> None:
     """Install a snapshot older than the commit index, skipping the checks on arrival and on completion (S8)."""
     on_chunk, finish = SnapshotReceiver.on_chunk, SnapshotReceiver._finish
 
@@ -142,7 +142,7 @@ def go_back_to_an_old_snapshot(patch: Patcher) -> None:
     patch.setattr(SnapshotReceiver, "_finish", finish_any)
 
 
-def drop_the_log_behind_a_snapshot(patch: Patcher) -> None:
+def discard_log_suffix_on_install(patch: Patcher) -> None:
     """Discard matching entries that follow an installed snapshot (S8)."""
     finish = SnapshotReceiver._finish
 
@@ -168,7 +168,7 @@ def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
     patch.setattr(Compaction, "_start", start_and_drop)
 
 
-def keep_the_snapshot_in_memory(patch: Patcher) -> None:
+def skip_snapshot_rename(patch: Patcher) -> None:
     """Compact the log without renaming the snapshot file into place (S13)."""
     slice_ = Compaction._write_chunk
 
@@ -209,7 +209,7 @@ def keep_a_log_that_contradicts_a_snapshot(patch: Patcher) -> None:
     patch.setattr(RaftLog, "reset", mutated)
 
 
-def count_entries_of_earlier_terms(patch: Patcher) -> None:
+def commit_old_term_entries_by_count(patch: Patcher) -> None:
     """Commit any entry that a majority stores, regardless of its term (Raft paper, figure 8)."""
     show_matches = Replication.publish_match_indexes
 

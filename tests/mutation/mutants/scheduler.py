@@ -39,12 +39,12 @@ def _replace_housekeeping_step(patch: Patcher, old: Step, new: Step) -> None:
 # --- order ---
 
 
-def serve_the_first_namespace_first(patch: Patcher) -> None:
+def skip_fair_share_charge(patch: Patcher) -> None:
     """Do not advance a namespace's virtual time when it receives a grant."""
     patch.setattr(fair_share.FairScheduler, "charge", always(None))
 
 
-def serve_who_came_first(patch: Patcher) -> None:
+def schedule_in_global_fifo_order(patch: Patcher) -> None:
     """Put the ready tasks of all namespaces in one queue."""
 
     def mutated(self: Any, keys_of: Any, _weight_of: Any) -> Iterator[int]:
@@ -53,7 +53,7 @@ def serve_who_came_first(patch: Patcher) -> None:
     patch.setattr(fair_share.FairScheduler, "iter_keys", mutated)
 
 
-def grant_under_a_pause(patch: Patcher) -> None:
+def ignore_pauses(patch: Patcher) -> None:
     """Grant tasks that are paused."""
     _remove_eligibility_check(patch, pauses.blocking_reason)
 
@@ -69,7 +69,7 @@ def accept_more_than_the_quota(patch: Patcher) -> None:
     patch.setattr(namespaces, "_check_quota", lambda store, space, count: original(store, space, min(count, 0)))
 
 
-def let_everybody_into_a_throttle(patch: Patcher) -> None:
+def ignore_throttle_concurrency(patch: Patcher) -> None:
     """Leave running tasks out of the throttle's concurrency check."""
     original = throttles._capacity
 
@@ -82,12 +82,12 @@ def let_everybody_into_a_throttle(patch: Patcher) -> None:
     patch.setattr(throttles, "_capacity", mutated)
 
 
-def keep_the_places_of_a_throttle(patch: Patcher) -> None:
+def leak_throttle_slots(patch: Patcher) -> None:
     """Do not free a throttle slot when an attempt ends."""
     patch.setattr(ThrottleIndex, "leave_running", always(None))
 
 
-def forget_the_starts_of_a_throttle(patch: Patcher) -> None:
+def ignore_throttle_rate(patch: Patcher) -> None:
     """Do not count task starts towards the throttle's rate."""
     patch.setattr(ThrottleIndex, "start", always(None))
 
@@ -95,13 +95,13 @@ def forget_the_starts_of_a_throttle(patch: Patcher) -> None:
 # --- placement ---
 
 
-def place_anywhere(patch: Patcher) -> None:
+def ignore_placement_constraints(patch: Patcher) -> None:
     """Ignore constraints and resource capacity in both the planner and the eligibility check."""
     patch.setattr(capacity, "is_suitable", always(True))
     patch.setattr(placement, "is_suitable", always(True))
 
 
-def hand_out_more_than_there_is(patch: Patcher) -> None:
+def overcommit_resources(patch: Patcher) -> None:
     """Do not track the resources that running attempts hold."""
     patch.setattr(ResourceUsage, "allocate", always(None))
     patch.setattr(ResourceUsage, "release", always(None))
@@ -130,12 +130,12 @@ def keep_resources_when_a_session_ends(patch: Patcher) -> None:
 # --- time ---
 
 
-def believe_the_own_wall_clock(patch: Patcher) -> None:
+def ignore_leader_clock_skew(patch: Patcher) -> None:
     """Timestamp entries with the leader's wall clock, without correcting for skew."""
     patch.setattr(SkewTracker, "own_from_median_ms", lambda *_: 0)
 
 
-def set_the_life_of_the_cluster_back(patch: Patcher) -> None:
+def rewind_cluster_time_on_election(patch: Patcher) -> None:
     """Move cluster monotonic time back by a second when a new leader starts."""
     original_init = LeaderClock.__init__
 
@@ -145,7 +145,7 @@ def set_the_life_of_the_cluster_back(patch: Patcher) -> None:
     patch.setattr(LeaderClock, "__init__", early)
 
 
-def count_deadlines_by_the_life_of_the_cluster(patch: Patcher) -> None:
+def compare_deadlines_with_monotonic_time(patch: Patcher) -> None:
     """Compare wall-clock deadlines with cluster monotonic time."""
 
     def by_elapsed(store: Store) -> bool:
@@ -171,7 +171,7 @@ def cancel_a_second_before_the_deadline(patch: Patcher) -> None:
     _replace_housekeeping_step(patch, deadlines.enforce_one_deadline, early)
 
 
-def begin_the_total_time_anew_with_a_retry(patch: Patcher) -> None:
+def reset_total_timeout_on_retry(patch: Patcher) -> None:
     """Restart the total timeout for each retry."""
     reschedule = transitions.reschedule
 
@@ -185,7 +185,7 @@ def begin_the_total_time_anew_with_a_retry(patch: Patcher) -> None:
     patch.setattr(transitions, "reschedule", mutated)
 
 
-def lose_the_occasions_of_an_election(patch: Patcher) -> None:
+def skip_occurrences_missed_during_election(patch: Patcher) -> None:
     """Silently skip the schedule occurrences that fell due while there was no leader."""
     original = CronScheduler._build_command
 
@@ -208,7 +208,7 @@ def lose_the_occasions_of_an_election(patch: Patcher) -> None:
     patch.setattr(CronScheduler, "_build_command", from_now_on)
 
 
-def fire_without_looking_at_the_occasion(patch: Patcher) -> None:
+def fire_without_advancing_schedule(patch: Patcher) -> None:
     """Leave a schedule on the same occurrence after firing it."""
     fire = schedules.fire
 
@@ -225,7 +225,7 @@ def fire_without_looking_at_the_occasion(patch: Patcher) -> None:
     patch.setitem(dispatch.APPLY, FireSchedule, mutated)
 
 
-def accept_any_version_of_a_configuration(patch: Patcher) -> None:
+def accept_outdated_task_config(patch: Patcher) -> None:
     """Accept a task that was built from an outdated task config."""
     patch.setattr(configs, "validate_config_reference", always(None))
 
@@ -233,7 +233,7 @@ def accept_any_version_of_a_configuration(patch: Patcher) -> None:
 # --- failure handling ---
 
 
-def let_the_failure_handler_succeed_for_the_task(patch: Patcher) -> None:
+def use_failure_handler_result(patch: Patcher) -> None:
     """Mark a task as succeeded when its failure handler returns."""
 
     def succeed(store: Store, task: Task, result: bytes) -> None:
@@ -249,7 +249,7 @@ def fail_without_the_failure_handler(patch: Patcher) -> None:
     patch.setattr(failures, "_has_failure_handler", always(False))
 
 
-def forget_what_was_decided_beforehand(patch: Patcher) -> None:
+def ignore_precomputed_recovery(patch: Patcher) -> None:
     """Use the built-in recovery rule instead of the task's precomputed decision."""
 
     def by_rule(_task: Task, failure: FailureType, action: RecoveryAction) -> PlannedRecovery:
@@ -281,7 +281,7 @@ def grant_while_a_breaker_is_open(patch: Patcher) -> None:
     _remove_eligibility_check(patch, breakers.blocking_reason)
 
 
-def end_an_attempt_whatever_was_refused(patch: Patcher) -> None:
+def succeed_despite_rejected_effects(patch: Patcher) -> None:
     """Drop the staged effects and commit the result when one effect is rejected."""
     commit = effects.commit
 
@@ -295,12 +295,12 @@ def end_an_attempt_whatever_was_refused(patch: Patcher) -> None:
 # --- rollouts ---
 
 
-def give_any_version_to_any_peer(patch: Patcher) -> None:
+def ignore_handler_versions(patch: Patcher) -> None:
     """Grant a task without checking which handler versions the peer has."""
     patch.setattr(versions, "version_for", always(""))
 
 
-def go_on_with_what_was_rolled_back(patch: Patcher) -> None:
+def ignore_rollout_completion(patch: Patcher) -> None:
     """Keep splitting tasks by percentage after a rollout is promoted or rolled back."""
 
     def mutated(rollout: Any, task: Any, peer: str) -> str:

@@ -7,7 +7,7 @@ from quorate.consensus.protocol.commands import Applied, FireSchedule
 from tests.mutation.patch import Patcher
 
 
-def decide_an_occasion_as_often_as_it_is_proposed(patch: Patcher) -> None:
+def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
     """Fire a proposed occurrence without checking that it is the schedule's next one."""
 
     def mutated(store: Store, command: FireSchedule) -> Applied:

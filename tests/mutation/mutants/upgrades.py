@@ -9,7 +9,7 @@ from quorate.consensus.replica.proposer import Proposer
 from tests.mutation.patch import Patcher
 
 
-def say_at_once_what_is_new(patch: Patcher) -> None:
+def propose_above_feature_level(patch: Patcher) -> None:
     """Propose new commands without checking the cluster's feature level."""
     original_init: Any = Proposer.__init__
 
@@ -19,12 +19,12 @@ def say_at_once_what_is_new(patch: Patcher) -> None:
     patch.setattr(Proposer, "__init__", mutated)
 
 
-def raise_the_level_for_some(patch: Patcher) -> None:
+def raise_level_without_all_voters(patch: Patcher) -> None:
     """Raise the feature level as soon as one voter supports it."""
     patch.setattr(UpgradeManager, "highest_common_level", lambda self: max(newest for _, newest in self.known.values()))
 
 
-def behave_anew_before_all_do(patch: Patcher) -> None:
+def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
     """Apply entries with the new version's behaviour, regardless of the feature level."""
     apply: Any = Peer.apply
     changes = [name for name in vars(Since) if name.isupper()]

@@ -30,7 +30,7 @@ def _start_with_tenured_leader(seed: int, rules: LeadershipSettings) -> tuple[Sc
     return cluster, leader
 
 
-def the_leaders_disk_becomes_slow() -> None:
+def slow_leader_disk() -> None:
     """Slow down the leader's disk. Leadership must move to a healthy peer and stay there."""
     cluster, slow = _start_with_tenured_leader(131, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).disk.added_s.append(SLOW_S)
@@ -47,7 +47,7 @@ def the_leaders_disk_becomes_slow() -> None:
     cluster.finish()
 
 
-def the_leaders_loop_is_starved() -> None:
+def leader_event_loop_lags() -> None:
     """Delay the leader's event loop by less than the election timeout. Leadership must still move."""
     cluster, slow = _start_with_tenured_leader(132, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).step_delays_s.append(SLOW_S)
@@ -57,7 +57,7 @@ def the_leaders_loop_is_starved() -> None:
     cluster.finish()
 
 
-def whoever_leads_gets_a_slow_disk() -> None:
+def every_leader_gets_slow_disk() -> None:
     """Slow down the disk of each new leader. The minimum tenure must limit how often leadership moves."""
     cluster, _ = _start_with_tenured_leader(133, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     first = cluster.peer(cluster.leader()).raft.term
@@ -77,7 +77,7 @@ def whoever_leads_gets_a_slow_disk() -> None:
     cluster.finish()
 
 
-def a_region_is_preferred() -> None:
+def preferred_leader_region() -> None:
     """Put one peer in the preferred region. It must become leader, and again after a restart."""
     cluster, _ = _start_with_tenured_leader(134, LeadershipSettings(min_tenure_s=MIN_TENURE_S, regions=("west",)))
     target = cluster.others(cluster.leader())[0]
@@ -96,7 +96,7 @@ def a_region_is_preferred() -> None:
     cluster.finish()
 
 
-def somebody_wants_another_leader() -> None:
+def manual_leadership_transfer() -> None:
     """Request a transfer through a follower. It must succeed only once the target leads, and fail if it is offline."""
     cluster = ScenarioCluster(135)
     leader = cluster.leader()
@@ -128,7 +128,7 @@ def _transfer(cluster: ScenarioCluster, via: PeerId, to: PeerId) -> ReplyRecorde
     return reply
 
 
-def a_leader_is_drained() -> None:
+def drain_of_leader() -> None:
     """Drain the leader. It must transfer leadership, requeue its tasks and stay idle, even across a restart."""
     cluster = ScenarioCluster(136)
     drained = cluster.leader()
@@ -165,7 +165,7 @@ def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
     require(reply.done, SETUP, f"answered {reply.outcome}")
 
 
-def a_copy_is_read_slowly() -> None:
+def slow_backup_reader() -> None:
     """Read a backup while newer snapshots are taken. It must contain every task acknowledged before it started."""
     cluster = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
     peer_id = cluster.others(cluster.leader())[0]
@@ -191,7 +191,7 @@ def a_copy_is_read_slowly() -> None:
     cluster.finish()
 
 
-def a_majority_is_lost_for_ever() -> None:
+def permanent_quorum_loss() -> None:
     """Force a new cluster from one survivor. It must keep its data and reject peers that return with old disks."""
     cluster = ScenarioCluster(138)
     survivor = cluster.leader()
@@ -232,7 +232,7 @@ def a_majority_is_lost_for_ever() -> None:
     cluster.finish()
 
 
-def a_copy_begins_a_new_cluster() -> None:
+def new_cluster_from_backup() -> None:
     """Restore a backup on one peer and let the others join with empty disks. Every task must be present."""
     cluster = ScenarioCluster(139)
     leader = cluster.leader()

@@ -26,7 +26,7 @@ class InjectedError(Exception):
     """An error that a scenario raises on purpose."""
 
 
-def an_error_in_the_middle_of_an_entry() -> None:
+def exception_during_apply() -> None:
     """Raise while an entry is applied. The peer must stop and recover from disk, not apply it again (S9)."""
     cluster = ScenarioCluster(61)
     victim = cluster.others(cluster.leader())[0]
@@ -46,7 +46,7 @@ def an_error_in_the_middle_of_an_entry() -> None:
     cluster.finish()
 
 
-def a_caller_that_raises() -> None:
+def exception_in_reply_callback() -> None:
     """Raise in a reply callback. No entry may be applied twice as a result (S10)."""
     cluster = ScenarioCluster(62)
     caller = cluster.others(cluster.leader())[0]
@@ -84,7 +84,7 @@ def _run_until_error(cluster: ScenarioCluster, victim: PeerId) -> None:
     require(False, "directed", "nothing went wrong")
 
 
-def bytes_that_are_no_entry() -> None:
+def undecodable_log_entries() -> None:
     """Propose entries that cannot be decoded. Every peer must skip them."""
     cluster = ScenarioCluster(63)
     for entry in (b"", b"\xc1", b"\xff" * 300, b"\x91" * 100_000):
@@ -100,7 +100,7 @@ def bytes_that_are_no_entry() -> None:
     cluster.finish()
 
 
-def a_read_answered_for_an_earlier_life() -> None:
+def read_index_reply_for_previous_incarnation() -> None:
     """Deliver a ReadIndex reply to a follower that has since restarted. It must not use the reply (S6)."""
     cluster = ScenarioCluster(64)
     interceptor = MessageInterceptor(cluster.world)
@@ -136,7 +136,7 @@ def a_read_answered_for_an_earlier_life() -> None:
     cluster.finish()
 
 
-def a_read_beside_an_older_question() -> None:
+def read_during_pending_read_index() -> None:
     """Start a read while an older ReadIndex reply is in flight. The read must see writes acknowledged since then."""
     cluster = ScenarioCluster(65)
     interceptor = MessageInterceptor(cluster.world)
@@ -170,7 +170,7 @@ def a_read_beside_an_older_question() -> None:
     cluster.finish()
 
 
-def reads_that_come_one_after_the_other() -> None:
+def read_during_pending_leader_probe() -> None:
     """Send a second read while the leader is confirming the first. The second read needs its own probe."""
     cluster = ScenarioCluster(95)
     interceptor = MessageInterceptor(cluster.world)
@@ -201,7 +201,7 @@ def reads_that_come_one_after_the_other() -> None:
     cluster.finish()
 
 
-def old_answers_reach_a_leader_that_is_cut_off() -> None:
+def late_heartbeat_replies_to_deposed_leader() -> None:
     """Deliver old heartbeat replies to a partitioned leader. They must not confirm a newer read."""
     cluster = ScenarioCluster(97)
     interceptor = MessageInterceptor(cluster.world)
@@ -233,7 +233,7 @@ def _without_entries(message: Message) -> Message:
     return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
-def an_outcome_inside_a_snapshot() -> None:
+def proposal_committed_inside_snapshot() -> None:
     """Let a proposer receive its own entry only as part of a snapshot. It must return the cached result."""
     cluster = ScenarioCluster(65, snapshot_entries=20, keep_entries=5)
     interceptor = MessageInterceptor(cluster.world)
@@ -253,7 +253,7 @@ def an_outcome_inside_a_snapshot() -> None:
     cluster.finish()
 
 
-def a_request_of_a_life_that_died() -> None:
+def proposals_after_restart_and_wipe() -> None:
     """Restart and then wipe a peer. Its new proposals must not receive an earlier incarnation's results."""
     cluster = ScenarioCluster(66)
     requester = cluster.others(cluster.leader())[0]
@@ -271,7 +271,7 @@ def a_request_of_a_life_that_died() -> None:
     cluster.finish()
 
 
-def one_refusal_of_two_sendings() -> None:
+def resent_proposal_rejected_once() -> None:
     """Reject one of two copies of a proposal. The other may still commit, so the caller must not get a rejection."""
     cluster = ScenarioCluster(67)
     interceptor = MessageInterceptor(cluster.world)
@@ -303,7 +303,7 @@ def one_refusal_of_two_sendings() -> None:
     cluster.finish()
 
 
-def a_leader_cut_off_with_a_request() -> None:
+def partitioned_leader_with_pending_proposal() -> None:
     """Submit to a partitioned leader. The entry may still commit, so the outcome must be unknown."""
     cluster = ScenarioCluster(68)
     leader = cluster.leader()
@@ -316,7 +316,7 @@ def a_leader_cut_off_with_a_request() -> None:
     cluster.finish()
 
 
-def what_the_state_refuses() -> None:
+def key_reused_with_different_body() -> None:
     """Reuse an idempotency key for a different task. Every peer must reject it."""
     cluster = ScenarioCluster(69)
     first = cluster.submit("a", [cluster.new_task("a", key="k", held=True)])
@@ -332,7 +332,7 @@ def what_the_state_refuses() -> None:
     cluster.finish()
 
 
-def marks_before_a_snapshot() -> None:
+def hash_comparison_after_snapshot_restart() -> None:
     """Restart peers from different snapshots. They must compare state hashes only at indexes that they applied."""
     with Patch() as patch:
         patch.setattr(divergence, "COMPARE_INTERVAL", 40)

@@ -19,7 +19,7 @@ def _running(cluster: ScenarioCluster, peer: PeerId, task: TaskId) -> bool:
     return found is not None and found.state is State.RUNNING
 
 
-def a_result_under_an_old_fence() -> None:
+def result_with_stale_fencing_token() -> None:
     """Freeze a peer until its task is reassigned. Its late result must not finish the task."""
     cluster = ScenarioCluster(71)
     frozen = cluster.others(cluster.leader())[0]
@@ -63,7 +63,7 @@ def two_peers_claim_at_once() -> None:
     cluster.finish()
 
 
-def a_dependant_of_two() -> None:
+def task_with_two_dependencies() -> None:
     """Finish only one of a task's two dependencies. The task must keep waiting."""
     cluster = ScenarioCluster(73)
     leader = cluster.leader()
@@ -83,7 +83,7 @@ def a_dependant_of_two() -> None:
     cluster.finish()
 
 
-def a_dependency_that_gets_another_round() -> None:
+def failed_dependency_is_retried() -> None:
     """Retry a failed dependency manually. The dependant must wait for it again."""
     cluster = ScenarioCluster(75)
     leader = cluster.leader()
@@ -109,7 +109,7 @@ def _has_failed(cluster: ScenarioCluster, peer: PeerId, task: TaskId) -> bool:
     return found is not None and found.state is State.FAILED
 
 
-def a_staged_submission_that_is_refused() -> None:
+def staged_submission_is_rejected() -> None:
     """Stage invalid tasks with a result. The result must not be committed without them."""
     cluster = ScenarioCluster(74)
     worker = cluster.leader()
@@ -141,7 +141,7 @@ def _is_running_on(cluster: ScenarioCluster, peer: PeerId, task: TaskId) -> bool
     return found is not None and found.state is State.RUNNING and found.peer == peer
 
 
-def a_holder_that_never_comes_back() -> None:
+def peer_dies_during_attempt() -> None:
     """Kill a peer during an attempt. The task must run elsewhere after the session expires."""
     cluster = ScenarioCluster(75)
     gone = cluster.others(cluster.leader())[0]
@@ -158,7 +158,7 @@ def _ended(task: Task | None) -> bool:
     return task is not None and task.state in (State.SUCCEEDED, State.FAILED)
 
 
-def a_failed_attempt_is_tried_again() -> None:
+def automatic_retry_after_backoff() -> None:
     """Fail an attempt. The task must be retried automatically after the backoff."""
     cluster = ScenarioCluster(76)
     peer = cluster.leader()
@@ -173,7 +173,7 @@ def a_failed_attempt_is_tried_again() -> None:
     cluster.finish()
 
 
-def somebody_waits() -> None:
+def waiters_on_every_peer() -> None:
     """Wait for a task on every peer. Each waiter must be woken when the task finishes."""
     cluster = ScenarioCluster(77)
     leader = cluster.leader()
@@ -188,7 +188,7 @@ def somebody_waits() -> None:
     cluster.finish()
 
 
-def a_holder_unheard_with_a_slow_clock() -> None:
+def lease_holder_with_slow_clock() -> None:
     """Block the renewals of a peer with a slow clock. It must stop its handlers before the task is reassigned.
 
     The peer still receives heartbeats, so only its own clock can signal the expiry. The scenario covers several link
@@ -225,7 +225,7 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
         cluster.run_until(is_reassigned, 20.0, "the task is given away")
 
 
-def a_wall_clock_that_jumps() -> None:
+def leader_wall_clock_jumps() -> None:
     """Move the leader's wall clock an hour forward. No session or attempt may expire."""
     cluster = ScenarioCluster(78)
     for peer in cluster.ids:
@@ -241,12 +241,12 @@ def a_wall_clock_that_jumps() -> None:
     cluster.finish()
 
 
-def a_cut_off_leader_is_asked() -> None:
+def read_on_partitioned_leader() -> None:
     """Read from a partitioned leader. It must not serve a linearizable read."""
     _check_partitioned_read(79, leader=True)
 
 
-def a_cut_off_follower_is_asked() -> None:
+def read_on_partitioned_follower() -> None:
     """Read from a partitioned follower. It must not serve a linearizable read."""
     _check_partitioned_read(80, leader=False)
 
@@ -267,7 +267,7 @@ def _check_partitioned_read(seed: int, *, leader: bool) -> None:
     cluster.finish()
 
 
-def a_replica_that_lags_is_asked() -> None:
+def read_on_lagging_replica() -> None:
     """Read from a lagging replica. It must wait until it has applied the read index."""
     cluster = ScenarioCluster(81)
     slow = cluster.others(cluster.leader())[0]
@@ -285,7 +285,7 @@ def a_replica_that_lags_is_asked() -> None:
     cluster.finish()
 
 
-def a_new_leader_is_asked_before_it_has_committed() -> None:
+def read_on_new_leader() -> None:
     """Read from a new leader. It must wait until it has committed an entry of its own term."""
     cluster = ScenarioCluster(82)
     interceptor = MessageInterceptor(cluster.world)
@@ -314,7 +314,7 @@ def a_new_leader_is_asked_before_it_has_committed() -> None:
     cluster.finish()
 
 
-def the_age_of_a_cut_off_peer() -> None:
+def staleness_of_partitioned_peer() -> None:
     """Partition a follower. It must report the time since its last contact with the leader."""
     cluster = ScenarioCluster(83)
     isolated = cluster.others(cluster.leader())[0]
@@ -325,7 +325,7 @@ def the_age_of_a_cut_off_peer() -> None:
     cluster.finish()
 
 
-def a_peer_that_lost_its_history_is_asked() -> None:
+def read_during_history_backfill() -> None:
     """Wipe a peer's history. It must not report a finished task as missing while it backfills."""
     cluster = ScenarioCluster(84, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     leader = cluster.leader()
@@ -354,7 +354,7 @@ def a_peer_that_lost_its_history_is_asked() -> None:
     cluster.finish()
 
 
-def the_same_key_again_and_again() -> None:
+def repeated_idempotency_key() -> None:
     """Repeat a key on every peer, before and after its task finishes. It must always map to the same task."""
     cluster = ScenarioCluster(85)
     first = cluster.submit("a", [cluster.new_task("a", key="k")])
@@ -375,7 +375,7 @@ def the_same_key_again_and_again() -> None:
     cluster.finish()
 
 
-def a_submission_that_comes_late() -> None:
+def submission_with_stale_history_lookup() -> None:
     """Delay a submission until a task with the same key has moved to the history.
 
     The peer must look the key up again.
@@ -400,7 +400,7 @@ def a_submission_that_comes_late() -> None:
     cluster.finish()
 
 
-def a_task_runs_when_its_submission_is_answered() -> None:
+def claim_follows_submission() -> None:
     """Submit to an idle cluster. The task must already be running when the submission is acknowledged."""
     cluster = ScenarioCluster(87)
     for peer in cluster.ids:

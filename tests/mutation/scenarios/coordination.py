@@ -4,7 +4,7 @@ from quorate.consensus.protocol.commands import Acquire, Command, Done, OpenClie
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
 
-def a_release_comes_late() -> None:
+def delayed_lock_release() -> None:
     """Repeat an old release after its owner has reacquired the lock. The new grant must remain."""
     cluster = ScenarioCluster(161)
     leader = cluster.leader()

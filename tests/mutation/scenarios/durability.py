@@ -11,7 +11,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster, require
 STALLED_FLUSH_S = (100.0, 100.0)
 
 
-def power_loss_of_all_at_once() -> None:
+def simultaneous_power_loss() -> None:
     """Cut the power of all peers at once. Every acknowledged task must survive."""
     cluster = ScenarioCluster(51)
     for _ in range(3):
@@ -23,14 +23,14 @@ def power_loss_of_all_at_once() -> None:
     cluster.finish()
 
 
-def both_followers_disks_stand_still() -> None:
+def both_follower_disks_stall() -> None:
     """Stall the disks of both followers. The leader must not acknowledge a write."""
     cluster = ScenarioCluster(52)
     leader = cluster.leader()
     _require_no_ack(cluster, cluster.others(leader), leader)
 
 
-def the_leaders_disk_and_one_other_stand_still() -> None:
+def leader_and_follower_disks_stall() -> None:
     """Stall the disks of the leader and one follower.
 
     The leader's unflushed copy must not count towards the quorum.
@@ -50,7 +50,7 @@ def _require_no_ack(cluster: ScenarioCluster, stalled: list[str], leader: str) -
     )
 
 
-def killed_again_and_again_while_it_takes_snapshots() -> None:
+def repeated_kills_during_snapshots() -> None:
     """Kill a single-peer cluster at every phase of snapshotting and compaction. It must lose nothing (S3, S4)."""
     cluster = ScenarioCluster(54, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)
     cluster.host("a").disk.flush_s = (0.001, 0.004)
@@ -64,7 +64,7 @@ def killed_again_and_again_while_it_takes_snapshots() -> None:
     cluster.finish()
 
 
-def killed_before_a_snapshot_has_its_name() -> None:
+def kill_before_snapshot_rename() -> None:
     """Kill a single-peer cluster just before it renames a snapshot into place. The log must still be complete (S4)."""
     cluster = ScenarioCluster(59, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)
     for _ in range(12):
@@ -79,7 +79,7 @@ def killed_before_a_snapshot_has_its_name() -> None:
     cluster.finish()
 
 
-def restarted_behind_a_snapshot() -> None:
+def restart_from_snapshot_and_log() -> None:
     """Restart all peers from a snapshot followed by more log entries. Nothing may be lost (S3, S13)."""
     cluster = ScenarioCluster(55, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     cluster.write(cluster.leader(), 50)
@@ -91,7 +91,7 @@ def restarted_behind_a_snapshot() -> None:
     cluster.finish()
 
 
-def a_byte_of_the_journal_changes() -> None:
+def corrupt_wal_record() -> None:
     """Corrupt a WAL record. The peer must fail to start (S12)."""
     cluster = ScenarioCluster(56)
     cluster.submit("a", [cluster.new_task("a", key="pay 1 to bob", held=True)])
@@ -103,7 +103,7 @@ def a_byte_of_the_journal_changes() -> None:
     _require_startup_failure(cluster, "b", "a journal with a changed byte")
 
 
-def a_byte_of_a_snapshot_changes() -> None:
+def corrupt_snapshot_file() -> None:
     """Corrupt a snapshot. The peer must fail to start instead of loading partial state (L5)."""
     cluster = ScenarioCluster(57, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     cluster.submit("a", [cluster.new_task("a", key="pay 1 to bob", held=True)])

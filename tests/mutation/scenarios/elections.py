@@ -9,7 +9,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
 
 
-def two_candidates_of_one_term() -> None:
+def two_candidates_in_one_term() -> None:
     """Let two candidates ask the same voter at the same time. At most one may become leader."""
     cluster, interceptor, vote_requests = _two_candidates(41)
     for item in vote_requests:
@@ -18,7 +18,7 @@ def two_candidates_of_one_term() -> None:
     _heal(cluster, interceptor)
 
 
-def a_voter_that_loses_its_power_after_the_vote() -> None:
+def voter_loses_power_after_voting() -> None:
     """Cut a voter's power before its vote is flushed. No candidate may have received that vote (S12)."""
     for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
         cluster, interceptor, (first, second) = _two_candidates(seed)
@@ -36,7 +36,7 @@ def a_voter_that_loses_its_power_after_the_vote() -> None:
         _heal(cluster, interceptor)
 
 
-def a_voter_that_is_restarted_after_the_vote() -> None:
+def voter_restarts_after_voting() -> None:
     """Restart a voter after it has voted. It must not vote again in the same term."""
     for seed in range(42, 46):
         cluster, interceptor, (first, second) = _two_candidates(seed)
@@ -96,7 +96,7 @@ def _heal(cluster: ScenarioCluster, interceptor: MessageInterceptor) -> None:
     cluster.finish()
 
 
-def one_voter_answers_again_and_again() -> None:
+def duplicated_vote_messages() -> None:
     """Deliver one vote five times in a five-peer cluster. It must be counted once (S15)."""
     cluster = ScenarioCluster(43, peers=5)
     interceptor = MessageInterceptor(cluster.world)
@@ -120,7 +120,7 @@ def one_voter_answers_again_and_again() -> None:
     cluster.finish()
 
 
-def a_candidate_that_lacks_entries() -> None:
+def candidate_with_outdated_log() -> None:
     """Let only a peer that lacks committed entries campaign. It must not be elected."""
     cluster = ScenarioCluster(44)
     leader = cluster.leader()
@@ -135,7 +135,7 @@ def a_candidate_that_lacks_entries() -> None:
     cluster.finish()
 
 
-def a_wiped_disk_is_asked_for_its_vote() -> None:
+def vote_request_to_wiped_peer() -> None:
     """Kill one holder of the committed entries and wipe the other. The wiped peer must not elect the lagging peer."""
     cluster = ScenarioCluster(45)
     leader = cluster.leader()
@@ -150,7 +150,7 @@ def a_wiped_disk_is_asked_for_its_vote() -> None:
     cluster.finish()
 
 
-def a_restart_with_a_disk_that_was_taken_back() -> None:
+def restart_after_disk_replacement() -> None:
     """Restart a peer whose new disk was admitted as a voter. It must form a quorum with one other peer (S7)."""
     cluster = ScenarioCluster(46)
     leader = cluster.leader()
@@ -206,7 +206,7 @@ def _are_voters(cluster: ScenarioCluster, lost: list[PeerId]) -> Callable[[], bo
     return lambda: all(cluster.peer(peer).raft.is_voter(item) for peer in cluster.ids for item in lost)
 
 
-def a_leader_that_hears_nobody() -> None:
+def isolated_leader_steps_down() -> None:
     """Isolate the leader. It must step down on its own (check-quorum, Raft thesis section 6.2)."""
     cluster = ScenarioCluster(67)
     isolated = cluster.leader()

@@ -10,7 +10,7 @@ EventPositions = list[tuple[int, int] | None]
 """The positions of the received events. None marks a reported gap."""
 
 
-def followed_through_an_install() -> None:
+def subscriber_during_snapshot_install() -> None:
     """Make a peer catch up from a snapshot. Its subscriber must be notified of the gap in the events."""
     cluster = ScenarioCluster(97, snapshot_entries=20, keep_entries=3)
     leader = cluster.leader()
@@ -37,7 +37,7 @@ def followed_through_an_install() -> None:
     cluster.finish()
 
 
-def followed_on_at_a_replica_that_is_behind() -> None:
+def subscriber_resumes_on_lagging_replica() -> None:
     """Resume a subscription on a lagging replica. It must not repeat events that the subscriber has seen."""
     cluster = ScenarioCluster(98)
     leader = cluster.leader()

@@ -7,7 +7,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 
-def an_entry_of_an_earlier_term_on_a_majority() -> None:
+def old_term_entry_on_majority() -> None:
     """Replicate an entry from an earlier term to three of five peers, then elect a peer that overwrites it.
 
     No peer may have considered the entry committed.

@@ -52,7 +52,7 @@ def _wait_for_phase(cluster: ScenarioCluster, group: TaskId, phase: str) -> None
     cluster.run_until(everywhere, 40.0, f"the group is {phase}")
 
 
-def a_saga_of_three_that_fails() -> None:
+def saga_fails_at_third_step() -> None:
     """Fail the third step of a saga. The first two must be compensated one at a time, in reverse order."""
     cluster = ScenarioCluster(101)
     group = _submit_group(
@@ -63,7 +63,7 @@ def a_saga_of_three_that_fails() -> None:
     cluster.finish()
 
 
-def a_saga_cancelled_while_a_step_runs() -> None:
+def saga_cancelled_during_step() -> None:
     """Cancel a saga while a step runs. That step must be stopped and compensated, followed by the previous step."""
     cluster = ScenarioCluster(102)
     leader = cluster.leader()
@@ -78,7 +78,7 @@ def a_saga_cancelled_while_a_step_runs() -> None:
     cluster.finish()
 
 
-def a_compensation_that_fails_until_a_person_helps() -> None:
+def compensation_needs_intervention() -> None:
     """Fail a compensation repeatedly. The saga must wait, retry on request, and continue only once it is resolved."""
     cluster = ScenarioCluster(103)
     leader = cluster.leader()
@@ -103,7 +103,7 @@ def a_compensation_that_fails_until_a_person_helps() -> None:
     cluster.finish()
 
 
-def exactly_as_many_failures_as_a_group_tolerates() -> None:
+def failures_equal_group_tolerance() -> None:
     """Fail exactly as many members as the group tolerates. The group must still succeed."""
     cluster = ScenarioCluster(104)
     leader = cluster.leader()
@@ -116,7 +116,7 @@ def exactly_as_many_failures_as_a_group_tolerates() -> None:
     cluster.finish()
 
 
-def a_group_that_is_tried_again() -> None:
+def failed_group_is_retried() -> None:
     """Retry a failed group. Its counters must reflect the current states of its members."""
     cluster = ScenarioCluster(105)
     leader = cluster.leader()
@@ -133,7 +133,7 @@ def a_group_that_is_tried_again() -> None:
     cluster.finish()
 
 
-def a_child_of_a_group_that_has_ended() -> None:
+def child_submitted_to_finished_group() -> None:
     """Submit a child task to a finished group. It must be rejected."""
     cluster = ScenarioCluster(106)
     leader = cluster.leader()
@@ -148,7 +148,7 @@ def a_child_of_a_group_that_has_ended() -> None:
     cluster.finish()
 
 
-def a_worker_that_dies_with_an_item() -> None:
+def worker_dies_holding_item() -> None:
     """Kill a worker that holds a work-queue item. The item must be requeued and completed once."""
     cluster = ScenarioCluster(107)
     leader = cluster.leader()
@@ -174,7 +174,7 @@ def a_worker_that_dies_with_an_item() -> None:
     cluster.finish()
 
 
-def all_restart_while_a_group_is_called_off() -> None:
+def restart_during_group_cancellation() -> None:
     """Restart all peers from snapshots halfway through a group cancellation. The cancellation must finish."""
     cluster = ScenarioCluster(108, snapshot_entries=6, keep_entries=2)
     leader = cluster.leader()

@@ -9,7 +9,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster, require
 NEVER = (600.0, 601.0)
 
 
-def a_handler_that_never_ends() -> None:
+def handler_hangs_past_timeout() -> None:
     """Hang a handler on a healthy peer. Its attempt must fail after the timeout and the grace period."""
     cluster = ScenarioCluster(91)
     leader = cluster.leader()
@@ -23,7 +23,7 @@ def a_handler_that_never_ends() -> None:
     cluster.finish()
 
 
-def a_dependant_that_waits_long_for_another() -> None:
+def dependant_outlives_result_retention() -> None:
     """Delay one of two dependencies beyond the tombstone lifetime. The other's result must be retained."""
     cluster = ScenarioCluster(92)
     leader = cluster.leader()
@@ -40,7 +40,7 @@ def a_dependant_that_waits_long_for_another() -> None:
     cluster.finish()
 
 
-def a_grant_to_a_peer_that_stood_still() -> None:
+def claim_granted_to_frozen_peer() -> None:
     """Grant a claim to a peer that freezes until its session expires. The peer must not start that attempt."""
     cluster = ScenarioCluster(93)
     frozen = cluster.others(cluster.leader())[0]

@@ -7,7 +7,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 
-def two_leaders_change_one_thing_each() -> None:
+def concurrent_membership_changes_across_terms() -> None:
     """Let two successive leaders of a four-peer cluster each remove a different member.
 
     If the new leader does so before committing an entry of its own term, the two configurations have disjoint
@@ -45,7 +45,7 @@ def two_leaders_change_one_thing_each() -> None:
     cluster.finish()
 
 
-def a_leader_is_removed() -> None:
+def leader_removes_itself() -> None:
     """Remove the leader from the cluster. It must step down once the removal is committed."""
     cluster = ScenarioCluster(72)
     old = cluster.leader()
@@ -59,7 +59,7 @@ def a_leader_is_removed() -> None:
     cluster.finish()
 
 
-def a_voter_is_away_for_long() -> None:
+def partition_during_voter_replacement() -> None:
     """Split the cluster just as a non-voter replaces an offline voter. At most one side may have a quorum."""
     cluster = ScenarioCluster(73, peers=4, replace_voter_after_s=6)
     leader = cluster.leader()

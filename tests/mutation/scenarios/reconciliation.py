@@ -16,7 +16,7 @@ KEY = "both"
 TASK_COUNT = 60
 
 
-def islands_that_did_the_same_come_back_in_either_order() -> None:
+def islands_reconnect_in_either_order() -> None:
     """Run the same task on two islands. The earlier result must win, whichever island reconnects first."""
     winners = [_winning_peer(order) for order in ((0, 1), (1, 0))]
     require(
@@ -47,7 +47,7 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
     return task.peer
 
 
-def killed_and_cut_off_again_while_it_tells() -> None:
+def offline_upload_is_interrupted() -> None:
     """Kill and partition a peer while it uploads offline results. No result may be lost or counted twice."""
     cluster = ScenarioCluster(132)
     island = cluster.others(cluster.leader())[0]
@@ -72,7 +72,7 @@ def killed_and_cut_off_again_while_it_tells() -> None:
     cluster.finish()
 
 
-def what_all_sides_did_is_merged_though_an_island_is_killed_and_cut_off_again() -> None:
+def concurrent_merges_with_island_restart() -> None:
     """Reconnect two islands at once and restart one during the merges. Each result must be merged exactly once."""
     cluster = ScenarioCluster(133, peers=5)
     leader = cluster.leader()

@@ -11,7 +11,7 @@ from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor
 ENTRY_COUNT = 60
 
 
-def a_snapshot_for_a_dead_tail() -> None:
+def snapshot_sent_to_diverged_peer() -> None:
     """Send a snapshot to a former leader that has uncommitted entries. It must not commit those entries (S1)."""
     cluster = ScenarioCluster(31, snapshot_entries=20, keep_entries=5)
     old_leader = cluster.leader()
@@ -28,7 +28,7 @@ def a_snapshot_for_a_dead_tail() -> None:
     cluster.finish()
 
 
-def a_snapshot_into_a_dead_tail() -> None:
+def snapshot_conflicts_with_longer_log() -> None:
     """Install a snapshot on a peer whose diverged log extends beyond it. The peer must discard its log."""
     cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=5)
     old_leader = cluster.leader()
@@ -43,7 +43,7 @@ def a_snapshot_into_a_dead_tail() -> None:
     cluster.finish()
 
 
-def a_heartbeat_over_a_dead_tail() -> None:
+def heartbeat_to_diverged_follower() -> None:
     """Send heartbeats to a follower with a diverged log. Their commit index must not commit the unverified entries."""
     cluster = ScenarioCluster(32, peers=5)
     interceptor = MessageInterceptor(cluster.world)
@@ -68,7 +68,7 @@ def _without_entries(message: Message) -> Message:
     return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
-def a_leftover_of_entries_that_match() -> None:
+def redelivered_append_of_matching_entries() -> None:
     """Redeliver an old append and kill the leader. The follower must keep its later acknowledged entries (S2)."""
     cluster = ScenarioCluster(33)
     interceptor = MessageInterceptor(cluster.world)
@@ -96,7 +96,7 @@ def a_leftover_of_entries_that_match() -> None:
     cluster.finish()
 
 
-def a_leftover_of_an_old_snapshot() -> None:
+def redelivered_old_snapshot() -> None:
     """Redeliver the chunks of an old snapshot. The follower's state must not move backwards (S8)."""
     cluster = ScenarioCluster(34, snapshot_entries=20, keep_entries=5)
     interceptor = MessageInterceptor(cluster.world)
@@ -124,7 +124,7 @@ def a_leftover_of_an_old_snapshot() -> None:
     cluster.finish()
 
 
-def a_snapshot_behind_a_longer_log() -> None:
+def snapshot_of_matching_log_prefix() -> None:
     """Install a snapshot of a prefix of a follower's log, and kill the leader.
 
     The rest of the log must be kept (S8).
@@ -166,7 +166,7 @@ def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
     return cluster.peer(peer_id).raft._p.core.log.term_at(index)
 
 
-def an_acknowledgement_of_another_term() -> None:
+def append_reply_from_earlier_term() -> None:
     """Deliver append replies from a leader's earlier term. They must not count for its new entries (S14)."""
     cluster = ScenarioCluster(36, peers=5)
     interceptor = MessageInterceptor(cluster.world)

@@ -22,7 +22,7 @@ MIN_BACKLOG = 200
 FLOOD_TASKS, PROBE_TASKS = 1_400, 40
 
 
-def many_namespaces_wait_and_one_comes_later() -> None:
+def late_namespace_behind_backlog() -> None:
     """Submit one task after many namespaces have a backlog. It must not wait for the backlog to drain."""
     cluster = ScenarioCluster(121)
     leader = cluster.leader()
@@ -40,7 +40,7 @@ def many_namespaces_wait_and_one_comes_later() -> None:
     cluster.finish()
 
 
-def one_comes_beside_a_flood() -> None:
+def single_tasks_during_flood() -> None:
     """Submit single tasks while another namespace saturates the workers. Each may wait two rounds at most."""
     cluster = ScenarioCluster(123)
     leader = cluster.leader()
@@ -76,7 +76,7 @@ def one_comes_beside_a_flood() -> None:
     cluster.finish()
 
 
-def a_frozen_holder_saves_when_it_comes_back() -> None:
+def stale_attempt_saves_checkpoint() -> None:
     """Let a frozen attempt save a checkpoint after the task was reassigned. Later attempts must not use it."""
     cluster = ScenarioCluster(122)
     frozen = cluster.others(cluster.leader())[0]
@@ -104,7 +104,7 @@ def a_frozen_holder_saves_when_it_comes_back() -> None:
     cluster.finish()
 
 
-def a_peer_restarts_with_all_there_is_of_a_resource() -> None:
+def restart_while_holding_resource() -> None:
     """Restart a peer whose attempt holds all of a resource. The resource must be released."""
     cluster = ScenarioCluster(123, peers=1)
     (peer,) = cluster.ids
@@ -124,7 +124,7 @@ def a_peer_restarts_with_all_there_is_of_a_resource() -> None:
     cluster.finish()
 
 
-def a_peer_dies_with_a_task_that_must_not_run_twice() -> None:
+def peer_dies_with_hold_on_loss_task() -> None:
     """Kill a peer whose task has the precomputed recovery decision "hold". The task must wait for an operator."""
     cluster = ScenarioCluster(125)
     leader = cluster.leader()
@@ -150,7 +150,7 @@ def a_peer_dies_with_a_task_that_must_not_run_twice() -> None:
     cluster.finish()
 
 
-def a_configuration_changes() -> None:
+def task_config_changes() -> None:
     """Change a task config. Tasks built from the old version must be rejected, and schedules must keep firing."""
     cluster = ScenarioCluster(126)
     leader = cluster.leader()
@@ -176,7 +176,7 @@ def a_configuration_changes() -> None:
     cluster.finish()
 
 
-def a_value_deleted_and_written_again() -> None:
+def kv_key_deleted_and_recreated() -> None:
     """Delete and recreate a key. It must get a new version, so a write that expects the old version fails."""
     cluster = ScenarioCluster(124)
     leader = cluster.leader()

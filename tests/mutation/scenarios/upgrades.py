@@ -11,7 +11,7 @@ NEW_COMMAND = RevokeJoinToken("nobody")
 FEATURE_LEVEL_CHECK = "what is new waits for all versions"
 
 
-def one_voter_has_the_version_before() -> None:
+def one_voter_runs_previous_version() -> None:
     """Run one voter on the previous version.
 
     New commands and raising the feature level must be rejected until that voter is upgraded, and all replicas must keep

@@ -50,32 +50,32 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "an acknowledged task is gone everywhere",
         lambda e: with_tasks(e, {"t1": None}),
-        {"acknowledged_is_never_lost"},
+        {"acknowledged_tasks_are_durable"},
     ),
     (
         "an acknowledged task is gone on one peer",
         lambda e: with_tasks(e, {"t2": None}, ("c",)),
-        {"acknowledged_is_never_lost", "one_result_on_all_peers"},
+        {"acknowledged_tasks_are_durable", "one_result_on_all_peers"},
     ),
     (
         "what was always refused exists",
         lambda e: with_tasks(e, {"t4": task(4, "failed")}),
-        {"refused_is_never_applied", LINEARIZABLE},
+        {"rejected_submissions_have_no_effect", LINEARIZABLE},
     ),
     (
         "a key has two tasks",
         lambda e: with_tasks(e, {"t9": structs.replace(task(9, "failed"), key="k1")}),
-        {"repeated_is_never_doubled", LINEARIZABLE},
+        {"one_task_per_idempotency_key", LINEARIZABLE},
     ),
     (
         "a repeated submission was told another task",
         lambda e: with_requests(e, recorded_request(4, "submit", "k1", 90, task="t2", state="ready")),
-        {"repeated_is_never_doubled", LINEARIZABLE},
+        {"one_task_per_idempotency_key", LINEARIZABLE},
     ),
     (
         "a task nobody submitted",
         lambda e: with_tasks(e, {"t9": task(9, "failed")}),
-        {"nothing_exists_that_nobody_asked_for", LINEARIZABLE},
+        {"no_phantom_tasks", LINEARIZABLE},
     ),
     (
         "a task does not end",
@@ -90,17 +90,17 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "what was told to be cancelled has succeeded",
         lambda e: structs.replace(with_tasks(e, {"t3": task(3)}), effects=[*(e.effects or ()), effect(3)]),
-        {"cancelled_stays_cancelled", "an_end_is_never_taken_back", LINEARIZABLE},
+        {"cancelled_stays_cancelled", "terminal_states_are_final", LINEARIZABLE},
     ),
     (
         "a look does not find what was acknowledged before",
         lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "refused", status=404, task="t1")),
-        {"what_was_acknowledged_is_seen", LINEARIZABLE},
+        {"reads_see_acknowledged_tasks", LINEARIZABLE},
     ),
     (
         "an end that was told is taken back",
         lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, task="t1", state="running", fence=1)),
-        {"an_end_is_never_taken_back", LINEARIZABLE},
+        {"terminal_states_are_final", LINEARIZABLE},
     ),
     (
         "a second leader of a term",
@@ -125,10 +125,10 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "a 500",
         lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "unknown", status=500)),
-        {"answers_are_defined"},
+        {"response_statuses_are_expected"},
     ),
     ("a peer that ended by itself", incident("peers_stay_up"), {"peers_stay_up"}),
-    ("a damaged peer that started", incident("damage_is_refused"), {"damage_is_refused"}),
+    ("a damaged peer that started", incident("corruption_prevents_startup"), {"corruption_prevents_startup"}),
     (
         "the effect of a result is not in the file",
         lambda e: structs.replace(e, effects=(e.effects or [])[1:]),
@@ -142,17 +142,17 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "fences that fall",
         lambda e: structs.replace(e, effects=[effect(1), effect(2, 1, 5), effect(2, 2, 4)]),
-        {"fences_rise"},
+        {"fencing_tokens_increase"},
     ),
     (
         "one attempt under two fences",
         lambda e: structs.replace(e, effects=[*(e.effects or ()), effect(1, 1, 2)]),
-        {"fences_rise"},
+        {"fencing_tokens_increase"},
     ),
     (
         "one fence run under twice",
         lambda e: structs.replace(e, effects=[*(e.effects or ()), structs.replace(effect(1), pid=18)]),
-        {"fences_rise"},
+        {"fencing_tokens_increase"},
     ),
 ]
 
@@ -179,14 +179,14 @@ def test_effect_checks_are_marked_skipped_without_effects() -> None:
     verdicts = {
         verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
     }
-    assert verdicts["fences_rise"].looked_at is None
+    assert verdicts["fencing_tokens_increase"].looked_at is None
     assert verdicts["results_belong_to_attempts_that_ran"].looked_at is None
 
 
 def test_long_violation_list_is_truncated_with_count() -> None:
     requests = [recorded_request(n, "submit", f"k{n}", 100 + n, task=f"t{n}") for n in range(10, 60)]
     (verdict,) = [item for item in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if item.breaches]
-    assert verdict.check == "acknowledged_is_never_lost"
+    assert verdict.check == "acknowledged_tasks_are_durable"
     assert len(verdict.breaches) == guarantees.MAX_REPORTED_VIOLATIONS + 1
     assert verdict.breaches[-1] == "... and 30 more"
 

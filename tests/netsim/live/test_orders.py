@@ -37,65 +37,65 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         "an outbox drops a letter, and with it the order",
         lambda a: with_task(with_outbox_entry(a, 2, None), "t-o3", None),
         {
-            "what_a_site_accepted_is_the_clusters",
-            "each_order_is_in_the_book_once",
-            "nothing_that_an_island_did_is_untold",
+            "outbox_entries_become_tasks",
+            "each_order_is_charged_once",
+            "offline_runs_are_reported",
         },
     ),
     (
         "a letter waits for ever",
         lambda a: with_outbox_entry(a, 1, ObservedOutboxEntry(1, "waiting")),
-        {"what_a_site_accepted_is_the_clusters"},
+        {"outbox_entries_become_tasks"},
     ),
     (
         "a letter is refused though its order is right",
         lambda a: with_outbox_entry(a, 2, ObservedOutboxEntry(2, "refused", [], "key_reused: by whom?")),
-        {"what_a_site_accepted_is_the_clusters"},
+        {"outbox_entries_become_tasks"},
     ),
     (
         "two orders are accepted under one number",
         lambda a: with_outbox_entry(a, 3, ObservedOutboxEntry(3, "taken", ["t-o1"])),
-        {"one_number_is_one_order"},
+        {"one_order_per_key"},
     ),
     (
         "an order fails",
         lambda a: with_task(a, "t-o1", "failed"),
-        {"every_order_was_carried_out"},
+        {"every_order_succeeds"},
     ),
     (
         "what was done twice is not undone",
         lambda a: with_line(a, "c-1", undone=False),
-        {"each_order_is_in_the_book_once", "the_book_balances"},
+        {"each_order_is_charged_once", "ledger_matches_order_amounts"},
     ),
     (
         "the one that counts is undone as well",
         lambda a: with_line(a, "t-o2", undone=True),
-        {"each_order_is_in_the_book_once", "the_book_balances", "what_was_undone_is_on_record"},
+        {"each_order_is_charged_once", "ledger_matches_order_amounts", "compensations_have_conflicts"},
     ),
     (
         "a stale attempt writes over the one that counts",
         lambda a: with_line(a, "t-o1", run="b-9"),
-        {"the_book_shows_the_run_that_counts"},
+        {"ledger_matches_committed_results"},
     ),
-    ("a cent is missing", lambda a: with_line(a, "o3", cents=469), {"the_book_balances"}),
+    ("a cent is missing", lambda a: with_line(a, "o3", cents=469), {"ledger_matches_order_amounts"}),
     (
         "an island did something that nobody has heard of",
         lambda a: with_runs(a, ledger.LedgerRun("c-9", "o1", "c", None)),
-        {"nothing_that_an_island_did_is_untold"},
+        {"offline_runs_are_reported"},
     ),
     (
         "a conflict is not listed",
         lambda a: with_partition_state(a, conflicts=a.told.conflicts[1:]),
-        {"every_cut_was_reconciled", "nothing_that_an_island_did_is_untold", "what_was_undone_is_on_record"},
+        {"partitions_are_reconciled", "offline_runs_are_reported", "compensations_have_conflicts"},
     ),
     (
         "a conflict stays open",
         lambda a: with_partition_state(
             a, conflicts=[structs.replace(item, phase="asked") for item in a.told.conflicts]
         ),
-        {"every_cut_was_reconciled"},
+        {"partitions_are_reconciled"},
     ),
-    ("a peer has more to tell", lambda a: with_partition_state(a, untold={"c": 1}), {"every_cut_was_reconciled"}),
+    ("a peer has more to tell", lambda a: with_partition_state(a, untold={"c": 1}), {"partitions_are_reconciled"}),
     (
         "a right order is refused as another",
         lambda a: structs.replace(
@@ -104,7 +104,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
                 a.evidence, asked=[*a.evidence.asked, recorded_request(9, "submit", "o3", 90, "refused", status=422)]
             ),
         ),
-        {"answers_to_orders_are_defined"},
+        {"order_statuses_are_expected"},
     ),
 ]
 

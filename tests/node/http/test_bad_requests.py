@@ -259,7 +259,7 @@ BAD: list[BadRequest] = [
 ]
 
 
-@pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.why)
+@pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.description)
 async def test_invalid_request_is_rejected_with_field_name(site: Site, bad: BadRequest) -> None:
     await site.http.get("/livez")
     async with site.http.post(
