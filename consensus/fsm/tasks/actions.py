@@ -14,7 +14,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import record_event
-from quorate.consensus.protocol.commands import Applied, Done, PurgeTasks
+from quorate.consensus.protocol.commands import PurgeTasks
 from quorate.consensus.protocol.commands.namespaces import SetPriority
 from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
 from quorate.scheduling.model.options import TaskOptions
