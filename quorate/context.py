@@ -1,7 +1,7 @@
-"""Inside a handler: the attempt that is running.
+"""The API for code that runs inside a handler.
 
-Law: `quorate.current()` works wherever a handler's code runs, in a thread, in `async def` and in a child process, and
-nowhere else.
+`quorate.current()` returns the context of the running attempt. It works in threaded, async and process-isolated
+handlers, and raises an error anywhere else.
 """
 
 from quorate.node.handlers.context import Context, NoContextError, VersionedValue, current

@@ -1,7 +1,6 @@
-"""`@quorate.task`: makes a function known by a name that tasks can use.
+"""The `@quorate.task` decorator, which declares a function as a handler.
 
-Law: the decorated function stays what it was, callable with the same types. Nothing is registered anywhere by
-decorating: a peer finds what its modules hold, and a client asks by the same object. Importing this costs no engine.
+The decorator has no global registry. A peer finds handlers by scanning its configured modules.
 """
 
 import functools
@@ -28,25 +27,36 @@ RESERVED_PREFIX = "builtin."
 
 
 class ConfiguredTask(Generic[P]):
-    """A handler with options for the tasks that will name it: `charge.options(priority=5)`."""
+    """A handler combined with task options, as returned by `charge.options(priority=5)`."""
 
     def __init__(self, handler: Handler, options: TaskOptions) -> None:
         self._handler = handler
         self._options = options
 
     def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
-        """The task object that asks for this call. Raises BadArguments (a TypeError) if the arguments do not fit."""
+        """Build a task request with these options, without submitting it.
+
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The request body for `POST /v1/tasks`.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature.
+        """
         return (
             _declared_fields(self._handler) | dict(self._options) | {"args": _args_field(self._handler, args, kwargs)}
         )
 
     def template(self) -> dict[str, Any]:
-        """The same without arguments: those come with each item of a group."""
+        """Return a task request without arguments, for groups that supply one item to each task."""
         return _declared_fields(self._handler) | dict(self._options)
 
 
 class TaskFunction(HandlerDefinition, Generic[P, R_co]):
-    """What `@quorate.task` leaves: the function, with a name and ways to ask for it."""
+    """A function decorated with `@quorate.task`. It remains callable with its original signature."""
 
     __name__: str
 
@@ -57,28 +67,57 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
 
     @property
     def name(self) -> str:
+        """The handler name that tasks refer to."""
         return self.handler.name
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Calls the function here and now, without any cluster."""
+        """Call the function directly, without a cluster."""
         return self._function(*args, **kwargs)
 
     def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
-        """The task object that asks for this call, as `POST /v1/tasks` takes it. Raises BadArguments (a TypeError)."""
+        """Build a task request for a batch, group or schedule, without submitting it.
+
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The request body for `POST /v1/tasks`.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature.
+        """
         return ConfiguredTask[P](self.handler, {}).request(*args, **kwargs)
 
     def template(self) -> dict[str, Any]:
-        """The task object without arguments: those come with each item of a group."""
+        """Return a task request without arguments, for groups that supply one item to each task."""
         return ConfiguredTask[P](self.handler, {}).template()
 
     def options(self, **options: Unpack[TaskOptions]) -> ConfiguredTask[P]:
-        """The same handler asked for with other fields than declared."""
+        """Override the handler's default task options.
+
+        Args:
+            **options: See `TaskOptions`.
+
+        Returns:
+            An object that can be submitted in place of this function.
+        """
         return ConfiguredTask(self.handler, options)
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
-        """Inside a handler: submit together with the success of the running attempt.
+        """Stage a task from inside a handler. It is committed atomically with the running attempt's result.
 
-        Elsewhere it raises NoContext: programs outside say `client.submit(charge, ...)`.
+        Outside a handler, use `client.submit(function, ...)`.
+
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle that other staged tasks can depend on.
+
+        Raises:
+            NoContextError: The caller is not running inside a handler.
         """
         from quorate.context import current
 
@@ -88,7 +127,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         return f"<task {self.name} of {self.handler.source_location}>"
 
 
-def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an author may say
+def task(  # noqa: PLR0913 - optional keyword arguments
     name: str,
     *,
     retry: Retry | None = None,
@@ -106,18 +145,33 @@ def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an autho
     merge: str | None = None,
     version: str = FIRST_VERSION,
 ) -> Callable[[Callable[P, R_co]], TaskFunction[P, R_co]]:
-    """Name a function so that tasks can ask for it.
+    """Declare a function as a task handler.
 
-    name: by convention `area.verb`. retry, queue, priority, timeout: of every task that names the handler and does not
-    say otherwise itself; timeout: seconds per attempt (0: none; left out: the cluster's default). breaker: the circuit
-    breaker that all its attempts share; left out: the cluster file's, if it has one. isolation: "thread", or "process"
-    for code that hogs the interpreter or must be killed when out of time. `async def` functions run in a worker thread
-    with an event loop of their own. check: says of the state in a checkpoint whether an attempt may begin from it;
-    checkpoint_interval: seconds after which `Context.checkpoint_due` says that it is time for one. idempotent: running
-    it twice for the same task does no harm; on_partition, island, on_conflict, merge: what becomes of its tasks where
-    no majority is reached (`docs/guide/islands.md`). version: of several functions under one name; which tasks get
-    which, a rollout says (`docs/guide/rollouts.md`). Raises ValueError naming what is wrong; two handlers under one
-    name and version are refused when a peer loads them.
+    An `async def` handler runs in a worker thread with its own event loop.
+
+    Args:
+        name: Handler name, by convention `area.verb`. A peer refuses to load two handlers with the same name and
+            version.
+        retry: Default retry policy.
+        timeout: Default seconds per attempt, or 0 for no limit. If omitted, the cluster's default applies.
+        isolation: "thread", or "process" for code that holds the GIL or must be killed on timeout.
+        queue: Default queue.
+        priority: Default priority, from -100 to 100.
+        breaker: Circuit breaker shared by all attempts. Defaults to the one in the cluster file, if any.
+        check: Predicate that decides whether an attempt may resume from a checkpoint's state.
+        checkpoint_interval: Seconds after which `Context.checkpoint_due` becomes true.
+        idempotent: Whether running the same task twice is harmless.
+        on_partition: What happens to a running attempt when its peer loses quorum.
+        island: Whether tasks may start in a minority partition ("run") or not ("wait").
+        on_conflict: How to resolve conflicting outcomes after a partition heals.
+        merge: Name of the handler that merges conflicting results.
+        version: Version of the handler. A rollout decides which version each task uses.
+
+    Returns:
+        A decorator that wraps the function in a `TaskFunction`.
+
+    Raises:
+        ValueError: The name or an option is invalid.
     """
     if name.startswith(RESERVED_PREFIX):
         raise ValueError(f"handler name {name!r}: names beginning with {RESERVED_PREFIX!r} are Quorate's own")
@@ -144,7 +198,7 @@ def task(  # noqa: PLR0913 - keywords of a decorator: each is one thing an autho
 
 
 def _freeze_retry(retry: Retry | None) -> Retry | None:
-    """People write lists; the value must not change after it was declared."""
+    """Copy lists into tuples, so that the policy cannot change after it is declared."""
     if retry is None:
         return None
     on: Any = retry.on
@@ -163,13 +217,13 @@ def _declared_fields(handler: Handler) -> dict[str, Any]:
     if handler.retry is not None:
         retry = handler.retry
         rows = [] if retry.preset else list(retry.schedule)
-        told = {"max": retry.max, "schedule": rows, "preset": retry.preset, "on": list(retry.on)}
-        fields["retry"] = {name: value for name, value in told.items() if value}
+        policy = {"max": retry.max, "schedule": rows, "preset": retry.preset, "on": list(retry.on)}
+        fields["retry"] = {name: value for name, value in policy.items() if value}
     return fields
 
 
 def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
-    """By name where the function has names, so that a task reads well and survives reordered parameters."""
+    """Bind arguments by name where possible, so that queued tasks survive a reordering of the parameters."""
     try:
         bound = handler.signature.bind(*args, **kwargs)
     except TypeError as error:

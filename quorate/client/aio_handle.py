@@ -1,4 +1,4 @@
-"""A submitted task for programs that have an event loop, and many of them together."""
+"""Task handles for `AsyncClient`, and functions that wait for many of them."""
 
 import asyncio
 import weakref
@@ -17,14 +17,18 @@ R = TypeVar("R")
 
 
 class AsyncHandle(Generic[R]):
-    """A task submitted through an `AsyncClient`; what blocks in `quorate.Handle` is awaited here."""
+    """A reference to a task submitted through an `AsyncClient`.
+
+    Attributes:
+        id: Task ID.
+        key: Idempotency key of the submission.
+    """
 
     __slots__ = ("__weakref__", "_batch", "_client", "_future", "id", "key")
 
     def __init__(self, client: "AsyncClient", task: str, key: str) -> None:
         self.id = task
         self.key = key
-        """The idempotency key it was submitted under."""
         self._client = client
         self._future: asyncio.Future[TaskInfo] | None = None
         self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
@@ -39,10 +43,10 @@ class AsyncHandle(Generic[R]):
 
         Raises TaskFailed, TaskCancelled, TimeoutError, or a QuorateError if no peer can say.
         """
-        ended = await self._wait(timeout)
-        if failure := ended.failure():
+        info = await self._wait(timeout)
+        if failure := info.failure():
             raise failure
-        return cast(R, ended.result)
+        return cast(R, info.result)
 
     async def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
         """What `result` would raise of the task's own; None if it succeeded. Raises as `result` otherwise."""
@@ -78,7 +82,7 @@ class AsyncHandle(Generic[R]):
     def future(self) -> "asyncio.Future[TaskInfo]":
         """Settled with the ended task. The first call begins to wait, for all that were submitted together."""
         if _needs_watch(self):
-            watch_all([self, *(other for known in self._batch if (other := known()) is not None)])
+            watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
             self._batch = ()
         assert self._future is not None
         return self._future
@@ -87,7 +91,7 @@ class AsyncHandle(Generic[R]):
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
-                # Several may await the same end, and one who gives up must not end it for the others.
+                # The future is shared, so one caller's cancellation must not affect the others.
                 return await asyncio.shield(self.future())
         except TimeoutError:
             if not limit.expired():
@@ -100,9 +104,9 @@ class AsyncHandle(Generic[R]):
 
 def make_batch_handles(client: "AsyncClient", tasks: Iterable[str], keys: Iterable[str]) -> list[AsyncHandle[Any]]:
     handles = [AsyncHandle[Any](client, task, key) for task, key in zip(tasks, keys, strict=True)]
-    together = [weakref.ref(handle) for handle in handles]
+    batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
-        handle._batch = together
+        handle._batch = batch
     return handles
 
 
@@ -130,19 +134,21 @@ async def as_completed(
     Raises TimeoutError when `timeout` seconds after the first step some have not, CannotConnect or NoQuorum when no
     peer can say.
     """
-    named = list(handles)
-    watch_all(named)
-    done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(named) or 1)
-    for handle in named:
+    pending = list(handles)
+    watch_all(pending)
+    done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(pending) or 1)
+    for handle in pending:
         handle.future().add_done_callback(lambda _, handle=handle: done.put_nowait(handle))  # type: ignore[misc]
     loop = asyncio.get_running_loop()
-    until = None if timeout is None else loop.time() + timeout
-    for seen in range(len(named)):
+    deadline = None if timeout is None else loop.time() + timeout
+    for seen in range(len(pending)):
         try:
-            async with asyncio.timeout_at(until):
+            async with asyncio.timeout_at(deadline):
                 handle = await done.get()
         except TimeoutError:
-            raise TimeoutError(f"{len(named) - seen} of {len(named)} tasks have not ended within {timeout} s") from None
+            raise TimeoutError(
+                f"{len(pending) - seen} of {len(pending)} tasks have not ended within {timeout} s"
+            ) from None
         handle.future().result()
         yield handle
 
@@ -152,8 +158,8 @@ async def gather(handles: Iterable[AsyncHandle[R]], timeout: float | None = None
 
     Raises as `AsyncHandle.result` for the first in that order that has none.
     """
-    named = list(handles)
-    watch_all(named)
+    pending = list(handles)
+    watch_all(pending)
     loop = asyncio.get_running_loop()
-    until = None if timeout is None else loop.time() + timeout
-    return [await handle.result(None if until is None else max(0.0, until - loop.time())) for handle in named]
+    deadline = None if timeout is None else loop.time() + timeout
+    return [await handle.result(None if deadline is None else max(0.0, deadline - loop.time())) for handle in pending]

@@ -1,7 +1,6 @@
-"""One client's side of its talk with a cluster: calls, keys, and the ends it waits for.
+"""The state and submission logic shared by `Client` and `AsyncClient`.
 
-Law: what both clients do is done here once. A submission leaves with a key, so that every repetition is the same
-submission. Used from one event loop; `prepare` alone may be called from any thread.
+Every task is sent with an idempotency key, so a retried submission never creates a second task.
 """
 
 import asyncio
@@ -21,15 +20,15 @@ from quorate.errors import QuorateError
 TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10.0
 STREAM_BATCH_SIZE = 1_000
-"""Tasks of a stream that are sent together."""
+"""Tasks per request in a streamed submission."""
 MAX_BATCH_SIZE = 10_000
-"""Tasks that may be submitted as one."""
+"""Maximum number of tasks in an atomic submission."""
 
 AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
 
 class PreparedTasks:
-    """Task objects ready to be sent: each with its key, and as JSON."""
+    """Task requests that have idempotency keys and have been encoded as JSON."""
 
     __slots__ = ("bodies", "tasks")
 
@@ -43,8 +42,10 @@ class PreparedTasks:
 
 
 class ClientCore:
-    def __init__(self, access: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
-        self.transport = HttpTransport(access, timeout_s, connect_s)
+    """Owns a client's transport, task waiter and sessions. Only `prepare` may be called outside the event loop."""
+
+    def __init__(self, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
+        self.transport = HttpTransport(settings, timeout_s, connect_s)
         self.waiter = TaskWaiter(self.transport)
         self.sessions = SessionPool(self.transport)
         self._make_key = KeyGenerator()
@@ -55,11 +56,11 @@ class ClientCore:
         await self.transport.close()
 
     def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> PreparedTasks:
-        """Raises TypeError or ValueError if a task is not JSON."""
+        """Add missing idempotency keys and encode the tasks, raising `TypeError` or `ValueError` for non-JSON values."""
         return PreparedTasks([task if task.get("key") else {**task, "key": self._make_key()} for task in tasks])
 
     async def submit(self, prepared: PreparedTasks) -> list[str]:
-        """All or none; the ids in order. Raises ValueError for none or more than `MANY`."""
+        """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
         count = len(prepared.bodies)
         if count == 1:
             return [(await self.transport.submit(prepared.bodies[0])).id]
@@ -70,37 +71,36 @@ class ClientCore:
         return [task.id for task in await self.transport.submit_all(prepared.bodies)]
 
     async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
-        """Any number, batch by batch; the first that is refused ends it, and those before it are accepted."""
+        """Submit any number of tasks in batches. The first rejection is raised; earlier tasks stay accepted."""
         ids: list[str] = []
-        named: dict[str, str] = {}
-        for begun in range(0, len(prepared.tasks), STREAM_BATCH_SIZE):
-            tasks = prepared.tasks[begun : begun + STREAM_BATCH_SIZE]
-            bodies = prepared.bodies[begun : begun + STREAM_BATCH_SIZE]
-            if named:
-                bodies = encode_tasks(resolve_refs(task, named) for task in tasks)
-            accepted = await self.transport.submit_lines(bodies, begun)
-            named |= {task["ref"]: known for task, known in zip(tasks, accepted, strict=True) if task.get("ref")}
+        ids_by_ref: dict[str, str] = {}
+        for offset in range(0, len(prepared.tasks), STREAM_BATCH_SIZE):
+            tasks = prepared.tasks[offset : offset + STREAM_BATCH_SIZE]
+            bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
+            if ids_by_ref:
+                bodies = encode_tasks(resolve_refs(task, ids_by_ref) for task in tasks)
+            accepted = await self.transport.submit_lines(bodies, offset)
+            ids_by_ref |= {
+                task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")
+            }
             ids += accepted
         return ids
 
     async def run(self, prepared: PreparedTasks) -> TaskInfo:
-        """Submit one and wait for its end, in one request where it is quick."""
+        """Submit one task and wait for it to finish. A short task needs only one request."""
         task = await self.transport.submit(prepared.bodies[0], wait_s=LONG_POLL_S)
         while not task.has_ended:
             task = await self.transport.task(task.id, wait_s=LONG_POLL_S)
         return task
 
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
-        """Settle each future with the end of its task, or with why that cannot be learned.
-
-        Nobody watches what nobody holds.
-        """
+        """Resolve each future with its finished task, or with the error that ended the wait."""
         for task, future in futures:
             self.waiter.watch(task, _FutureListener(future))
 
 
 class _FutureListener:
-    """Settles a future, as long as somebody holds it."""
+    """Resolves a future through a weak reference, so that the client stops polling for abandoned futures."""
 
     __slots__ = ("_future",)
 
@@ -112,11 +112,11 @@ class _FutureListener:
         future = self._future()
         return future is not None and not future.done()
 
-    def __call__(self, ended: WaitOutcome) -> None:
+    def __call__(self, outcome: WaitOutcome) -> None:
         future = self._future()
         if future is None or future.done():
             return
-        if isinstance(ended, QuorateError):
-            future.set_exception(ended)
+        if isinstance(outcome, QuorateError):
+            future.set_exception(outcome)
         else:
-            future.set_result(ended)
+            future.set_result(outcome)

@@ -1,8 +1,4 @@
-"""A `concurrent.futures.Executor` whose workers are the peers of a cluster.
-
-Law: what is submitted is safe on a majority of disks when `submit` returns, and goes on when this process ends; a
-future tells of it, no more. Callables are handlers, by name or under `@quorate.task`: code never travels.
-"""
+"""A `concurrent.futures.Executor` that runs tasks on a cluster."""
 
 import threading
 import time
@@ -25,20 +21,24 @@ R = TypeVar("R")
 
 
 class TaskFuture(Future[R]):
-    """A future with the `handle` of its task. `cancel` cancels the task, unless it has ended."""
+    """A standard future for a task's result.
+
+    Attributes:
+        handle: Handle of the task.
+    """
 
     def __init__(self, handle: Handle[R]) -> None:
         super().__init__()
         self.handle = handle
 
     def cancel(self) -> bool:
-        """Asks the cluster. Raises as `Handle.cancel`."""
+        """Cancel the task in the cluster. Return False if it has already succeeded or failed."""
         if self.done():
             return self.cancelled()
         return self.handle.cancel() and super().cancel()
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
-        """With the end of the task; that of a cancelled task, whoever cancelled it, is cancelled."""
+        """Copy the task's outcome to this future. A task cancelled by any client cancels the future."""
         error = awaited.exception() or awaited.result().failure()
         if isinstance(error, TaskCancelledError):
             super().cancel()
@@ -51,9 +51,14 @@ class TaskFuture(Future[R]):
 
 
 class Executor(BaseExecutor):
-    """options: how all its tasks are to be run, as `client.options` takes them.
+    """A `concurrent.futures.Executor` whose workers are the peers of a cluster.
 
-    The client stays open when this is shut down.
+    Submitted tasks are durable and keep running if this process exits. Code is never sent to the cluster, so every
+    callable must be a handler that the peers have loaded.
+
+    Args:
+        client: Client to submit through. Shutting down the executor does not close it.
+        options: Options for every task, as accepted by `Client.options`.
     """
 
     def __init__(self, client: "Client", options: TaskOptions | None = None) -> None:
@@ -63,7 +68,7 @@ class Executor(BaseExecutor):
         self._open = True
         self._pending: set[TaskFuture[Any]] = set()
 
-    @overload  # type: ignore[override]  # handlers have names where the base takes any callable, which could not travel
+    @overload  # type: ignore[override]  # accepts only handlers, whereas the base class accepts any callable
     def submit(
         self, fn: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> TaskFuture[R]: ...
@@ -74,7 +79,20 @@ class Executor(BaseExecutor):
     @overload
     def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]:
-        """Raises as `Client.submit`, and TypeError for a function without a name in the cluster."""
+        """Submit a task.
+
+        Args:
+            fn: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A future for the result.
+
+        Raises:
+            TypeError: `fn` is not a handler, or the arguments do not match its signature.
+            RuntimeError: The executor has been shut down.
+        """
         self._check(fn)
         handle = self._client.submit_task(build_task_request(fn, args, kwargs, self._options))
         return self._make_futures([handle])[0]
@@ -84,16 +102,31 @@ class Executor(BaseExecutor):
         fn: Any,
         *iterables: Iterable[Any],
         timeout: float | None = None,
-        chunksize: int = 1,  # noqa: ARG002  # of the base class; here the client makes the batches
+        chunksize: int = 1,  # noqa: ARG002  # required by the base class
     ) -> Iterator[Any]:
-        """As the base class says; all tasks are submitted, in batches, before this returns."""
+        """Submit one task for each tuple of arguments. All tasks are submitted before this method returns.
+
+        Args:
+            fn: A function decorated with `@quorate.task`, or a handler name.
+            *iterables: One iterable for each positional argument.
+            timeout: Seconds to wait for all results, or None to wait indefinitely.
+            chunksize: Ignored. The client batches submissions itself.
+
+        Returns:
+            An iterator over the results, in input order.
+        """
         self._check(fn)
         tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]
         futures = self._make_futures(self._client.submit_stream(tasks)) if tasks else []
         return _results(futures, None if timeout is None else time.monotonic() + timeout)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Nothing is taken any more. wait: until all has ended. cancel_futures: cancel what has not."""
+        """Stop accepting tasks.
+
+        Args:
+            wait: Block until all submitted tasks have finished.
+            cancel_futures: Cancel the tasks that have not finished.
+        """
         with self._lock:
             self._open = False
             pending = list(self._pending)
@@ -124,10 +157,10 @@ class Executor(BaseExecutor):
             self._pending.discard(cast("TaskFuture[Any]", future))
 
 
-def _results(futures: list[TaskFuture[Any]], until: float | None) -> Iterator[Any]:
+def _results(futures: list[TaskFuture[Any]], deadline: float | None) -> Iterator[Any]:
     try:
         for future in futures:
-            yield future.result(None if until is None else max(0.0, until - time.monotonic()))
+            yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
     finally:
         for future in futures:
             future.cancel()

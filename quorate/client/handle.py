@@ -1,7 +1,7 @@
-"""Handles: a submitted task as something to wait for.
+"""Task handles for `Client`, and functions that wait for many of them.
 
-Law: a handle holds an id and a key, no connection: it works through whichever peer answers, and its `token` works in
-another process. What the cluster once said of an ended task is kept; what it could not say is asked again.
+A handle holds a task ID and a key but no connection, so it works through any peer. It caches the final state of the
+task. A failed wait is not cached and can be repeated.
 """
 
 import time
@@ -23,57 +23,91 @@ R = TypeVar("R")
 
 
 class Handle(Generic[R]):
-    """A task submitted through a `Client`. Safe from any thread."""
+    """A thread-safe reference to a task submitted through a `Client`.
+
+    Attributes:
+        id: Task ID.
+        key: Idempotency key of the submission.
+    """
 
     __slots__ = ("__weakref__", "_batch", "_client", "_future", "id", "key")
 
     def __init__(self, client: "Client", task: str, key: str) -> None:
         self.id = task
         self.key = key
-        """The idempotency key it was submitted under."""
         self._client = client
         self._future: Future[TaskInfo] | None = None
         self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
 
     @property
     def token(self) -> str:
-        """A text that survives this process: `client.handle(token)` gives this handle again."""
+        """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
         return completion_token.encode(self.id, self.key)
 
     def result(self, timeout: float | None = None) -> R:
-        """The result, once the task has ended.
+        """Wait for the task to finish and return its result.
 
-        Raises TaskFailed, TaskCancelled, TimeoutError, or a QuorateError if no peer can say.
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
+            TimeoutError: The task did not finish in time.
         """
-        ended = self._wait(timeout)
-        if failure := ended.failure():
+        info = self._wait(timeout)
+        if failure := info.failure():
             raise failure
-        return cast(R, ended.result)
+        return cast(R, info.result)
 
     def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:
-        """What `result` would raise of the task's own; None if it succeeded. Raises as `result` otherwise."""
+        """Wait for the task to finish and return its error instead of raising it.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            The error that `result` would raise, or None if the task succeeded.
+
+        Raises:
+            TimeoutError: The task did not finish in time.
+        """
         return self._wait(timeout).failure()
 
     def done(self) -> bool:
-        """Whether it has ended, as the cluster says now."""
+        """Return whether the task has succeeded, failed or been cancelled."""
         return self.info().has_ended
 
     @property
     def state(self) -> State:
-        """As the cluster says now."""
+        """The current state of the task, fetched from the cluster."""
         return self.info().state
 
     def info(self) -> TaskInfo:
-        """Everything the cluster tells of it now."""
-        known = self._cached_info()
-        return known if known is not None else self._client.task(self.id)
+        """Return the current details of the task.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        cached = self._cached_info()
+        return cached if cached is not None else self._client.task(self.id)
 
     def placement(self) -> dict[str, Any]:
-        """Which peers should run it, as `Client.placement` tells."""
+        """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
         return self._client.placement(self.id)
 
     def cancel(self, reason: str = "") -> bool:
-        """Whether it is cancelled now; False if it ended before."""
+        """Cancel the task.
+
+        Args:
+            reason: Explanation to record with the task.
+
+        Returns:
+            True if the task is now cancelled, or False if it had already succeeded or failed.
+        """
         try:
             self._client.cancel(self.id, reason)
         except ConflictError:
@@ -81,9 +115,12 @@ class Handle(Generic[R]):
         return True
 
     def future(self) -> "Future[TaskInfo]":
-        """Settled with the ended task. The first call begins to wait, for all that were submitted together."""
+        """Return a future that resolves to the task's final details.
+
+        The first call starts one shared long poll for all tasks that were submitted in the same batch.
+        """
         if _needs_watch(self):
-            watch_all([self, *(other for known in self._batch if (other := known()) is not None)])
+            watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
             self._batch = ()
         assert self._future is not None
         return self._future
@@ -103,48 +140,68 @@ class Handle(Generic[R]):
 
 
 def make_batch_handles(client: "Client", tasks: Iterable[str], keys: Iterable[str]) -> list[Handle[Any]]:
-    """Handles that begin to wait together: whoever awaits one of many will await the others."""
+    """Create handles that share a long poll, because a caller usually waits for the whole batch."""
     handles = [Handle[Any](client, task, key) for task, key in zip(tasks, keys, strict=True)]
-    together = [weakref.ref(handle) for handle in handles]
+    batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
-        handle._batch = together
+        handle._batch = batch
     return handles
 
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
-    """Begin to wait for those that nobody awaits yet, one request for all of a client."""
-    begun: dict[Client, list[tuple[str, Future[TaskInfo]]]] = {}
+    """Start watching every handle that is not watched yet, with one request per client."""
+    by_client: dict[Client, list[tuple[str, Future[TaskInfo]]]] = {}
     for handle in handles:
         if _needs_watch(handle):
             handle._future = Future()
-            begun.setdefault(handle._client, []).append((handle.id, handle._future))
-    for client, futures in begun.items():
+            by_client.setdefault(handle._client, []).append((handle.id, handle._future))
+    for client, futures in by_client.items():
         client.watch(futures)
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:
-    """Nobody waits yet, or the wait broke off: what no peer could say then, one may say now."""
+    """Return whether the handle has never been watched, or its last watch failed."""
     future = handle._future
     return future is None or (future.done() and future.exception() is not None)
 
 
 def as_completed(handles: Iterable[Handle[R]], timeout: float | None = None) -> Iterator[Handle[R]]:
-    """The handles in the order in which their tasks end, however they end.
+    """Iterate over handles in the order in which their tasks finish.
 
-    Raises TimeoutError when `timeout` seconds after the call some have not, CannotConnect or NoQuorum when no peer can
-    say.
+    Args:
+        handles: Handles to wait for.
+        timeout: Seconds to wait for all tasks, counted from the first iteration, or None to wait indefinitely.
+
+    Yields:
+        Each handle, once its task has succeeded, failed or been cancelled.
+
+    Raises:
+        TimeoutError: Some tasks did not finish in time.
     """
-    named = list(handles)
-    watch_all(named)
-    of = {handle.future(): handle for handle in named}
-    for future in futures_as_completed(of, timeout):
+    pending = list(handles)
+    watch_all(pending)
+    by_future = {handle.future(): handle for handle in pending}
+    for future in futures_as_completed(by_future, timeout):
         future.result()
-        yield of[future]
+        yield by_future[future]
 
 
 def gather(handles: Iterable[Handle[R]], timeout: float | None = None) -> list[R]:
-    """The results in the order of the handles. Raises as `Handle.result` for the first in that order that has none."""
-    named = list(handles)
-    watch_all(named)
-    until = None if timeout is None else time.monotonic() + timeout
-    return [handle.result(None if until is None else max(0.0, until - time.monotonic())) for handle in named]
+    """Wait for several tasks and return their results.
+
+    Args:
+        handles: Handles to wait for.
+        timeout: Seconds to wait for all tasks, or None to wait indefinitely.
+
+    Returns:
+        The results, in the order of `handles`.
+
+    Raises:
+        TaskFailedError: The first unsuccessful task in `handles` failed.
+        TaskCancelledError: The first unsuccessful task in `handles` was cancelled.
+        TimeoutError: Some tasks did not finish in time.
+    """
+    pending = list(handles)
+    watch_all(pending)
+    deadline = None if timeout is None else time.monotonic() + timeout
+    return [handle.result(None if deadline is None else max(0.0, deadline - time.monotonic())) for handle in pending]

@@ -1,7 +1,7 @@
-"""One peer after the other is drained, restarted by somebody's command, and waited for.
+"""Rolling restart: drain, restart and await one peer at a time.
 
-Law: never is more than one peer away. The next one is touched only when every peer is well and has caught up; the first
-thing that goes wrong ends it, says at which peer, and leaves that peer drained.
+At most one peer is down at any time. The next restart begins only when every peer is ready and has caught up. The first
+failure stops the procedure and leaves the affected peer drained.
 """
 
 import time
@@ -12,69 +12,76 @@ from quorate.errors import QuorateError
 
 POLL_S = 0.25
 MAX_LAG_ENTRIES = 1_000
-"""Entries a peer may lack: under load everybody lacks some."""
+"""Replication lag that still counts as caught up, because followers always lag under load."""
 
 View = Mapping[str, Any]
 """The cluster as one peer tells it (`GET /v1/cluster`)."""
 
 
 class RollingRestartError(Exception):
-    """It went no further; `drained`: the peer that was left so, "" if none."""
+    """A rolling restart was aborted. `drained` names the peer that was left drained, or is empty."""
 
-    def __init__(self, why: str, drained: str = "") -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, drained: str = "") -> None:
+        super().__init__(reason)
         self.drained = drained
 
 
 class RestartableCluster(Protocol):
-    """What is asked of the cluster. Everything raises QuorateError where nobody answers."""
+    """The cluster operations that a rolling restart needs. Each may raise `QuorateError`."""
 
     def view(self) -> View: ...
     def view_of(self, http: str) -> View:
-        """As the peer with that address tells it."""
+        """Return the cluster status as seen by the peer at this address."""
 
-    def drain(self, peer: str, within_s: float) -> None:
-        """Returns when it is drained."""
+    def drain(self, peer: str, timeout_s: float) -> None:
+        """Drain a peer and wait until that is complete."""
 
     def resume(self, peer: str) -> None: ...
 
 
 class RestartTimeouts(NamedTuple):
     drain_s: float
-    """What a peer runs may end for so long; then it is given to others."""
+    """Time for running tasks to finish before they are requeued."""
     ready_s: float
-    """So long a peer may take until it is back and has caught up."""
+    """Time for a restarted peer to become ready and catch up."""
 
 
 Restart = Callable[[str, str], None]
-"""(peer, its HTTP address): tells whoever runs the peer. Raises Halted."""
+"""Restarts a peer, given its ID and HTTP address, or raises `RollingRestartError`."""
 
 
 def rolling_restart(
-    cluster: RestartableCluster, peers: Sequence[str], restart: Restart, patience: RestartTimeouts
+    cluster: RestartableCluster, peers: Sequence[str], restart: Restart, timeouts: RestartTimeouts
 ) -> Iterator[tuple[str, str]]:
-    """Restart `peers` (none: all), whoever leads last. Gives (peer, what is so now) as it goes. Raises Halted."""
+    """Restart `peers`, or all peers if it is empty, with the leader last.
+
+    Yields:
+        A peer ID and the step that the peer has reached.
+
+    Raises:
+        RollingRestartError: A peer is unknown, is unhealthy, or did not come back in time.
+    """
     known = {member["id"]: member for member in cluster.view()["peers"]}
     if unknown := [peer for peer in peers if peer not in known]:
         raise RollingRestartError(f"there is no peer {unknown[0]!r}; there are {', '.join(known)}")
-    left = list(peers or known)
-    while left:
-        _wait_for(lambda: _check_health(cluster), patience.ready_s, "")
+    remaining = list(peers or known)
+    while remaining:
+        _wait_for(lambda: _check_health(cluster), timeouts.ready_s, "")
         leader = cluster.view()["leader"]
-        peer = next((one for one in left if one != leader), left[0])
-        left.remove(peer)
+        peer = next((name for name in remaining if name != leader), remaining[0])
+        remaining.remove(peer)
         before = next(member for member in cluster.view()["peers"] if member["id"] == peer)
-        cluster.drain(peer, patience.drain_s)
+        cluster.drain(peer, timeouts.drain_s)
         yield peer, "drained"
         restart(peer, before["http"])
         yield peer, "restarting"
-        _wait_for(lambda: _check_restarted(cluster, peer, before), patience.ready_s, peer)  # noqa: B023  # waited for in this turn
+        _wait_for(lambda: _check_restarted(cluster, peer, before), timeouts.ready_s, peer)  # noqa: B023  # called within this iteration
         cluster.resume(peer)
         yield peer, "back"
 
 
 def _check_health(cluster: RestartableCluster) -> str:
-    """Why no peer can be spared; "" if all are well and have applied what is committed."""
+    """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up."""
     views = []
     for member in cluster.view()["peers"]:
         if not member["http"]:
@@ -86,28 +93,28 @@ def _check_health(cluster: RestartableCluster) -> str:
     committed = max((view["commit_index"] for view in views if view["role"] == "leader"), default=None)
     if committed is None:
         return "nobody leads"
-    behind = [view["peer"] for view in views if view["applied_index"] + MAX_LAG_ENTRIES < committed]
-    return f"{behind[0]} has not caught up" if behind else ""
+    lagging = [view["peer"] for view in views if view["applied_index"] + MAX_LAG_ENTRIES < committed]
+    return f"{lagging[0]} has not caught up" if lagging else ""
 
 
 def _check_restarted(cluster: RestartableCluster, peer: str, before: View) -> str:
-    """Why it does not count as back."""
+    """Return the reason why the peer's restart is incomplete, or an empty string."""
     member = next(member for member in cluster.view()["peers"] if member["id"] == peer)
     if member["incarnation"] <= before["incarnation"]:
         return f"{peer} has not been restarted by the command"
     return _check_health(cluster)
 
 
-def _wait_for(trouble: Callable[[], str], within_s: float, drained: str) -> None:
-    """Raises Halted with the last trouble."""
-    end = time.monotonic() + within_s
+def _wait_for(check: Callable[[], str], timeout_s: float, drained: str) -> None:
+    """Poll `check` until it reports no problem, or raise `RollingRestartError` with the last problem."""
+    deadline = time.monotonic() + timeout_s
     while True:
         try:
-            told = trouble()
-        except (QuorateError, ValueError) as error:  # nobody leads at the moment, or a peer does not answer yet
-            told = str(error)
-        if not told:
+            problem = check()
+        except (QuorateError, ValueError) as error:  # an election or a restart is in progress
+            problem = str(error)
+        if not problem:
             return
-        if time.monotonic() > end:
-            raise RollingRestartError(f"not within {within_s:g} s: {told}", drained)
+        if time.monotonic() > deadline:
+            raise RollingRestartError(f"not within {timeout_s:g} s: {problem}", drained)
         time.sleep(POLL_S)

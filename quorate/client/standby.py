@@ -1,10 +1,10 @@
-"""`quorate.standby`: of many candidates one bears the token and works, the others wait and take over by themselves.
+"""Active/standby failover: one instance of a program is active, and the others wait to take over.
 
-Laws:
-- The token is an election named `GROUP/TASK`, so whatever looks at elections sees it.
-- A candidate outlasts an outage of the cluster: it asks again until it bears the token or is told to end.
-- A coroutine is cancelled while its token is still trusted. A thread cannot be stopped from outside: it looks at
-  `token.lost`, and the fence guards what it does too late (`quorate.guards`).
+Invariants:
+- The active instance is the leader of the election named `GROUP/TASK`.
+- A candidate keeps campaigning through a cluster outage.
+- A coroutine is cancelled before its lease expires. A thread cannot be stopped, so it must check `leadership.lost` and
+  protect its writes with the fencing token (see `quorate.guards`).
 """
 
 import asyncio
@@ -35,29 +35,34 @@ T = TypeVar("T")
 
 RETRY_DELAY_S = 1.0
 POLL_INTERVAL_S = 0.1
-"""Timers do not count the time a machine was suspended, so none is long."""
+"""Timers stop while the host is suspended, so the lease is polled frequently."""
 TRANSIENT_ERRORS: Final = (ConnectError, NoQuorumError, OutcomeUnknownError)
-"""Nobody has refused anything: it may be otherwise in a moment."""
+"""Errors that indicate an outage rather than an invalid request."""
 
 _log = logging.getLogger("quorate")
 
 
 class LeadershipLostError(LeaseLostError):
-    """The token of a standby group: another may bear it by now. A resource that refused its fence says so, too."""
+    """The active instance of a standby group lost its lease, so another instance may have taken over."""
 
 
-def retry_during_outage(campaign: Callable[[], T], tell: Callable[[str], object], pause_s: float = RETRY_DELAY_S) -> T:
-    """What `campaign` gives, asked again for as long as no peer can say."""
+def retry_during_outage(
+    campaign: Callable[[], T], report: Callable[[str], object], pause_s: float = RETRY_DELAY_S
+) -> T:
+    """Call `campaign` until it does not fail with a transient error, and return its result."""
     while True:
         try:
             return campaign()
         except TRANSIENT_ERRORS as error:
-            tell(f"{error}; asking again")
+            report(f"{error}; asking again")
             time.sleep(pause_s)
 
 
 class Standby:
-    """A context manager, for `with` and `async with`, and a decorator, for functions and coroutine functions."""
+    """A standby candidate, created by `quorate.standby`.
+
+    Use it with `with` or `async with`, or as a decorator on a function or coroutine function.
+    """
 
     def __init__(self, settings: StandbySettings, namespace: str, client: Client | AsyncClient | None) -> None:
         self._settings = settings
@@ -69,64 +74,60 @@ class Standby:
         }
         self._client = client
         self._entered: dict[str, Any] = {}
-        """By thread or asyncio task, in which one block may be at a time."""
-
-    # --- threads ------------------------------------------------------------------------------------------------------
+        """The active context manager of each thread or asyncio task."""
 
     def __enter__(self) -> Leadership:
-        """Blocks until the token is borne. Raises a QuorateError if no peer can be reached, or one refuses."""
+        """Block until this instance is active. Raise `QuorateError` if the cluster is unreachable at the start."""
         owner = self._check_not_entered(thread_owner())
         entered = self._activate()
-        token = entered.__enter__()
+        leadership = entered.__enter__()
         self._entered[owner] = entered
-        return token
+        return leadership
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Raises Lost if another may have borne the token before now, unless something else went wrong already."""
+        """Resign. Raise `LeadershipLostError` if the lease was lost, unless the block raised another error."""
         self._entered.pop(thread_owner()).__exit__(kind, error, traceback)
 
     @contextmanager
     def _activate(self) -> Iterator[Leadership]:
-        with self._election() as election, _hold_leadership(election) as token:
-            yield token
+        with self._election() as election, _hold_leadership(election) as leadership:
+            yield leadership
 
     @contextmanager
     def _election(self) -> Iterator[Election]:
-        with ExitStack() as opened:
-            client = opened.enter_context(Client()) if self._client is None else self._client
+        with ExitStack() as stack:
+            client = stack.enter_context(Client()) if self._client is None else self._client
             if not isinstance(client, Client):
                 raise TypeError("an AsyncClient goes with `async with` and coroutine functions")
             election = client.election(self._settings.election, **self._options)
-            election.info()  # a wrong address is told now; an outage later on is what a candidate is there to outlast
+            election.info()  # fail fast on a wrong address; only later outages are retried
             yield election
 
-    # --- asyncio ------------------------------------------------------------------------------------------------------
-
     async def __aenter__(self) -> AsyncLeadership:
-        """As `__enter__`."""
+        """Wait until this instance is active. Raise `QuorateError` if the cluster is unreachable at the start."""
         owner = self._check_not_entered(task_owner())
         entered = self._activate_async()
-        token = await entered.__aenter__()
+        leadership = await entered.__aenter__()
         self._entered[owner] = entered
-        return token
+        return leadership
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """As `__exit__`; a block that was cancelled because its token was not renewed in time ends with Lost, too."""
+        """Resign. Raise `LeadershipLostError` if the lease was lost or the block was cancelled before its expiry."""
         await self._entered.pop(task_owner()).__aexit__(kind, error, traceback)
 
     @asynccontextmanager
     async def _activate_async(self) -> AsyncIterator[AsyncLeadership]:
-        async with self._election_async() as election, _hold_leadership_async(election, self._settings) as token:
-            yield token
+        async with self._election_async() as election, _hold_leadership_async(election, self._settings) as leadership:
+            yield leadership
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
-        async with AsyncExitStack() as opened:
-            client = await opened.enter_async_context(AsyncClient()) if self._client is None else self._client
+        async with AsyncExitStack() as stack:
+            client = await stack.enter_async_context(AsyncClient()) if self._client is None else self._client
             if not isinstance(client, AsyncClient):
                 raise TypeError("a Client goes with `with` and plain functions")
             election = client.election(self._settings.election, **self._options)
@@ -138,8 +139,6 @@ class Standby:
             raise RuntimeError(f"{owner} is within such a block already, and would wait for itself")
         return owner
 
-    # --- functions ----------------------------------------------------------------------------------------------------
-
     @overload
     def __call__(
         self, function: Callable[Concatenate[AsyncLeadership, P], Coroutine[Any, Any, R]]
@@ -147,80 +146,83 @@ class Standby:
     @overload
     def __call__(self, function: Callable[Concatenate[Leadership, P], R]) -> Callable[P, R]: ...
     def __call__(self, function: Any) -> Any:
-        """The function gets the token before its own arguments. It is called again with every token regained, until it
-        comes back under one that was borne to the end."""
+        """Decorate a function so that it runs only on the active instance.
+
+        Args:
+            function: A function or coroutine function that takes the leadership as its first argument.
+
+        Returns:
+            A wrapper that campaigns and then calls `function`. If the leadership is lost, the wrapper campaigns and
+            calls it again.
+        """
         if inspect.iscoroutinefunction(function):
 
             @functools.wraps(function)
-            async def stand_by_async(*args: Any, **kwargs: Any) -> Any:
+            async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
                 async with self._election_async() as election:
                     while True:
                         with suppress(LeadershipLostError):
-                            async with _hold_leadership_async(election, self._settings) as token:
-                                return await function(token, *args, **kwargs)
+                            async with _hold_leadership_async(election, self._settings) as leadership:
+                                return await function(leadership, *args, **kwargs)
 
-            return stand_by_async
+            return async_wrapper
 
         @functools.wraps(function)
-        def stand_by(*args: Any, **kwargs: Any) -> Any:
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
             with self._election() as election:
                 while True:
-                    with suppress(LeadershipLostError), _hold_leadership(election) as token:
-                        return function(token, *args, **kwargs)
+                    with suppress(LeadershipLostError), _hold_leadership(election) as leadership:
+                        return function(leadership, *args, **kwargs)
 
-        return stand_by
+        return wrapper
 
 
 @contextmanager
 def _hold_leadership(election: Election) -> Iterator[Leadership]:
-    """From the moment at which it is borne until it is let go. Raises TokenLost."""
-    token = retry_during_outage(election.campaign, _log.warning)
+    """Hold the leadership for the duration of the block, and raise `LeadershipLostError` if it was lost."""
+    leadership = retry_during_outage(election.campaign, _log.warning)
     try:
-        yield token
+        yield leadership
     except BaseException as error:
-        speaks_of_token = token.lost and isinstance(error, LeaseLostError)
+        leadership_lost = leadership.lost and isinstance(error, LeaseLostError)
         with suppress(LeaseLostError):
-            token.release()
-        if speaks_of_token:
+            leadership.release()
+        if leadership_lost:
             raise LeadershipLostError(str(error)) from error
         raise
     try:
-        token.release()
+        leadership.release()
     except LeaseLostError as lost:
         raise LeadershipLostError(str(lost)) from lost
 
 
 @asynccontextmanager
 async def _hold_leadership_async(election: AsyncElection, settings: StandbySettings) -> AsyncIterator[AsyncLeadership]:
-    """As `_bearing`."""
-    token = await _retry_during_outage_async(election.campaign)
+    leadership = await _retry_during_outage_async(election.campaign)
     try:
-        with _CancelBeforeExpiry(token, settings):
-            yield token
+        with _CancelBeforeExpiry(leadership, settings):
+            yield leadership
     except BaseException as error:
-        speaks_of_token = token.lost and isinstance(error, LeaseLostError)
+        leadership_lost = leadership.lost and isinstance(error, LeaseLostError)
         with suppress(LeaseLostError):
-            await asyncio.shield(token.release())
-        if speaks_of_token:
+            await asyncio.shield(leadership.release())
+        if leadership_lost:
             raise LeadershipLostError(str(error)) from error
         raise
     try:
-        await asyncio.shield(token.release())
+        await asyncio.shield(leadership.release())
     except LeaseLostError as lost:
         raise LeadershipLostError(str(lost)) from lost
 
 
 class _CancelBeforeExpiry:
-    """Cancels the task that entered it as soon as its token has to be stopped working under; as `asyncio.timeout` does.
+    """Cancels the current task shortly before the lease expires, and then raises `LeadershipLostError`."""
 
-    Raises TokenLost then.
-    """
-
-    def __init__(self, token: AsyncLeadership, settings: StandbySettings) -> None:
-        stopping = settings.stop_policy()
-        self._leadership = token
-        self._cleanup_s = stopping.grace_s + stopping.margin_s
-        """Left for the cancelled to clean up, as a command has it between SIGTERM and the end of trust."""
+    def __init__(self, leadership: AsyncLeadership, settings: StandbySettings) -> None:
+        policy = settings.stop_policy()
+        self._leadership = leadership
+        self._cleanup_s = policy.grace_s + policy.margin_s
+        """Time reserved for cleanup between the cancellation and the lease deadline."""
         self._has_cancelled = False
 
     def __enter__(self) -> None:
@@ -231,7 +233,7 @@ class _CancelBeforeExpiry:
         self._watcher = asyncio.get_running_loop().create_task(self._watch())
 
     async def _watch(self) -> None:
-        while boottime_s() < self._leadership.trusted_until - self._cleanup_s:  # noqa: ASYNC110  # no event tells how late it is
+        while boottime_s() < self._leadership.trusted_until - self._cleanup_s:  # noqa: ASYNC110  # polls a clock
             await asyncio.sleep(POLL_INTERVAL_S)
         self._has_cancelled = True
         self._body.cancel()
@@ -240,7 +242,7 @@ class _CancelBeforeExpiry:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._watcher.cancel()
-        # Whoever else cancelled the task meanwhile is obeyed.
+        # A cancellation from another source must propagate.
         was_ours = self._has_cancelled and self._body.uncancel() <= self._cancelling
         if was_ours and isinstance(error, asyncio.CancelledError):
             raise LeadershipLostError(
@@ -266,12 +268,24 @@ def standby(
     namespace: str = "default",
     client: Client | AsyncClient | None = None,
 ) -> Standby:
-    """`with quorate.standby(group="billing", task="invoices") as token:` waits until this program bears the token.
+    """Run code on only one of several instances, with automatic failover.
 
-    Of all candidates that name the same group and task one does; when it ends, dies, or is not heard of for
-    `liveness_check_interval` seconds (2 at least), another goes on. heartbeat_frequency: seconds from one life sign to
-    the next; 1, or more often where the interval is short. client: one made with `Client()` if it is not said. Raises
-    ValueError with the name of what is wrong.
+    `with quorate.standby(group="billing", task="invoices") as leadership:` waits until this instance is active. When
+    the active instance finishes or fails, another with the same group and task takes over.
+
+    Args:
+        group: Name of the standby group.
+        task: Name of the job within the group.
+        heartbeat_frequency: Seconds between keepalives. Defaults to 1, or to a fifth of the interval if that is less.
+        liveness_check_interval: Seconds without a keepalive before another instance takes over. At least 2.
+        namespace: Namespace of the underlying election.
+        client: Client to use. Defaults to a new client configured from the environment.
+
+    Returns:
+        An object that works as a context manager, an async context manager and a decorator.
+
+    Raises:
+        ValueError: A setting is invalid.
     """
     given: dict[str, object] = {"group_id": group, "task_id": task, "liveness_check_interval": liveness_check_interval}
     if heartbeat_frequency is not None:

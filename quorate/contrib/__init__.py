@@ -1,1 +1,1 @@
-"""Quorate behind the interfaces of other libraries."""
+"""Adapters that expose Quorate through the interfaces of other libraries."""

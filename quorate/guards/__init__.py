@@ -1,9 +1,7 @@
-"""Guards: a resource refuses whoever comes late.
+"""Fencing guards, which let a database, file or HTTP service reject writes from a former lock holder.
 
-Law: a resource remembers the highest fence it has seen, and refuses every smaller one and whoever has none. The number
-is compared and written where the work is done, under one lock or in one transaction: what is looked at first and done
-later is not guarded. Each kind of resource has a module of its own (`sql`, `files`, `http`), and nothing here asks the
-cluster anything.
+A guarded resource stores the highest fencing token it has seen, and rejects a lower or missing one. The check and the
+write must happen under one lock or in one transaction. Guards never contact the cluster.
 """
 
 from quorate.guards.fence import FenceRejectedError, fence_from_env

@@ -1,17 +1,19 @@
-"""The number that tells a holder from those who held before."""
+"""Parsing and validation of fencing tokens."""
 
 import os
 
 from quorate.errors import LeaseLostError
 
 MAX_FENCE_DIGITS = 18
-"""Digits. What is longer does not fit into the integers of databases."""
+"""Longer numbers may not fit in a 64-bit database integer."""
 
 
 class FenceRejectedError(LeaseLostError):
-    """Refused: somebody with a higher fence was there already, or it came without one.
+    """A guarded resource rejected a stale or missing fencing token.
 
-    `fence`: what it came with. `highest`: what the resource has seen, None if that was not looked at.
+    Attributes:
+        fence: The token that the caller presented, if any.
+        highest: The highest token that the resource has seen, or None if it was not read.
     """
 
     def __init__(self, resource: str, fence: int | None, highest: int | None = None) -> None:
@@ -23,7 +25,7 @@ class FenceRejectedError(LeaseLostError):
 
 
 def require_fence(resource: str, fence: object) -> int:
-    """The fence, if there is one. Raises Stale for None; TypeError for what would be compared as something else."""
+    """Validate a token, raising `FenceRejectedError` for None and `TypeError` unless it is a positive integer."""
     if fence is None:
         raise FenceRejectedError(resource, None)
     if not isinstance(fence, int) or isinstance(fence, bool) or fence < 1:
@@ -32,10 +34,14 @@ def require_fence(resource: str, fence: object) -> int:
 
 
 def parse_fence(text: str) -> int | None:
-    """None if that is no fence."""
+    """Parse a fencing token, or return None if the text is not one."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= MAX_FENCE_DIGITS else None
 
 
 def fence_from_env() -> int | None:
-    """What `quorate lock`, `elect` or `standby` gave to the command it runs; None if none of them did."""
+    """Read the fencing token that a supervisor such as `quorate lock` or `quorate standby` passed to this process.
+
+    Returns:
+        The value of `QUORATE_FENCE`, or None if it is unset or invalid.
+    """
     return parse_fence(os.environ.get("QUORATE_FENCE", ""))

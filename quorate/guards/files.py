@@ -1,7 +1,7 @@
-"""A guard for files on a disk that processes of one machine share.
+"""A fencing guard for files that processes on one host share.
 
-Law: the highest fence stands in a file beside the guarded one (`NAME.fence`), and whoever writes holds that file's lock
-(flock(2)) from the comparison to the end of the work.
+The highest token is stored in `NAME.fence`, next to the guarded file. A writer holds an flock(2) lock on it from the
+check until the write is complete.
 """
 
 import fcntl
@@ -16,22 +16,29 @@ from quorate.guards.fence import FenceRejectedError, require_fence
 WAIT_S = 10.0
 POLL_INTERVAL_S = 0.01
 DIGITS = 20
-"""Always as many, so that a number is replaced by one write within one sector, which no crash divides."""
+"""The token has a fixed width, so one single-sector write replaces it atomically."""
 
 
 @contextmanager
 def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S) -> Iterator[None]:
-    """Within the block nobody else who asks is at work on `path`, which may be a folder as well.
+    """Check a fencing token, and exclude other guarded writers for the duration of the `with` block.
 
-    Raises Stale; TimeoutError if another process was at work for `wait` seconds: it may be frozen; ValueError if the
-    fence file holds something else.
+    Args:
+        path: The file or directory to guard.
+        fence: The caller's fencing token.
+        wait: Seconds to wait for another writer to finish.
+
+    Raises:
+        FenceRejectedError: The token is missing or stale.
+        TimeoutError: Another writer held the guard for `wait` seconds.
+        ValueError: The `.fence` file is corrupt.
     """
     number = require_fence(os.fspath(path), fence)
-    beside = Path(f"{os.fspath(path)}.fence")
-    descriptor = os.open(beside, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+    fence_path = Path(f"{os.fspath(path)}.fence")
+    descriptor = os.open(fence_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
     try:
-        _lock(descriptor, beside, wait)
-        highest = _read_highest(descriptor, beside)
+        _lock(descriptor, fence_path, wait)
+        highest = _read_highest(descriptor, fence_path)
         if number < highest:
             raise FenceRejectedError(os.fspath(path), number, highest)
         if number > highest:
@@ -43,7 +50,19 @@ def fenced(path: str | os.PathLike[str], fence: int | None, wait: float = WAIT_S
 
 
 def replace(path: str | os.PathLike[str], data: bytes, fence: int | None, wait: float = WAIT_S) -> None:
-    """The file has the old contents or the new, whole and on disk, whenever the machine stops. Raises as `admitted`."""
+    """Check a fencing token, then replace a file atomically and durably.
+
+    Args:
+        path: The file to replace.
+        data: The new content.
+        fence: The caller's fencing token.
+        wait: Seconds to wait for another writer to finish.
+
+    Raises:
+        FenceRejectedError: The token is missing or stale.
+        TimeoutError: Another writer held the guard for `wait` seconds.
+        ValueError: The `.fence` file is corrupt.
+    """
     target = Path(path)
     new = target.with_name(f"{target.name}.new")
     with fenced(path, fence, wait):
@@ -71,15 +90,15 @@ def _lock(descriptor: int, path: Path, wait_s: float) -> None:
 
 
 def _read_highest(descriptor: int, path: Path) -> int:
-    held = os.pread(descriptor, DIGITS + 1, 0)
+    content = os.pread(descriptor, DIGITS + 1, 0)
     try:
-        return int(held or b"0")
+        return int(content or b"0")
     except ValueError:
-        raise ValueError(f"{path}: got {held!r}, expected the highest fence so far; who else writes it?") from None
+        raise ValueError(f"{path}: got {content!r}, expected the highest fence so far; who else writes it?") from None
 
 
-def _fsync_directory(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def _fsync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
     finally:

@@ -1,7 +1,7 @@
-"""The fence of a request, for servers of any kind.
+"""Helpers for passing fencing tokens to any HTTP server in the `Quorate-Fence` header.
 
-Law: as with `If-Match`, the client says what it relies on and the server refuses when that is over: 412, or 428 (RFC
-6585) if it said nothing. Only the header is read here; the comparison is the guard's of what the request changes.
+As with `If-Match`, the server responds with 412 to a stale token and with 428 (RFC 6585) to a missing one. This module
+only parses the header and builds the response. Check the token with the SQL or file guard.
 """
 
 from typing import NamedTuple
@@ -14,22 +14,40 @@ OUTDATED = 412
 
 
 class FenceErrorResponse(NamedTuple):
-    """What to answer. `problem`: as JSON, with the type `application/problem+json` (RFC 9457)."""
+    """The HTTP response for a rejected fencing token.
+
+    Attributes:
+        status: 412 or 428.
+        problem: The body, to be sent as `application/problem+json` (RFC 9457).
+    """
 
     status: int
     problem: dict[str, object]
 
 
 def parse_header(value: str | bytes | None) -> int | None:
-    """value: of the header, as WSGI (`environ.get("HTTP_QUORATE_FENCE")`) or ASGI has it. None if that is no number,
-    and every guard refuses None."""
+    """Parse the `Quorate-Fence` header.
+
+    Args:
+        value: The header value from WSGI (text) or ASGI (bytes), or None if it is absent.
+
+    Returns:
+        The token, or None if it is missing or invalid. Every guard rejects None.
+    """
     return parse_fence(value.decode("latin-1") if isinstance(value, bytes) else value or "")
 
 
-def error_response(stale: FenceRejectedError) -> FenceErrorResponse:
-    """The answer to a request whose fence a guard refused."""
-    if stale.fence is None:
+def error_response(error: FenceRejectedError) -> FenceErrorResponse:
+    """Build the response to a request whose fencing token was rejected.
+
+    Args:
+        error: The error that the guard raised.
+
+    Returns:
+        Status 428 for a missing token or 412 for a stale one, with a problem body.
+    """
+    if error.fence is None:
         status, title = MISSING, f"Send the fence of what you hold: {HEADER}: NUMBER"
     else:
         status, title = OUTDATED, "Another holder was here already"
-    return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(stale)})
+    return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(error)})

@@ -1,7 +1,7 @@
-"""A guard for whatever one transaction of an SQL database changes.
+"""A fencing guard for SQL transactions.
 
-Law: `admit` and the changes stand in one transaction. The row it writes stays locked until the end of that: whoever
-comes with another fence waits, and is then judged by the number that was committed.
+`check_fence` must run in the same transaction as the guarded writes. Its row stays locked until the transaction ends,
+so a concurrent writer waits and is then checked against the committed token.
 """
 
 from collections.abc import Mapping
@@ -10,19 +10,21 @@ from typing import Any, Literal, Protocol
 from quorate.guards.fence import FenceRejectedError, require_fence
 
 TABLE = "CREATE TABLE IF NOT EXISTS quorate_fences (resource VARCHAR(255) PRIMARY KEY, fence BIGINT NOT NULL)"
-"""Made once, with the tables it guards."""
+"""The statement that creates the token table. Run it once, with the rest of the schema."""
 UPSERT_FENCE = (
     "INSERT INTO quorate_fences (resource, fence) VALUES (:resource, :fence)"
     " ON CONFLICT (resource) DO UPDATE SET fence = excluded.fence WHERE quorate_fences.fence <= excluded.fence"
 )
-"""Changes one row, or none if the fence is stale. SQLite (3.24 or newer) and PostgreSQL take the same words."""
+"""Changes one row, or none if the token is stale. Works on PostgreSQL and on SQLite 3.24 or later."""
 SELECT_FENCE = "SELECT fence FROM quorate_fences WHERE resource = :resource"
 
 ParamStyle = Literal["named", "pyformat"]
-"""How a driver marks parameters: `:name` (sqlite3) or `%(name)s` (psycopg)."""
+"""The driver's parameter style: `:name` (sqlite3) or `%(name)s` (psycopg)."""
 
 
 class DbCursor(Protocol):
+    """The part of a PEP 249 cursor that the guard uses."""
+
     @property
     def rowcount(self) -> int: ...
     def execute(self, statement: Any, parameters: Any, /) -> object: ...
@@ -31,23 +33,30 @@ class DbCursor(Protocol):
 
 
 class DbConnection(Protocol):
-    """As of PEP 249."""
+    """The part of a PEP 249 connection that the guard uses."""
 
     def cursor(self) -> Any: ...
 
 
 def check_fence(connection: DbConnection, resource: str, fence: int | None, style: ParamStyle = "named") -> None:
-    """Call it first in a transaction. Raises Stale, and then the transaction has changed nothing: end it.
+    """Check and record a fencing token. Call this first in the transaction.
 
-    resource: a name for all that shares one fence, e.g. the table. Raises RuntimeError if sqlite3 is in no transaction
-    afterwards, because then nothing would be guarded.
+    Args:
+        connection: A PEP 249 connection.
+        resource: A name for the data that the token protects, such as a table name.
+        fence: The caller's fencing token.
+        style: The driver's parameter style: "named" for sqlite3, or "pyformat" for psycopg.
+
+    Raises:
+        FenceRejectedError: The token is missing or stale. Roll back the transaction.
+        RuntimeError: The sqlite3 connection is in autocommit mode, so later writes would be unguarded.
     """
-    asked = {"resource": resource, "fence": require_fence(resource, fence)}
+    parameters = {"resource": resource, "fence": require_fence(resource, fence)}
     cursor: DbCursor = connection.cursor()
     try:
-        cursor.execute(_apply_param_style(UPSERT_FENCE, asked, style), asked)
+        cursor.execute(_apply_param_style(UPSERT_FENCE, parameters, style), parameters)
         if cursor.rowcount != 1:
-            cursor.execute(_apply_param_style(SELECT_FENCE, asked, style), asked)
+            cursor.execute(_apply_param_style(SELECT_FENCE, parameters, style), parameters)
             row = cursor.fetchone()
             raise FenceRejectedError(resource, fence, row and int(row[0]))
     finally:

@@ -1,6 +1,6 @@
-"""Runs any program while a token is held, so that it can neither outlive nor outrun its supervisor: see DESIGN.md.
+"""Run a command only while a lease is held, and kill it before the lease can be reassigned. See DESIGN.md.
 
-Law: knows nothing of clusters. Whoever holds a lock, an election or a place in a standby group brings it as a `Hold`.
+This package does not contact the cluster. The caller supplies the lock or leadership as a `HeldLease`.
 """
 
 from quorate.supervise.lease import HeldLease, StopPolicy

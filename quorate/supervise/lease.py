@@ -1,7 +1,7 @@
-"""What a supervisor needs of a token, and how the time for which it is trusted is shared out.
+"""The lease interface that the supervisor needs, and the schedule for stopping a command.
 
-Law: at `trusted_until` nothing of the command lives. The margin between that moment and the one at which the cluster
-may give the token to another is the session's to keep, not the supervisor's.
+Invariant: no process of the command is alive at `trusted_until`. The session, not the supervisor, provides the safety
+margin between that time and the reassignment of the lease.
 """
 
 from dataclasses import dataclass
@@ -14,36 +14,38 @@ MAX_MARGIN_S = 1.0
 
 
 class HeldLease(Protocol):
-    """A token while it is held: a lock, an election won, the active place in a standby group. Asked from one thread."""
+    """A held lock or leadership. The supervisor calls it from one thread."""
 
     @property
     def fence(self) -> int:
-        """Strictly rising with every grant."""
+        """The fencing token, which increases with every grant."""
 
     def trusted_until(self) -> float:
-        """s of CLOCK_BOOTTIME. Moves on with every renewal; lies in the past once the cluster said that it is over."""
+        """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once the lease has been revoked."""
 
     def is_lost(self) -> bool:
-        """It will not be renewed again: nothing of the command may go on for longer than it takes to stop."""
+        """Return whether the lease is permanently lost, in which case the command must stop now."""
 
     def release(self) -> None:
-        """Nothing of the command lives, so the token may move at once. Never raises, also where it is lost already."""
+        """Release the lease after the command has exited. This must not raise, even if the lease is lost."""
 
 
 @dataclass(frozen=True, slots=True)
 class StopPolicy:
-    """How a command is stopped: asked by SIGTERM, and killed `grace_s` later, but at least `margin_s` before the end of
-    trust."""
+    """SIGKILL follows SIGTERM after `grace_s`, and comes at least `margin_s` before the lease deadline."""
 
     grace_s: float
     margin_s: float
 
     @classmethod
     def for_session(cls, ttl_s: float, renew_interval_s: float, grace_s: float | None = None) -> "StopPolicy":
-        """For a session with this TTL. Raises ValueError where `grace_s` does not fit.
+        """Derive a policy from a session's TTL and renewal interval.
 
-        Between two renewals there is always some trust left. Half of it is for stopping; the other half lets a renewal
-        come late without costing the command its life.
+        Half of the lease time that remains just before a renewal is reserved for stopping. The other half tolerates
+        late renewals.
+
+        Raises:
+            ValueError: The renewal interval or `grace_s` is too long for the TTL.
         """
         spare_s = safe_lease_s(ttl_s) - renew_interval_s
         margin_s = min(MAX_MARGIN_S, ttl_s / 10)

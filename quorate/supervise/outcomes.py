@@ -1,8 +1,7 @@
-"""How a supervised command came to its end, and which exit code says so.
+"""The outcomes of a supervised command, and their exit codes.
 
-Law: the command's own exit code is passed on unchanged. What the supervisor has to say itself has codes that few
-programs use: 126 and 127 as of `env` and shells, and 75 for a token that was lost (EX_TEMPFAIL of sysexits.h: repeat it
-later).
+The command's own exit code is passed through. The supervisor uses 126 and 127 as shells do, and 75 (EX_TEMPFAIL in
+sysexits.h) for a lost lease.
 """
 
 import errno
@@ -17,7 +16,7 @@ SIGNAL_BASE = 128
 
 @dataclass(frozen=True, slots=True)
 class CommandExited:
-    """By itself. `status`: as of wait(2)."""
+    """The command exited on its own, with this wait(2) status."""
 
     status: int
 
@@ -29,7 +28,7 @@ class CommandExited:
 
 @dataclass(frozen=True, slots=True)
 class CommandStopped:
-    """By us, because the token could not be trusted any longer, or nobody was left to watch."""
+    """The command was stopped because the lease was lost or the watchdog failed."""
 
     reason: str
 
@@ -40,7 +39,7 @@ class CommandStopped:
 
 @dataclass(frozen=True, slots=True)
 class CommandNotStarted:
-    """`number`: the errno of execve(2)."""
+    """The command could not be started, because execve(2) failed with this errno."""
 
     error_number: int
 

@@ -1,7 +1,4 @@
-"""The settings of one candidate of a standby group, from a TOML or YAML file.
-
-Law: a wrong file is refused as a whole, with every wrong field named and what to write instead.
-"""
+"""Load the settings of a standby candidate from TOML or YAML, reporting all invalid fields at once."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
@@ -16,64 +13,72 @@ INTERVAL_S = 30.0
 MIN_INTERVAL_S = 2.0
 MAX_INTERVAL_S = 86_400.0
 MAX_NAME_LENGTH = 127
-"""Both of them and what stands between fit into the name of an election."""
+"""Ensures that `GROUP/TASK` fits in an election name."""
 HEARTBEAT_FRACTION = 1 / 5
-"""Of the interval: a heartbeat that nobody chose leaves time for four more, should one be late or lost."""
+"""The default heartbeat is at most this fraction of the liveness interval, which leaves time for four retries."""
 ELECTION_ALLOWANCE_S = 0.5
-"""What an election of the cluster's leader may take beyond a second, and the start of the command after it."""
+"""Time allowed, beyond one second, for a Raft election and for starting the command."""
 
 
 class StandbySettingsError(ValueError):
-    """Says which file and which fields."""
+    """The standby settings are invalid. The message names the file and the fields."""
 
 
 @dataclass(frozen=True, slots=True)
 class StandbySettings:
-    """Times in seconds. The names are promised to users, so they carry no unit."""
+    """The settings of a standby candidate. Times are in seconds, and the field names match the settings file."""
 
     task_id: str
-    """What is run: one candidate at a time runs it."""
+    """Name of the job, which one candidate runs at a time."""
     group_id: str
-    """Who stands by for whom."""
+    """Name of the standby group."""
     heartbeat_frequency: float = HEARTBEAT_S
-    """The token is renewed once in so many seconds."""
+    """Time between lease renewals."""
     liveness_check_interval: float = INTERVAL_S
-    """After so many seconds without a renewal another candidate takes over, or a second later at most."""
+    """Time without a renewal before another candidate takes over. The takeover may need up to one more second."""
 
     @property
     def election(self) -> str:
-        """The token is an election that all candidates stand in: this is its name."""
+        """The name of the election that selects the active instance."""
         return f"{self.group_id}/{self.task_id}"
 
     @property
     def ttl_s(self) -> float:
-        """Of the session that the token hangs on. If what died also led the cluster, sessions count anew from the
-        moment at which another peer leads, about a second later. This much less makes up for it."""
+        """The session TTL.
+
+        It is shorter than the liveness interval because the failed host may also have been the Raft leader. Session
+        timers then restart after the election, about a second later.
+        """
         return self.liveness_check_interval - ELECTION_ALLOWANCE_S
 
     def stop_policy(self, grace_s: float | None = None) -> StopPolicy:
-        """Raises ValueError where `grace_s` does not fit."""
+        """Return the stop policy for these settings, or raise `ValueError` if `grace_s` is too long."""
         return StopPolicy.for_session(self.ttl_s, self.heartbeat_frequency, grace_s)
 
 
-def read_settings(path: Path, said: Mapping[str, object] = MappingProxyType({})) -> StandbySettings:
-    """said: elsewhere, and wins over the file. Raises BadSettings, OSError."""
+def read_settings(path: Path, overrides: Mapping[str, object] = MappingProxyType({})) -> StandbySettings:
+    """Read a settings file and apply `overrides`.
+
+    Raises:
+        StandbySettingsError: The file cannot be parsed, or a setting is invalid.
+        OSError: The file cannot be read.
+    """
     try:
-        given = _load_file(path)
-        return parse_settings({**given, **said} if isinstance(given, Mapping) else given)
+        values = _load_file(path)
+        return parse_settings({**values, **overrides} if isinstance(values, Mapping) else values)
     except ValueError as error:
         raise StandbySettingsError(f"{path}: {error}") from error
 
 
-def parse_settings(given: object) -> StandbySettings:
-    """Without a heartbeat_frequency it is 1 s, or more often where the interval is short. Raises BadSettings."""
-    if not isinstance(given, Mapping):
+def parse_settings(values: object) -> StandbySettings:
+    """Validate a mapping of settings and fill in defaults, or raise `StandbySettingsError`."""
+    if not isinstance(values, Mapping):
         raise StandbySettingsError("expected names with values, e.g. group_id: billing")
-    problems = list(_find_problems(given))
+    problems = list(_find_problems(values))
     if problems:
         raise StandbySettingsError("; ".join(problems))
-    heartbeat_s = min(HEARTBEAT_S, given.get("liveness_check_interval", INTERVAL_S) * HEARTBEAT_FRACTION)
-    settings = StandbySettings(**{"heartbeat_frequency": heartbeat_s, **given})
+    heartbeat_s = min(HEARTBEAT_S, values.get("liveness_check_interval", INTERVAL_S) * HEARTBEAT_FRACTION)
+    settings = StandbySettings(**{"heartbeat_frequency": heartbeat_s, **values})
     try:
         settings.stop_policy()
     except ValueError as error:
@@ -96,22 +101,22 @@ def _load_file(path: Path) -> object:
     raise ValueError(f"got a file named *{path.suffix}, expected .toml, .yaml or .yml")
 
 
-def _find_problems(given: Mapping[Any, Any]) -> Iterator[str]:
+def _find_problems(values: Mapping[Any, Any]) -> Iterator[str]:
     known = [field.name for field in fields(StandbySettings)]
-    for name in given:
+    for name in values:
         if name not in known:
             yield f"{name}: there is no such setting; there are {', '.join(known)}"
     for name in ("task_id", "group_id"):
-        value = given.get(name)
+        value = values.get(name)
         if not isinstance(value, str) or not 0 < len(value) <= MAX_NAME_LENGTH:
             yield f"{name}: got {_format_value(value)}, expected a name of 1 to {MAX_NAME_LENGTH} characters, in quotes"
         elif "/" in value:
             yield f"{name}: got {_format_value(value)}, expected a name without `/`"
-    for name, least in (("heartbeat_frequency", 0.1), ("liveness_check_interval", MIN_INTERVAL_S)):
-        value = given.get(name, least)
+    for name, minimum in (("heartbeat_frequency", 0.1), ("liveness_check_interval", MIN_INTERVAL_S)):
+        value = values.get(name, minimum)
         is_number = isinstance(value, int | float) and not isinstance(value, bool)
-        if not is_number or not least <= value <= MAX_INTERVAL_S:
-            yield f"{name}: got {_format_value(value)}, expected {least:g} to {MAX_INTERVAL_S:g} seconds"
+        if not is_number or not minimum <= value <= MAX_INTERVAL_S:
+            yield f"{name}: got {_format_value(value)}, expected {minimum:g} to {MAX_INTERVAL_S:g} seconds"
 
 
 def _format_value(value: object) -> str:

@@ -1,7 +1,7 @@
-"""Signals to the supervisor are meant for its command.
+"""Forward the supervisor's signals to its command.
 
-Law: a signal that comes while a command runs goes to it, and the supervisor lives on to tell how it ended. One that
-asks a program to end and comes while there is no command ends the waiting for the token.
+While a command runs, it receives the signals, and the supervisor stays alive to report its outcome. At other times, a
+termination signal interrupts the wait for the lease.
 """
 
 import signal
@@ -13,7 +13,7 @@ FORWARDED = TERMINATION_SIGNALS | {signal.SIGUSR1, signal.SIGUSR2, signal.SIGWIN
 
 
 class Interrupted(BaseException):
-    """Asked to end while waiting. No Exception, like KeyboardInterrupt: whoever waits shall clean up and not go on."""
+    """A termination signal arrived while waiting for the lease. Like `KeyboardInterrupt`, it is not an `Exception`."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -25,29 +25,29 @@ class Interrupted(BaseException):
 
 
 class SignalForwarder:
-    """A context manager, for the main thread. What was ignored when it began (`nohup`) stays ignored."""
+    """A context manager that installs handlers in the main thread. Ignored signals (`nohup`) stay ignored."""
 
     def __init__(self) -> None:
         self.termination_requested = False
-        """Since the beginning, by any signal: a command that is stopped now is not started again."""
+        """Whether a termination signal has arrived, in which case the command must not be restarted."""
         self._target: Callable[[int], None] | None = None
         self._previous_handlers: dict[signal.Signals, signal._HANDLER] = {}
 
     def __enter__(self) -> "SignalForwarder":
         for number in FORWARDED:
-            before = signal.getsignal(number)
-            if before != signal.SIG_IGN:
-                self._previous_handlers[number] = before
+            previous = signal.getsignal(number)
+            if previous != signal.SIG_IGN:
+                self._previous_handlers[number] = previous
                 signal.signal(number, self._handle)
         return self
 
     def __exit__(self, *_: object) -> None:
-        for number, before in self._previous_handlers.items():
-            signal.signal(number, before)
+        for number, previous in self._previous_handlers.items():
+            signal.signal(number, previous)
 
-    def forward_to(self, command: Callable[[int], None] | None) -> None:
-        """None: there is no command now."""
-        self._target = command
+    def forward_to(self, target: Callable[[int], None] | None) -> None:
+        """Set the function that receives signals, or None while no command is running."""
+        self._target = target
 
     def _handle(self, number: int, _: FrameType | None) -> None:
         self.termination_requested |= number in TERMINATION_SIGNALS

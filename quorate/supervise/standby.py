@@ -1,6 +1,6 @@
-"""Waits for a token, runs the command while it is held, and waits again when it was lost.
+"""Acquire a lease and run a command under it, once or repeatedly.
 
-Law: at any moment a candidate either waits, with nothing of its command alive, or runs it under one token.
+Invariant: a candidate is either waiting, with no process of its command alive, or running the command under one lease.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -11,26 +11,28 @@ from quorate.supervise.signals import SignalForwarder
 from quorate.supervise.supervisor import ReportCallback, run
 
 Campaign = Callable[[], HeldLease]
-"""Blocks until the token is held. A signal that asks this process to end raises `Interrupted` inside it, and then it
-has to leave the queue."""
+"""Blocks until the lease is held. If `Interrupted` is raised inside it, it must leave the wait queue."""
 
 
 def run_once(
-    campaign: Campaign, command: Sequence[str], stopping: StopPolicy, names: Mapping[str, str], tell: ReportCallback
+    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
 ) -> CommandOutcome:
-    """For what is done once under a lock: a lost token ends it. Raises Interrupted."""
+    """Acquire the lease and run the command once. A termination signal during the wait raises `Interrupted`."""
     with SignalForwarder() as signals:
-        return run(command, campaign(), stopping, signals, names, tell)
+        return run(command, campaign(), policy, signals, env, report)
 
 
 def run_standby(
-    campaign: Campaign, command: Sequence[str], stopping: StopPolicy, names: Mapping[str, str], tell: ReportCallback
+    campaign: Campaign, command: Sequence[str], policy: StopPolicy, env: Mapping[str, str], report: ReportCallback
 ) -> CommandOutcome:
-    """For a service: started again with every token regained. Ends when the command ends by itself, cannot be started,
-    or was asked to end. Raises Interrupted."""
+    """Run a service, restarting it each time the lease is lost and regained.
+
+    Returns when the command exits, cannot be started, or is terminated by a signal. A termination signal during the
+    wait raises `Interrupted`.
+    """
     with SignalForwarder() as signals:
         while True:
-            ending = run(command, campaign(), stopping, signals, names, tell)
-            if signals.termination_requested or not isinstance(ending, CommandStopped):
-                return ending
-            tell(f"the command was stopped: {ending.reason}; waiting for the token again")
+            outcome = run(command, campaign(), policy, signals, env, report)
+            if signals.termination_requested or not isinstance(outcome, CommandStopped):
+                return outcome
+            report(f"the command was stopped: {outcome.reason}; waiting for the token again")

@@ -1,11 +1,11 @@
-"""Runs a command while a token is held, and only then.
+"""Run a command only while a lease is held.
 
-Laws:
-- `run` comes back, and gives the token up, when nothing of the command is left alive; also when it is interrupted.
-- The watchdog enforces the end of trust, and this process only tells it how far trust reaches. An end that the watchdog
-  knows of is one it answered for: where it should have acted and did not, it is killed with all it watched.
-- The process that calls `run` exists for the command, like `env` or `timeout`: it becomes the parent of the command's
-  orphans. Children it had before are left alone.
+Invariants:
+- `run` releases the lease and returns only after every process of the command has exited, even if it is interrupted.
+- The watchdog enforces the lease deadline; the supervisor only sends it updates. If the watchdog misses a deadline that
+  it has acknowledged, the supervisor kills it and the command.
+- The calling process adopts the command's orphans, so it should be a dedicated wrapper like `env` or `timeout`. Its
+  existing children are left alone.
 """
 
 import contextlib
@@ -26,54 +26,62 @@ from quorate.supervise.watchdog import PipeChannel, Terminal, boottime_ns, desce
 
 NS = 1_000_000_000
 POLL_INTERVAL_S = 0.1
-"""How soon a renewal or a loss reaches the watchdog."""
+"""Maximum delay before the watchdog learns of a renewal or a lost lease."""
 MIN_KILL_INTERVAL_S = 0.005
 MAX_KILL_INTERVAL_S = 1.0
-"""Between two rounds of killing. They grow rarer: what outlives many belongs to another user or hangs in the kernel."""
+"""The pause between kill attempts grows to this limit.
+
+A process that survives many attempts belongs to another user or is stuck in the kernel.
+"""
 
 ReportCallback = Callable[[str], None]
 
 
 def run(
     command: Sequence[str],
-    hold: HeldLease,
-    stopping: StopPolicy,
+    lease: HeldLease,
+    policy: StopPolicy,
     signals: SignalForwarder,
-    names: Mapping[str, str],
-    tell: ReportCallback,
+    env: Mapping[str, str],
+    report: ReportCallback,
 ) -> CommandOutcome:
-    """Call it in the main thread. names: for the command's environment, beside QUORATE_FENCE. tell: gets sentences for
-    whoever looks after the command. Raises OSError where not even the watchdog starts."""
-    supervision = _Supervision(hold, stopping, tell)
+    """Supervise a command until it ends, then release the lease. Call this from the main thread.
+
+    The command's environment is extended with `env` and `QUORATE_FENCE`. `report` receives messages for the operator.
+
+    Raises:
+        OSError: The watchdog could not be started.
+    """
+    supervision = _Supervision(lease, policy, report)
     signals.forward_to(supervision.forward)
     try:
-        supervision.start(command, {**os.environ, **names, "QUORATE_FENCE": str(hold.fence)})
+        supervision.start(command, {**os.environ, **env, "QUORATE_FENCE": str(lease.fence)})
         return supervision.watch()
     finally:
-        # Until nothing lives, signals are not heard here: they would end the killing and not the killed.
+        # Keep forwarding signals until every process is dead, so that a signal cannot interrupt the cleanup.
         supervision.kill_all()
         signals.forward_to(None)
         supervision.close()
-        hold.release()
+        lease.release()
 
 
 class _Supervision:
-    def __init__(self, hold: HeldLease, stopping: StopPolicy, tell: ReportCallback) -> None:
-        self._lease = hold
-        self._grace = int(stopping.grace_s * NS)
-        self._margin = int(stopping.margin_s * NS)
-        self._report = tell
+    def __init__(self, lease: HeldLease, policy: StopPolicy, report: ReportCallback) -> None:
+        self._lease = lease
+        self._grace = int(policy.grace_s * NS)
+        self._margin = int(policy.margin_s * NS)
+        self._report = report
         self._existing_children = frozenset(descendants(os.getpid()))
         self._terminal = Terminal(os.getpgrp())
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._watchdog_started = False
         self._all_exited = False
-        """The watchdog said that nothing is left alive."""
+        """Whether the watchdog has reported that no process is left."""
         incoming, self._watchdog_outgoing = os.pipe()
         self._watchdog_incoming, outgoing = os.pipe()
         self._channel = PipeChannel(incoming, outgoing)
-        self._sent_deadline = self._acked_deadline = int(hold.trusted_until() * NS)
-        """The end of trust, as told to the watchdog and as answered by it."""
+        self._sent_deadline = self._acked_deadline = int(lease.trusted_until() * NS)
+        """The last lease deadline sent to the watchdog, and the last one that it acknowledged."""
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         watchdog.prctl(watchdog.PR_SET_CHILD_SUBREAPER, 1)
@@ -82,8 +90,8 @@ class _Supervision:
         for fd in pipes:
             os.set_inheritable(fd, True)
         try:
-            # -I -S: an interpreter without anybody's modules starts several times as fast. Descriptors that were passed
-            # to this process are passed on, as `exec` would; Python's own are closed by the kernel.
+            # -I -S skips site-packages, which starts the interpreter several times faster. Inherited descriptors are
+            # passed on, as with `exec`. Those that Python opened are close-on-exec.
             self._watchdog = subprocess.Popen(
                 [sys.executable, "-I", "-S", watchdog.__file__, *map(str, numbers), *command],
                 env=environment,
@@ -103,35 +111,36 @@ class _Supervision:
         while True:
             self._send_deadline()
             poll.poll(POLL_INTERVAL_S * 1000)
-            # Before hearing: if this process is frozen in between, what the watchdog did meanwhile is heard first.
+            # Read the clock first. If this process freezes here, it still sees the watchdog's messages before judging
+            # it.
             now = boottime_ns()
-            words = self._channel.receive()
-            if words is None and not self._watchdog_started:
+            messages = self._channel.receive()
+            if messages is None and not self._watchdog_started:
                 raise ChildProcessError(errno.ECHILD, "the process that watches the command did not start")
-            if words is None:
+            if messages is None:
                 return self._stopped("its watchdog died")
-            for word, number in words:
-                ending = self._handle_message(word, number)
-                if ending:
-                    return ending
+            for message, number in messages:
+                outcome = self._handle_message(message, number)
+                if outcome:
+                    return outcome
             if now > self._acked_deadline - self._margin // 2:
                 return self._stopped("its watchdog did not act in time")
 
-    def _stopped(self, why: str) -> CommandStopped:
-        return CommandStopped("the token was lost" if self._lease.is_lost() else why)
+    def _stopped(self, reason: str) -> CommandStopped:
+        return CommandStopped("the token was lost" if self._lease.is_lost() else reason)
 
     def _send_deadline(self) -> None:
-        until = int(self._lease.trusted_until() * NS)
-        if until != self._sent_deadline:
-            self._channel.send("until", until)
-            self._sent_deadline = until
+        deadline = int(self._lease.trusted_until() * NS)
+        if deadline != self._sent_deadline:
+            self._channel.send("until", deadline)
+            self._sent_deadline = deadline
         if self._lease.is_lost():
             self._channel.send("stop")
 
-    def _handle_message(self, word: str, number: int) -> CommandOutcome | None:
+    def _handle_message(self, message: str, number: int) -> CommandOutcome | None:
         self._watchdog_started = True
-        self._all_exited = word in watchdog.FINAL_MESSAGES
-        match word:
+        self._all_exited = message in watchdog.FINAL_MESSAGES
+        match message:
             case "heard":
                 self._acked_deadline = number
             case "suspended":
@@ -147,7 +156,7 @@ class _Supervision:
         return None
 
     def _suspend(self) -> None:
-        """As a shell expects it of its job. The token is not renewed meanwhile: who sleeps too long loses it."""
+        """Suspend this job, as the shell expects. The lease is not renewed meanwhile and may expire."""
         woken = False
 
         def wake(*_: object) -> None:
@@ -155,23 +164,21 @@ class _Supervision:
             woken = True
 
         before = signal.signal(signal.SIGCONT, wake)
-        # Nothing happens where no shell could ever wake this job again (an orphaned process group).
+        # The kernel ignores this in an orphaned process group, where no shell could resume the job.
         os.kill(0, signal.SIGTSTP)
         signal.signal(signal.SIGCONT, before)
         self._terminal.refresh()
         if woken or self._terminal.is_foreground:
             self._channel.send("resume")
 
-    # --- ending ------------------------------------------------------------------------------------------------------
-
     def kill_all(self) -> None:
-        """The watchdog, and what it left where it did not get to its last word: orphans come to this process."""
+        """Kill the watchdog, and any orphans that this process adopted because the watchdog did not finish."""
         if self._watchdog:
             self._watchdog.kill()
             self._watchdog.wait()
         pause_s = MIN_KILL_INTERVAL_S
-        while not self._all_exited and (left := descendants(os.getpid(), exclude=self._existing_children)):
-            for pid in left:
+        while not self._all_exited and (remaining := descendants(os.getpid(), exclude=self._existing_children)):
+            for pid in remaining:
                 with contextlib.suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)
                 with contextlib.suppress(ChildProcessError):

@@ -1,15 +1,15 @@
-"""The watchdog: the process between a supervisor and its command. It starts the command, and ends all of it in time.
+"""The watchdog: a process between the supervisor and the command that enforces the lease deadline.
 
-Laws:
-- `margin` before `until`, by CLOCK_BOOTTIME, everything the command started is killed, whatever has become of the
-  supervisor. Only the supervisor moves `until`, and only forwards while it is itself awake.
-- Its last word is said when nothing is left alive, and not before.
-- It has one thread, because the kernel ties a parent-death signal to the thread that forked; and it imports little and
-  nothing of Quorate, because it is started by its path for every command.
+Invariants:
+- All processes of the command are killed `margin` before the deadline (CLOCK_BOOTTIME), even if the supervisor is dead
+  or frozen. Only the supervisor can extend the deadline.
+- The final message is sent only after all processes have exited.
+- The watchdog has one thread, because the kernel ties the parent-death signal to the forking thread. It runs as a
+  script for every command, so it imports little, and nothing from Quorate.
 
-Words over two pipes, one line each. From the supervisor: `until NS`, `signal N`, `stop`, `resume`. To it: `heard NS`
-(this `until` is known), `failed ERRNO` (the command did not start), `suspended` (by its terminal), `beyond_reach PID`
-(may not be killed), `ended STATUS` (by itself; a wait status), `stopped` (from here).
+Messages are single lines on two pipes. The supervisor sends `until NS`, `signal N`, `stop` and `resume`. The watchdog
+sends `ack NS` (deadline received), `failed ERRNO` (the command did not start), `suspended` (by the terminal),
+`unkillable PID`, `ended STATUS` (the command exited with this wait status) and `stopped` (by the watchdog).
 """
 
 import contextlib
@@ -27,9 +27,9 @@ PR_SET_CHILD_SUBREAPER = 36
 FINAL_MESSAGES = ("failed", "ended", "stopped")
 
 POLL_INTERVAL_NS = 100_000_000
-"""A sleep does not count the time the machine was suspended, CLOCK_BOOTTIME does: so no sleep is long."""
+"""Sleeps are short because, unlike CLOCK_BOOTTIME, they do not count time that the host spends suspended."""
 KILL_INTERVAL_NS = 50_000_000
-"""Between two rounds of killing, unless a death comes first: what forked away from one falls to the next."""
+"""Maximum pause between rounds of SIGKILL. Each round catches the processes forked during the previous one."""
 NS_PER_MS = 1_000_000
 
 
@@ -44,9 +44,9 @@ def prctl(option: int, value: "int | bytes") -> None:
 
 
 def descendants(root: int, exclude: "frozenset[int]" = frozenset()) -> dict[int, int]:
-    """{pid: process group} of everything below `root`, without what is in or below `besides`.
+    """Map the PID of each descendant of `root` to its process group, skipping the subtrees in `exclude`.
 
-    From one pass over /proc: a snapshot, so look again.
+    The result comes from one pass over /proc and may miss processes that start meanwhile.
     """
     children: dict[int, list[int]] = {}
     groups = {}
@@ -58,22 +58,22 @@ def descendants(root: int, exclude: "frozenset[int]" = frozenset()) -> dict[int,
                 stat = file.read()
         except OSError:
             continue
-        # After the name, which may hold anything: state, parent, group (proc_pid_stat(5)).
+        # The name may contain any character. State, parent and group follow it (proc_pid_stat(5)).
         _, parent, group, _ = stat[stat.rindex(b")") + 2 :].split(b" ", 3)
         children.setdefault(int(parent), []).append(int(name))
         groups[int(name)] = int(group)
     found: dict[int, int] = {}
-    below = [root]
-    while below:
-        for pid in children.get(below.pop(), ()):
+    stack = [root]
+    while stack:
+        for pid in children.get(stack.pop(), ()):
             if pid not in exclude:
                 found[pid] = groups[pid]
-                below.append(pid)
+                stack.append(pid)
     return found
 
 
 class PipeChannel:
-    """Words to and from the other process. Neither side ever waits for the other: it may be frozen."""
+    """A line-based channel that never blocks, because the other process may be frozen."""
 
     def __init__(self, incoming: int, outgoing: int) -> None:
         self.incoming = incoming
@@ -83,14 +83,16 @@ class PipeChannel:
             os.set_inheritable(fd, False)
             os.set_blocking(fd, False)
 
-    def send(self, *words: object) -> None:
-        """One line, whole or not at all (POSIX: PIPE_BUF). Not at all: the other side is gone, or stuck for long, and
-        either is noticed by what it does not say."""
+    def send(self, *fields: object) -> None:
+        """Write one line atomically (PIPE_BUF).
+
+        Drop it if the reader is gone or stuck, which is detected elsewhere.
+        """
         with contextlib.suppress(BrokenPipeError, BlockingIOError):
-            os.write(self._outgoing, " ".join(map(str, words)).encode() + b"\n")
+            os.write(self._outgoing, " ".join(map(str, fields)).encode() + b"\n")
 
     def receive(self) -> "list[tuple[str, int]] | None":
-        """(word, number) of each line that has come; None when the other side is gone."""
+        """Return the pending messages as (name, number) pairs, or None if the other process has closed the pipe."""
         try:
             data = os.read(self.incoming, select.PIPE_BUF * 16)
         except BlockingIOError:
@@ -98,8 +100,8 @@ class PipeChannel:
         if not data:
             return None
         *lines, self._buffer = (self._buffer + data).split(b"\n")
-        words = [line.decode().partition(" ") for line in lines]
-        return [(word, int(number or 0)) for word, _, number in words]
+        messages = [raw.decode().partition(" ") for raw in lines]
+        return [(message, int(number or 0)) for message, _, number in messages]
 
     def close(self) -> None:
         os.close(self.incoming)
@@ -107,11 +109,10 @@ class PipeChannel:
 
 
 class Terminal:
-    """The terminal of this session, if there is one: lent to the command's group while that runs in the foreground."""
+    """The controlling terminal, if any. The command's process group owns it while the job is in the foreground."""
 
-    def __init__(self, home: int) -> None:
-        """home: the supervisor's process group."""
-        self._supervisor_group = home
+    def __init__(self, supervisor_group: int) -> None:
+        self._supervisor_group = supervisor_group
         try:
             self._fd = os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)
         except OSError:
@@ -121,7 +122,7 @@ class Terminal:
         self.refresh()
 
     def refresh(self) -> None:
-        """Is the supervisor's group in the foreground?"""
+        """Check whether the supervisor's process group is in the foreground."""
         with contextlib.suppress(OSError):
             self.is_foreground = self.exists and os.tcgetpgrp(self._fd) == self._supervisor_group
 
@@ -137,22 +138,22 @@ class Terminal:
             os.close(self._fd)
 
     def _set_foreground(self, group: int) -> None:
-        # The kernel stops a background process that does this, unless it is deaf to SIGTTOU.
+        # The kernel stops a background process that calls tcsetpgrp, unless SIGTTOU is blocked.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        # The terminal may have been hung up, and the group may have ended.
+        # The terminal may have hung up, or the group may have exited.
         with contextlib.suppress(OSError):
             os.tcsetpgrp(self._fd, group)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 class Watchdog:
-    """until, grace, margin: ns; `until` by CLOCK_BOOTTIME."""
+    """Starts a command and stops it before the deadline. Times are CLOCK_BOOTTIME nanoseconds."""
 
     def __init__(
-        self, line: PipeChannel, terminal: Terminal, supervisor: int, until: int, grace: int, margin: int
+        self, channel: PipeChannel, terminal: Terminal, supervisor: int, deadline: int, grace: int, margin: int
     ) -> None:
-        self._channel = line
-        self._deadline = until
+        self._channel = channel
+        self._deadline = deadline
         self._grace = grace
         self._margin = margin
         self._supervisor = supervisor
@@ -160,14 +161,14 @@ class Watchdog:
         self._must_stop = False
         self._command = 0
         self._status: int | None = None
-        """How the command's first process ended by itself."""
+        """The wait status of the command's main process, if it exited on its own."""
         self._stopping_since: int | None = None
         self._unkillable: set[int] = set()
         self._wakeup_fd, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
         self._poll = select.poll()
         self._poll.register(self._wakeup_fd, select.POLLIN)
-        self._poll.register(line.incoming, select.POLLIN)
+        self._poll.register(channel.incoming, select.POLLIN)
 
     def run(self, command: list[str]) -> None:
         self._channel.send("heard", self._deadline)
@@ -186,41 +187,37 @@ class Watchdog:
         else:
             self._channel.send("ended", self._status)
 
-    # --- starting ----------------------------------------------------------------------------------------------------
-
     def _start(self, command: list[str]) -> int:
-        """0, or the errno with which it did not start."""
-        told, tell = os.pipe()
+        """Start the command. Return 0, or the errno if it could not be executed."""
+        read_fd, write_fd = os.pipe()
         watchdog = os.getpid()
         self._command = os.fork()
         if self._command == 0:
             try:
                 self._exec(command, watchdog)
             except OSError as error:
-                os.write(tell, str(error.errno).encode())
+                os.write(write_fd, str(error.errno).encode())
             finally:
                 os._exit(127)
-        os.close(tell)
-        # Ends when the command has taken the child's place: the pipe is closed on exec.
-        failure = os.read(told, 16)
-        os.close(told)
+        os.close(write_fd)
+        # A successful exec closes the pipe, which ends this read.
+        failure = os.read(read_fd, 16)
+        os.close(read_fd)
         return int(failure or 0)
 
     def _exec(self, command: list[str], watchdog: int) -> None:
         os.setpgid(0, 0)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != watchdog:
-            # It died before the kernel was asked.
+            # The watchdog died before the parent-death signal was set.
             return
         self._terminal.hand_to(os.getpid())
         for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(ignored_by_python, signal.SIG_DFL)
         os.execvp(command[0], command)
 
-    # --- watching ----------------------------------------------------------------------------------------------------
-
     def _reap(self) -> bool:
-        """False when nothing is left: orphans of the command come to this process, so no child means no descendant."""
+        """Reap children and return whether any remain. As a subreaper without children, it has no descendants."""
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
@@ -236,14 +233,14 @@ class Watchdog:
                     self._status = status
 
     def _should_stop(self, now: int) -> bool:
-        is_alone = os.getppid() != self._supervisor
-        return self._must_stop or is_alone or now >= self._deadline - self._margin - self._grace
+        is_orphaned = os.getppid() != self._supervisor
+        return self._must_stop or is_orphaned or now >= self._deadline - self._margin - self._grace
 
     def _enforce_deadline(self, now: int) -> None:
         if self._stopping_since is None and (self._command == 0 or self._should_stop(now)):
             self._stopping_since = now
             self._signal_all(signal.SIGTERM)
-            # What is suspended hears nothing else.
+            # A stopped process handles SIGTERM only after it is continued.
             self._signal_all(signal.SIGCONT)
         if self._stopping_since is not None and now >= self._kill_at(self._stopping_since):
             self._signal_all(signal.SIGKILL)
@@ -259,7 +256,7 @@ class Watchdog:
         return max(0, min(due - now, POLL_INTERVAL_NS))
 
     def _signal_all(self, number: int) -> None:
-        """At the command's group in one blow, which no fork can dodge, and at all that has left the group."""
+        """Signal the command's process group atomically, then every descendant that has left the group."""
         self._signal_group(number)
         for pid, group in descendants(os.getpid()).items():
             if group == self._command and number != signal.SIGKILL:
@@ -275,46 +272,46 @@ class Watchdog:
 
     def _signal_group(self, number: int) -> None:
         if self._command:
-            # Its first process is not reaped yet, so the number still is the group's.
+            # The main process has not been reaped, so its PID still identifies the group.
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._command, number)
 
-    def _listen(self, longest_ns: int) -> None:
-        # Rounded up: a moment too early would be a look in vain.
-        for fd, _ in self._poll.poll(-(-longest_ns // NS_PER_MS)):
+    def _listen(self, timeout_ns: int) -> None:
+        # Round up, so that the poll does not return just before the deadline.
+        for fd, _ in self._poll.poll(-(-timeout_ns // NS_PER_MS)):
             if fd == self._wakeup_fd:
                 os.read(fd, select.PIPE_BUF)
                 continue
-            words = self._channel.receive()
-            if words is None:
+            messages = self._channel.receive()
+            if messages is None:
                 self._must_stop = True
                 self._poll.unregister(fd)
-            for word, number in words or ():
-                self._handle_message(word, number)
+            for message, number in messages or ():
+                self._handle_message(message, number)
 
-    def _handle_message(self, word: str, number: int) -> None:
-        if word == "until":
+    def _handle_message(self, message: str, number: int) -> None:
+        if message == "until":
             self._deadline = number
             self._channel.send("heard", number)
-        elif word == "stop":
+        elif message == "stop":
             self._must_stop = True
-        elif word == "signal":
+        elif message == "signal":
             self._signal_group(number)
-        elif word == "resume":
+        elif message == "resume":
             self._terminal.refresh()
             self._resume()
 
-    def _on_suspended(self, by: int) -> None:
-        """By Ctrl-Z, or for using the terminal from the background: the shell shall see its job stopped."""
-        if not self._terminal.exists or by not in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
+    def _on_suspended(self, signal_number: int) -> None:
+        """Propagate a job-control stop (Ctrl-Z or background terminal access) to the supervisor's shell."""
+        if not self._terminal.exists or signal_number not in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             return
-        if by == signal.SIGTSTP:
+        if signal_number == signal.SIGTSTP:
             self._terminal.reclaim()
             self._channel.send("suspended")
             return
         self._terminal.refresh()
         if self._terminal.is_foreground:
-            # The shell's `fg` brought the supervisor to the foreground, and knows nothing of the command's group.
+            # `fg` moved only the supervisor to the foreground, because the shell does not know the command's group.
             self._resume()
         else:
             self._channel.send("suspended")
@@ -326,7 +323,7 @@ class Watchdog:
 
 
 def _install_signal_handlers() -> None:
-    """Signals are the supervisor's to forward. Handled, not ignored: what is ignored stays so for the command."""
+    """Survive signals with no-op handlers. SIG_IGN is unsuitable because the command would inherit it."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
@@ -334,13 +331,19 @@ def _install_signal_handlers() -> None:
 
 
 def main(incoming: str, outgoing: str, *numbers_and_command: str) -> None:
-    """The numbers: process group and pid of the supervisor, and until, grace, margin in ns."""
-    line = PipeChannel(int(incoming), int(outgoing))
-    home, supervisor, until, grace, margin = map(int, numbers_and_command[:5])
+    """Run the watchdog.
+
+    The pipe descriptors are followed by the supervisor's process group and PID, the deadline, grace and margin in
+    nanoseconds, and the command.
+    """
+    channel = PipeChannel(int(incoming), int(outgoing))
+    supervisor_group, supervisor, deadline, grace, margin = map(int, numbers_and_command[:5])
     _install_signal_handlers()
     prctl(PR_SET_NAME, b"quorate-watch")
     prctl(PR_SET_CHILD_SUBREAPER, 1)
-    Watchdog(line, Terminal(home), supervisor, until, grace, margin).run(list(numbers_and_command[5:]))
+    Watchdog(channel, Terminal(supervisor_group), supervisor, deadline, grace, margin).run(
+        list(numbers_and_command[5:])
+    )
 
 
 if __name__ == "__main__":

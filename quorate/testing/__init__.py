@@ -1,7 +1,6 @@
-"""Tests of your own handlers on a simulated cluster: real peers, virtual time, seeded faults.
+"""Test your handlers on a simulated cluster with production peers, virtual time and seeded faults.
 
-Law: nothing here is needed by a running cluster, and importing it costs nothing until a name is used. With pytest the
-fixture `cluster` is there as soon as Quorate is installed; without it, `with Cluster(seed=1) as cluster:`.
+Installing Quorate provides the pytest fixture `cluster`. Without pytest, use `with Cluster(seed=1) as cluster:`.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -35,17 +34,17 @@ __all__ = [
 _LAZY_EXPORTS = {
     "Cluster": "quorate.testing.cluster",
     "Effect": "quorate.testing.effects",
-    "Fault": "quorate.testing.fault",
+    "InjectedFault": "quorate.testing.fault",
     "Handle": "quorate.testing.handle",
-    "HandlerStuck": "quorate.testing.lockstep",
+    "HandlerStuckError": "quorate.testing.lockstep",
     "Ledger": "quorate.testing.ledger",
-    "NeverHappened": "quorate.testing.effects",
+    "MissingEffectWarning": "quorate.testing.effects",
     "PeerDied": "quorate.testing.lockstep",
-    "StaleFence": "quorate.testing.ledger",
+    "LedgerFenceError": "quorate.testing.ledger",
     "Submitter": "quorate.testing.submitter",
-    "UnknownEffect": "quorate.testing.effects",
+    "UnknownEffectError": "quorate.testing.effects",
     "Violation": "quorate.netsim.scenario.violation",
-    "WrongThread": "quorate.testing.lockstep",
+    "WrongThreadError": "quorate.testing.lockstep",
 }
 
 

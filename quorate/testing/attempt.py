@@ -1,7 +1,7 @@
-"""One attempt in a simulated cluster: the context its handler sees, and the strand it runs on.
+"""A task attempt in a simulated cluster: its handler context and its thread.
 
-Law: the context is the production class; a clock, a bell and notices of virtual time are all that is put into it. Every
-use of it that can wait or change its answer is a touch: the world may go on there.
+The context is the production class, with its clock, waits and signals replaced by virtual-time versions. Every context
+call that can block or observe a change is a yield point, at which the simulation may advance.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ from quorate.testing.loop import VirtualLoop
 
 
 class HandlerScheduler(Protocol):
-    """What lets a handler wait."""
+    """Suspends and resumes a handler in virtual time."""
 
     @property
     def peer(self) -> str: ...
@@ -28,45 +28,47 @@ class HandlerScheduler(Protocol):
     def clock(self) -> Clock: ...
 
     def check_may_act(self) -> None:
-        """Raises WrongThread, PeerDied."""
+        """Raise `WrongThreadError` outside the handler's thread, or `PeerDied` if its peer was killed."""
 
     def pause(self, seconds: float | None) -> None:
-        """Called on the handler's strand: until so much virtual time has passed, or somebody wakes it."""
+        """Suspend the handler's thread until `seconds` of virtual time have passed or `wake` is called."""
 
     def pause_loop(self, seconds: float | None) -> None:
-        """The same for an event loop, which may still turn (but not wait) to unwind its tasks when its peer has
-        died."""
+        """Suspend the handler's event loop.
+
+        After the peer dies, the loop may still poll in order to unwind its tasks.
+        """
 
     def wake(self) -> None:
-        """Called by the world: what it waits for may have come."""
+        """Resume the handler so that it checks its wait condition again."""
 
-    def send_request(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """The peer is asked in its next turn; `reply` is called by the world."""
+    def send_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        """Send a request to the peer in its next step. `reply` is called on the simulation thread."""
 
 
 class VirtualChannel:
-    """To the handler's own peer, in virtual time."""
+    """The RPC channel from a handler to its peer, in virtual time."""
 
-    def __init__(self, bell: SignalNotifier, pauses: HandlerScheduler) -> None:
-        self._waker = bell
-        self._scheduler = pauses
+    def __init__(self, waker: SignalNotifier, scheduler: HandlerScheduler) -> None:
+        self._waker = waker
+        self._scheduler = scheduler
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        answers: list[RpcResponse] = []
+    def call(self, request: RpcRequest) -> RpcResponse:
+        responses: list[RpcResponse] = []
         self._scheduler.check_may_act()
-        self._scheduler.send_request(question, answers.append)
-        self._waker.wait_until(lambda: bool(answers), None)
-        return answers[0]
+        self._scheduler.send_request(request, responses.append)
+        self._waker.wait_until(lambda: bool(responses), None)
+        return responses[0]
 
 
 class VirtualWaker(SignalNotifier):
-    """Waits in virtual time."""
+    """Blocks a handler in virtual time until a condition holds."""
 
     __slots__ = ("_scheduler",)
 
-    def __init__(self, pauses: HandlerScheduler) -> None:
+    def __init__(self, scheduler: HandlerScheduler) -> None:
         super().__init__()
-        self._scheduler = pauses
+        self._scheduler = scheduler
 
     def notify(self) -> None:
         super().notify()
@@ -77,21 +79,21 @@ class VirtualWaker(SignalNotifier):
         ends_at = float("inf") if timeout_s is None else clock.monotonic() + timeout_s
         self._scheduler.pause(0.0)
         while not predicate():
-            left_s = ends_at - clock.monotonic()
-            if left_s <= 0:
+            remaining_s = ends_at - clock.monotonic()
+            if remaining_s <= 0:
                 return False
-            self._scheduler.pause(None if timeout_s is None else left_s)
+            self._scheduler.pause(None if timeout_s is None else remaining_s)
         return True
 
 
 class VirtualSignal(CancellationSignal):
-    """Looking at it is a touch: a handler that only looks lets time pass."""
+    """A stop signal that yields whenever it is checked, so that a polling handler lets virtual time advance."""
 
     __slots__ = ("_scheduler",)
 
-    def __init__(self, bell: SignalNotifier, pauses: HandlerScheduler) -> None:
-        super().__init__(bell)
-        self._scheduler = pauses
+    def __init__(self, waker: SignalNotifier, scheduler: HandlerScheduler) -> None:
+        super().__init__(waker)
+        self._scheduler = scheduler
 
     def __bool__(self) -> bool:
         self._scheduler.pause(0.0)
@@ -107,24 +109,24 @@ class VirtualSignal(CancellationSignal):
 class VirtualContext(Context):
     __slots__ = ("_scheduler",)
 
-    def __init__(self, attempt: Attempt, pauses: HandlerScheduler) -> None:
-        super().__init__(attempt, DEFAULT_STAGING, pauses.clock)
-        self._scheduler = pauses
-        self.notifier = VirtualWaker(pauses)
-        self.channel = VirtualChannel(self.notifier, pauses)
-        self.cancelled = VirtualSignal(self.notifier, pauses)
-        self.lost = VirtualSignal(self.notifier, pauses)
+    def __init__(self, attempt: Attempt, scheduler: HandlerScheduler) -> None:
+        super().__init__(attempt, DEFAULT_STAGING, scheduler.clock)
+        self._scheduler = scheduler
+        self.notifier = VirtualWaker(scheduler)
+        self.channel = VirtualChannel(self.notifier, scheduler)
+        self.cancelled = VirtualSignal(self.notifier, scheduler)
+        self.lost = VirtualSignal(self.notifier, scheduler)
 
     @property
     def peer(self) -> str:
         return self._scheduler.peer
 
     def check_may_act(self) -> None:
-        """Raises WrongThread, PeerDied."""
+        """Raise `WrongThreadError` outside the handler's thread, or `PeerDied` if its peer was killed."""
         self._scheduler.check_may_act()
 
     def wake(self) -> None:
-        """Called by the world: what the handler waits for may have come."""
+        """Resume the handler so that it checks its wait condition again."""
         self._scheduler.wake()
 
     def loop_factory(self) -> VirtualLoop:
@@ -152,8 +154,10 @@ class VirtualContext(Context):
 
 
 class VirtualAttempt:
-    """peer: where. `strand` runs `body(self)`; `wake_after` and `step_s` are the world's: when to go on, and how long a
-    touch takes."""
+    """An attempt that runs `body` on a lockstep thread.
+
+    `wake_after` schedules its resumption, and `step_s` returns the virtual duration of one yield point.
+    """
 
     def __init__(
         self,
@@ -163,7 +167,7 @@ class VirtualAttempt:
         body: "Callable[[VirtualAttempt], None]",
         wake_after: "Callable[[VirtualAttempt, float], None]",
         step_s: Callable[[], float],
-        ask: "Callable[[VirtualAttempt, RpcRequest, Callable[[RpcResponse], None]], None]",
+        send_request: "Callable[[VirtualAttempt, RpcRequest, Callable[[RpcResponse], None]], None]",
     ) -> None:
         self.attempt = attempt
         self.peer = peer
@@ -174,14 +178,14 @@ class VirtualAttempt:
         )
         self.has_started = False
         self.outcome: AttemptOutcome | None = None
-        """Set on the strand, when the handler has ended."""
+        """Set by the handler's thread when the handler ends."""
         self.is_reported = False
-        """Its ending was told without waiting for it; whatever comes later is discarded."""
+        """Whether an outcome, such as a timeout, has been reported. Any later outcome is discarded."""
         self.pause_count = 0
-        """Numbers its pauses: a wake-up for an older one comes too late."""
+        """Identifies the current pause, so that wake-ups for earlier pauses are ignored."""
         self._wake_after = wake_after
         self._step_s = step_s
-        self._send_request = ask
+        self._send_request = send_request
 
     def check_may_act(self) -> None:
         self.thread.check_thread()
@@ -189,7 +193,7 @@ class VirtualAttempt:
             raise PeerDied
 
     def pause(self, seconds: float | None) -> None:
-        """The least pause is a step, so that nothing spins while time stands still."""
+        """Pause for at least one step, so that a busy loop cannot stop virtual time."""
         self.check_may_act()
         self.pause_count += 1
         if seconds is not None:
@@ -200,8 +204,8 @@ class VirtualAttempt:
         if not self.thread.is_dead or seconds is None or seconds > 0:
             self.pause(seconds)
 
-    def send_request(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        self._send_request(self, question, reply)
+    def send_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        self._send_request(self, request, reply)
 
     def wake(self) -> None:
         if self.has_started and not self.thread.ended:

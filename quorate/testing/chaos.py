@@ -1,7 +1,7 @@
-"""A random mix of faults for some virtual seconds.
+"""Inject a seeded random mix of temporary faults.
 
-Law: a function of the stream it draws from. Each seed takes its own few kinds, so that what one kind hides another seed
-shows (swarm testing: Groce et al., "Swarm Testing", ISSTA 2012). Every fault ends by itself.
+Each seed enables only a few kinds of fault, because one kind can mask the bugs that another exposes (Groce et al.,
+"Swarm Testing", ISSTA 2012).
 """
 
 from collections.abc import Sequence
@@ -24,42 +24,45 @@ DEFAULT_KINDS = (
     "handover",
     "clock_jump",
 )
-"""Kinds that harm nothing for good: no disk is lost."""
+"""Faults that cause no permanent damage, such as the loss of a disk."""
 COMMON_KINDS = frozenset({"kill", "freeze", "partition"})
-"""What hurts handlers; the rest hurts the cluster below them."""
+"""Faults that affect handlers directly."""
 COMMON_PROBABILITY, RARE_PROBABILITY = 0.6, 0.25
-"""Shares of seeds whose mix has a kind."""
+"""The probability that a seed enables a common or a rare kind of fault."""
 PAUSE_S = (0.1, 1.5)
-"""Between two faults."""
+"""Range of the time between faults."""
 SHORT_S, LONG_S = (0.2, 3.0), (6.0, 15.0)
-"""How long they last: nobody is given up, or its work goes to others (a session lasts 5 s)."""
+"""Ranges of fault durations. Long faults outlast the 5 s session TTL, so the peer's tasks are reassigned."""
 SHORT_PROBABILITY = 0.4
 LEADER_PROBABILITY = 0.3
-"""Share of faults that look for the leader: chance alone would rarely hit what matters."""
+"""The fraction of faults that target the leader."""
 EFFECT_PROBABILITY = 0.6
-"""Share of faults that wait for the next effect and strike whoever did it, before it hears the answer: that is where
-handlers are hurt."""
+"""The fraction of faults that hit a peer between a handler's side effect and its response, where handlers are most
+vulnerable.
+"""
 
 
 QUORUM_LOSS_PROBABILITY = 0.1
-"""Share of faults that strike although as many peers are in trouble as the cluster can bear: mostly the others go on,
-because only then anything happens that could be wrong."""
+"""The probability of injecting a fault that may cost the quorum.
+
+It is low because a stalled cluster reveals few bugs.
+"""
 
 
 class ChaosInjector:
-    """The faults of one call, from the moment it is made until its time is over or `stop()`."""
+    """Injects faults from its creation until `seconds` have passed or `stop` is called."""
 
-    def __init__(self, world: World, outside: ExternalSystems, seconds: float, kinds: Sequence[str]) -> None:
+    def __init__(self, world: World, external: ExternalSystems, seconds: float, kinds: Sequence[str]) -> None:
         self._world = world
-        self._external = outside
+        self._external = external
         self._until = world.now + seconds
         self._random = world.stream(f"chaos {world.now!r}")
-        often = [
+        selected = [
             kind
             for kind in kinds
             if self._random.with_probability(COMMON_PROBABILITY if kind in COMMON_KINDS else RARE_PROBABILITY)
         ]
-        self._mix = often or [kinds[self._random.below(len(kinds))]]
+        self._mix = selected or [kinds[self._random.below(len(kinds))]]
         self._rules: list[ActiveFault] = []
         self._awaiting_effect = False
         self._schedule_next()
@@ -92,12 +95,12 @@ class ChaosInjector:
 
     def _inject(self, peer: str) -> None:
         self._rules = [rule for rule in self._rules if rule.is_active]
-        bearable = (len(self._world.ids) - 1) // 2
-        if len(self._rules) >= bearable and not self._random.with_probability(QUORUM_LOSS_PROBABILITY):
+        tolerated = (len(self._world.ids) - 1) // 2
+        if len(self._rules) >= tolerated and not self._random.with_probability(QUORUM_LOSS_PROBABILITY):
             return
         kind = self._mix[self._random.below(len(self._mix))]
-        lasts_s = self._random.between(*(SHORT_S if self._random.with_probability(SHORT_PROBABILITY) else LONG_S))
+        duration_s = self._random.between(*(SHORT_S if self._random.with_probability(SHORT_PROBABILITY) else LONG_S))
         amount = FAULT_RANGES[kind].amount(self._random) if FAULT_KINDS[kind].needs_amount else None
-        rule = self._world.inject(Fault(at=self._world.now, do=kind, on=(peer,), for_s=lasts_s, amount=amount))
+        rule = self._world.inject(Fault(at=self._world.now, do=kind, on=(peer,), for_s=duration_s, amount=amount))
         if rule is not None:
             self._rules.append(rule)

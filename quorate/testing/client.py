@@ -1,9 +1,8 @@
-"""The client of a simulated cluster: what a `quorate.Client` does, in virtual time and without a network.
+"""The client of a simulated cluster, which works in virtual time and without HTTP.
 
-Laws:
-- What is asked passes the very checks of `POST /v1/tasks`, and is refused with the same errors.
-- As a real client: it keeps to one peer, goes to the next when that one fails, repeats under the same key, and ends
-  within its time as done, `Refused`, `NoQuorum`, `CannotConnect` or `Unknown`.
+Invariants:
+- Requests pass the same validation as `POST /v1/tasks` and raise the same errors.
+- Like the real client, it stays with one peer, fails over with the same idempotency key, and has a deadline.
 """
 
 import itertools
@@ -41,9 +40,9 @@ from quorate.node.wire.model import TaskRequest
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 TIMEOUT_S = 30.0
-"""As long as a real client tries, over all peers."""
+"""The real client's default timeout, including failover."""
 PAUSE_S = 0.1
-"""Before the next peer is asked."""
+"""Delay before trying the next peer."""
 PRINCIPAL = "test"
 
 Reply = Callable[[Outcome, int], None]
@@ -64,29 +63,31 @@ class FixtureClient:
         self._peer_index = int(world.stream("client").random() * len(world.ids))
 
     def submit(self, tasks: Iterable[Mapping[str, Any]], via: str | None) -> list[AcceptedTask]:
-        """All or none. Raises QuorateError."""
+        """Submit tasks atomically through the peer `via`, or through any peer if that is None."""
         keyed = [task if task.get("key") else {**task, "key": f"auto-{next(self._keys)}"} for task in tasks]
         try:
-            asked = [decode(body, TaskRequest) for body in encode_tasks(keyed)]
-            self.check_handlers(asked, [""] if len(asked) == 1 else [f"tasks[{n}]." for n in range(len(asked))])
+            requests = [decode(body, TaskRequest) for body in encode_tasks(keyed)]
+            self.check_handlers(
+                requests, [""] if len(requests) == 1 else [f"tasks[{n}]." for n in range(len(requests))]
+            )
         except ProblemError as problem:
             raise as_error(problem) from None
 
         def start(peer: Peer, deadline: float, reply: Reply) -> None:
-            peer.submit(_new_tasks(asked, peer), deadline, reply)
+            peer.submit(_new_tasks(requests, peer), deadline, reply)
 
         ids = self.send(start, via)
         return [AcceptedTask(TaskId(task), sent["key"], sent["handler"]) for task, sent in zip(ids, keyed, strict=True)]
 
     def cancel(self, task: TaskId, reason: str) -> None:
-        """Raises Conflict if it has ended, NotFound, and as `submit`."""
+        """Cancel a task, or raise `ConflictError` if it has finished."""
         self.send(lambda peer, deadline, reply: peer.propose(Cancel(task, reason), deadline, reply), None)
 
     def find(self, task: TaskId) -> tuple[Task, Peer] | None:
-        """As the running peer knows it that has applied most."""
+        """Find a task on the most up-to-date running peer that has it."""
         best: tuple[Task, Peer] | None = None
-        for machine in self._world.live():
-            peer = machine.peer
+        for host in self._world.live():
+            peer = host.peer
             found = None if peer is None else peer.find(task)
             if peer is None or found is None:
                 continue
@@ -95,14 +96,14 @@ class FixtureClient:
         return best
 
     def info(self, task: TaskId) -> TaskInfo:
-        """Raises NotFound when no running peer knows it."""
+        """Return a task's details, or raise `NotFoundError` if no running peer has it."""
         found = self.find(task)
         if found is None:
             raise NotFoundError(404, {"detail": f"no running peer knows the task {task}"})
         return read_task(encode(render_task(found[0], found[1].machine)))
 
     def group(self, group: TaskId) -> GroupRecord:
-        """Raises NotFound when no running peer knows it."""
+        """Return a group's record, or raise `NotFoundError`."""
         found = self.latest_state().groups.get(group)
         if found is None:
             raise NotFoundError(404, {"detail": f"no running peer knows the group {group}"})
@@ -113,69 +114,72 @@ class FixtureClient:
         return None if found is None else msgspec.json.decode(found.value)
 
     def checkpoints(self, task: TaskId) -> list[Any]:
-        kept = self.latest_state().kv.checkpoints(task)
-        return [] if kept is None else [msgspec.json.decode(saved.state) for saved in reversed(kept.saved)]
+        record = self.latest_state().kv.checkpoints(task)
+        return (
+            [] if record is None else [msgspec.json.decode(checkpoint.state) for checkpoint in reversed(record.saved)]
+        )
 
     def latest_state(self) -> StateMachine:
-        """Raises CannotConnect when no peer runs."""
-        machines = [one.peer.machine for one in self._world.live() if one.peer is not None]
+        """Return the state machine of the most up-to-date running peer, or raise `ConnectError` if all are down."""
+        machines = [host.peer.machine for host in self._world.live() if host.peer is not None]
         if not machines:
             raise ConnectError("no peer runs")
         return max(machines, key=lambda machine: machine.index)
 
     def has_ended(self, task: TaskId) -> bool:
-        """For good: an end that one replica has applied is committed."""
-        for machine in self._world.live():
-            found = None if machine.peer is None else machine.peer.find(task)
+        """Return whether the task has finished on any replica, which implies that its outcome is committed."""
+        for host in self._world.live():
+            found = None if host.peer is None else host.peer.find(task)
             if found is not None and found.state in TERMINAL_STATES:
                 return True
         return False
 
-    # --- one request, over all peers
-
     def send(self, start: Start, via: str | None) -> Sequence[str]:
-        until = self._world.now + TIMEOUT_S
+        give_up_at = self._world.now + TIMEOUT_S
         error: QuorateError = ConnectError("no peer runs")
-        while self._world.now < until:
-            outcome = self._send_to(via or self._world.ids[self._peer_index], start, until)
+        while self._world.now < give_up_at:
+            outcome = self._send_to(via or self._world.ids[self._peer_index], start, give_up_at)
             if isinstance(outcome, Done):
                 return list(outcome.value or ())
             failure = _failure(outcome)
             if not _is_transient(failure):
                 raise failure
-            # What may have been done stays unknown, whatever the next peer says of its own try.
+            # A later rejection does not resolve an earlier unknown outcome.
             error = error if isinstance(error, OutcomeUnknownError) else failure
             self._peer_index = (self._peer_index + 1) % len(self._world.ids)
             self._world.run(PAUSE_S)
         raise error
 
-    def _send_to(self, peer_id: str, start: Start, until: float) -> Outcome | None:
-        """None: nothing was sent. A frozen peer's kernel takes the request; it is read when the peer thaws."""
-        machine = self._world.hosts[peer_id]
-        process = machine.peer
+    def _send_to(self, peer_id: str, start: Start, give_up_at: float) -> Outcome | None:
+        """Send a request to one peer, or return None if it is down.
+
+        A frozen peer reads the request when it resumes.
+        """
+        host = self._world.hosts[peer_id]
+        process = host.peer
         if process is None:
             return None
-        answers: list[Outcome] = []
-        deadline = process.now() + min(PEER_TIMEOUT_S, until - self._world.now)
+        outcomes: list[Outcome] = []
+        deadline = process.now() + min(PEER_TIMEOUT_S, give_up_at - self._world.now)
 
         def arrive(peer: Peer) -> None:
-            start(peer, deadline, lambda outcome, _index: answers.append(outcome))
+            start(peer, deadline, lambda outcome, _index: outcomes.append(outcome))
 
-        self._world.call_catching_kill(self._world.deliver_input, machine, arrive)
-        self._world.run_until(lambda: bool(answers) or machine.peer is not process, PEER_TIMEOUT_S)
-        return answers[0] if answers else _NO_RESPONSE
+        self._world.call_catching_kill(self._world.deliver_input, host, arrive)
+        self._world.run_until(lambda: bool(outcomes) or host.peer is not process, PEER_TIMEOUT_S)
+        return outcomes[0] if outcomes else _NO_RESPONSE
 
-    def check_handlers(self, asked: Sequence[TaskRequest], where: Sequence[str]) -> None:
-        """`where`: what stands before the name of a field in what is refused. Raises Problem."""
-        for task, place in zip(asked, where, strict=True):
+    def check_handlers(self, requests: Sequence[TaskRequest], prefixes: Sequence[str]) -> None:
+        """Reject tasks with unregistered handlers. `prefixes` holds each task's field path for the error message."""
+        for task, prefix in zip(requests, prefixes, strict=True):
             if not task.allow_unknown_handler and self._registry.get(task.handler) is None:
                 raise invalid_field(
-                    f"{place}handler", f"{unknown_handler_message(task.handler)}; in a test: cluster.register(...)"
+                    f"{prefix}handler", f"{unknown_handler_message(task.handler)}; in a test: cluster.register(...)"
                 )
 
 
 def submission_context(peer: Peer) -> SubmissionContext:
-    """By whom, and with what a task leaves open filled in from what that peer knows of handlers."""
+    """Return the principal, limits and handler defaults for a submission through this peer."""
     handlers = peer.machine.handlers
     return SubmissionContext(
         PRINCIPAL,
@@ -186,23 +190,22 @@ def submission_context(peer: Peer) -> SubmissionContext:
     )
 
 
-def _new_tasks(asked: Sequence[TaskRequest], peer: Peer) -> list[NewTask]:
-    by = submission_context(peer)
+def _new_tasks(requests: Sequence[TaskRequest], peer: Peer) -> list[NewTask]:
+    context = submission_context(peer)
     try:
-        if len(asked) == 1:
-            return [admit_task(asked[0], "", by, {}, peer.new_id)]
-        making = admit_batch(asked, "", by, peer.new_id)
+        if len(requests) == 1:
+            return [admit_task(requests[0], "", context, {}, peer.new_id)]
+        coroutine = admit_batch(requests, "", context, peer.new_id)
         while True:
-            making.send(None)  # it only ever yields to let others go on
-    except StopIteration as made:
-        tasks: list[NewTask] = made.value
+            coroutine.send(None)  # the coroutine yields only to be cooperative
+    except StopIteration as stop:
+        tasks: list[NewTask] = stop.value
         return tasks
     except ProblemError as problem:
         raise as_error(problem) from None
 
 
 def _is_transient(failure: QuorateError) -> bool:
-    """Another peer or a later time may do it."""
     return isinstance(failure, OutcomeUnknownError | ConnectError) or (
         isinstance(failure, RequestRejectedError) and failure.status in TRANSIENT_STATUSES
     )
@@ -215,10 +218,10 @@ def _failure(outcome: Outcome | None) -> QuorateError:
 
 
 def as_error(problem: ProblemError) -> QuorateError:
-    told = problem.to_info()
-    if told.outcome == "unknown":
-        return OutcomeUnknownError(told.detail)
-    return make_rejection_error(told.status, {**msgspec.to_builtins(told), "type": told.kind}, problem.retry_after_s)
+    body = problem.to_info()
+    if body.outcome == "unknown":
+        return OutcomeUnknownError(body.detail)
+    return make_rejection_error(body.status, {**msgspec.to_builtins(body), "type": body.kind}, problem.retry_after_s)
 
 
 _NO_RESPONSE = commands.Unknown("the peer died, or did not answer within the deadline")

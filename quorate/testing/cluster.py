@@ -1,10 +1,9 @@
-"""A cluster for tests: real peers and the user's own handlers in a virtual world.
+"""A simulated cluster that runs production peers and the user's handlers in virtual time.
 
-Laws:
-- Time passes only in calls that say so (`run`, `run_until`, `submit`, `Handle.result`), and costs no real time but what
-  is computed.
-- Whatever happens is drawn from the seed: the same test on the same seed is the same run, with the same `digest`.
-- Used by one thread, the one that made it. Handlers reach it through `effect`, `outside`, `ledger` and `random`.
+Invariants:
+- Virtual time advances only in calls that wait, such as `run`, `run_until`, `submit` and `Handle.result`.
+- The same test with the same seed produces the same run and the same `digest`.
+- Only the creating thread drives the cluster. Handlers may use `effect`, `call_external`, `ledger` and `random`.
 """
 
 import random
@@ -45,13 +44,20 @@ R = TypeVar("R")
 STARTUP_TIMEOUT_S = 15.0
 CRASH_KINDS = frozenset({"kill", "power"})
 RUN_MAX_S = 100_000.0
-"""Of one call: longer is a mistake in the unit."""
+"""A longer duration probably means that the caller used the wrong unit."""
 
 
 class Cluster(Submitter):
-    """In pytest it is the fixture `cluster`; elsewhere `with Cluster(seed=7, peers=5) as cluster:`.
+    """A deterministic simulated cluster. The peers start on first use.
 
-    Its peers start when they are first needed.
+    In pytest, use the `cluster` fixture. Elsewhere, use `with Cluster(seed=7, peers=5) as cluster:`.
+
+    Args:
+        seed: Seed for all randomness in the simulation.
+        peers: Number of peers, from 1 to 9.
+
+    Raises:
+        ValueError: `peers` is out of range.
     """
 
     def __init__(self, seed: int = 0, *, peers: int = 3) -> None:
@@ -59,7 +65,7 @@ class Cluster(Submitter):
             raise ValueError(f"peers: got {peers}, expected 1 to {MAX_PEERS}")
         self.seed = seed
         self.random = random.Random(f"{seed} test")
-        """For tests and handlers that want chance."""
+        """A seeded random number generator for tests and handlers."""
         self._trace = Trace(keep=True)
         self._world = World(seed, conditions=Conditions(peers=peers), trace=self._trace)
         self._registry = HandlerRegistry(_builtin_handlers())
@@ -70,19 +76,23 @@ class Cluster(Submitter):
         self._ledgers: dict[str, Ledger] = {}
         self._client = FixtureClient(self._world, self._registry)
         self.groups = SimulatedGroups(self._world, self._client, self._advance_for_groups)
-        """As `client.groups`: tasks that belong together, sagas among them."""
+        """Task groups and sagas, like `client.groups`."""
         self._guarantees = GuaranteeChecker(self._world)
         self._down: dict[str, list[ActiveFault]] = {}
-        """What keeps a peer down."""
+        """The active crash faults of each peer."""
         self._chaos: list[ChaosInjector] = []
         self._is_started = False
         super().__init__(self, {}, None)
 
-    # --- handlers
-
     def register(self, *handlers: HandlerDefinition | Handler | ModuleType) -> None:
-        """What every peer serves, besides `builtin.echo`, `.noop`, `.sleep` and `.fail`: functions under
-        `@quorate.task`, or whole modules of them. Raises DuplicateHandler, UnusableModule."""
+        """Register handlers on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
+
+        Args:
+            *handlers: Functions decorated with `@quorate.task`, or modules that contain them.
+
+        Raises:
+            DuplicateHandlerError: Two handlers have the same name and version.
+        """
         for handler in handlers:
             if isinstance(handler, ModuleType):
                 self._registry.load(handler.__name__)
@@ -98,63 +108,124 @@ class Cluster(Submitter):
             declared=self._registry.declarations(),
             versions=self._registry.versions(),
         )
-        for machine in self._world.hosts.values():
-            if machine.peer is not None:
-                machine.peer.describe(self._world.info)
-                self._world.wake(machine.id)
-
-    # --- tasks (and `submit`, `submit_many`, `options`, `via` of Submitter)
+        for host in self._world.hosts.values():
+            if host.peer is not None:
+                host.peer.describe(self._world.info)
+                self._world.wake(host.id)
 
     def submit_tasks(self, tasks: Iterable[Mapping[str, Any]], via: str | None) -> list[Handle[Any]]:
-        """As `submit_many`, through one peer, or any (None)."""
+        """Submit task requests atomically through a given peer.
+
+        Args:
+            tasks: Task requests.
+            via: Peer ID, or None for any peer.
+
+        Returns:
+            One handle per task, in order.
+        """
         self._external.require_test_thread("submit")
         self._ensure_started()
         if via is not None:
             self._check_peers((via,))
-        made = self._client.submit(tasks, via)
-        for task in made:
+        accepted = self._client.submit(tasks, via)
+        for task in accepted:
             self._trace.record(self.now, "submit", via or "", task=task.id, key=task.key, handler=task.handler)
-        return [Handle(self, task.id, task.key) for task in made]
+        return [Handle(self, task.id, task.key) for task in accepted]
 
     def info(self, task: str) -> TaskInfo:
-        """As the best informed running peer knows it; no time passes. Raises NotFound."""
+        """Read a task from the most up-to-date running peer, without advancing time.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The task's details.
+
+        Raises:
+            NotFoundError: No running peer has the task.
+        """
         return self._client.info(TaskId(task))
 
     def value(self, key: str, namespace: str = "default") -> Any:
-        """What is kept under `key`, as the best informed running peer knows it; None if nothing is. No time passes."""
+        """Read the key-value store, without advancing time.
+
+        Args:
+            key: Key to read.
+            namespace: Namespace of the key.
+
+        Returns:
+            The value, or None if the key does not exist.
+        """
         return self._client.value(namespace, key)
 
     def checkpoints(self, task: str) -> list[Any]:
-        """The states that a task has saved and that are kept, newest first. No time passes."""
+        """Read a task's checkpoints, without advancing time.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The retained states, newest first.
+        """
         return self._client.checkpoints(TaskId(task))
 
     def cancel(self, task: str, reason: str = "") -> None:
-        """Raises Conflict if it has ended, NotFound, and as `submit`."""
+        """Cancel a task.
+
+        Args:
+            task: Task ID.
+            reason: Explanation to record with the task.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ConflictError: The task has already succeeded or failed.
+        """
         self._external.require_test_thread("cancel")
         self._client.cancel(TaskId(task), reason)
 
     def wait(self, task: str, timeout: float = DEFAULT_TIMEOUT_S) -> bool:
-        """Whether it ended within so many virtual seconds."""
+        """Advance time until a task finishes.
+
+        Args:
+            task: Task ID.
+            timeout: Virtual seconds to wait.
+
+        Returns:
+            Whether the task finished in time.
+        """
         self._external.require_test_thread("wait")
         return self._advance(lambda: self._client.has_ended(TaskId(task)), timeout)
 
-    # --- time
-
     @property
     def now(self) -> float:
-        """Virtual seconds since the world began."""
+        """Virtual seconds since the simulation started."""
         return self._world.now
 
     def run(self, seconds: float) -> None:
-        """Let so much virtual time pass. Raises HandlerStuck, or Violation should the cluster itself be wrong."""
+        """Advance virtual time.
+
+        Args:
+            seconds: Virtual seconds to simulate.
+
+        Raises:
+            HandlerStuckError: A handler blocked or computed for too long in real time.
+            Violation: The cluster broke one of its guarantees.
+        """
         self._external.require_test_thread("run")
         if not 0 <= seconds <= RUN_MAX_S:
             raise ValueError(f"seconds: got {seconds!r}, expected 0 to {RUN_MAX_S:g} virtual seconds")
         self._advance(_never, seconds)
 
     def run_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """Let time pass until `condition()`, which may look at anything and do nothing. Raises TimeoutError when it is
-        not so within `timeout` virtual seconds."""
+        """Advance virtual time until a condition holds.
+
+        Args:
+            condition: A predicate without side effects.
+            timeout: Virtual seconds to wait.
+
+        Raises:
+            TimeoutError: The condition did not become true in time.
+        """
         self._external.require_test_thread("run_until")
         if not self._advance(condition, timeout):
             raise TimeoutError(f"it did not come true within {timeout:g} virtual seconds")
@@ -165,9 +236,9 @@ class Cluster(Submitter):
 
     def _advance(self, condition: Callable[[], bool], seconds: float) -> bool:
         self._ensure_started()
-        came_true = self._world.run_until(condition, seconds)
+        satisfied = self._world.run_until(condition, seconds)
         self._reap_workers()
-        return came_true
+        return satisfied
 
     def _ensure_started(self) -> None:
         if self._is_started:
@@ -178,16 +249,18 @@ class Cluster(Submitter):
         if not self._world.run_until(self._guarantees.all_peers_ready, STARTUP_TIMEOUT_S):
             raise Violation("comes_up", f"no cluster within {STARTUP_TIMEOUT_S:g} s", self.now)
 
-    # --- peers and what goes wrong
-
     @property
     def peers(self) -> tuple[str, ...]:
-        """Their names: a, b, c ..."""
+        """The peer IDs: "a", "b", "c" and so on."""
         return self._world.ids
 
     @property
     def leader(self) -> str:
-        """Who leads now. Raises LookupError while nobody does."""
+        """The ID of the current leader.
+
+        Raises:
+            LookupError: There is no leader at the moment.
+        """
         self._ensure_started()
         leader = self._world.leader()
         if leader is None:
@@ -195,29 +268,81 @@ class Cluster(Submitter):
         return leader.id
 
     def partition(self, *peers: str, for_s: float | None = None) -> InjectedFault:
-        """Cut these from all others, both ways. The outside (`effect`, `outside`, ledgers) stays within their reach."""
+        """Disconnect peers from the rest of the cluster. Their handlers can still reach external systems.
+
+        Args:
+            *peers: Peer IDs.
+            for_s: Duration in virtual seconds, or None to last until the fault is ended.
+
+        Returns:
+            The active fault.
+        """
         return self._inject("partition", peers, for_s)
 
     def freeze(self, *peers: str, for_s: float | None = None) -> InjectedFault:
-        """SIGSTOP: a peer and its handlers stand still, and go on where they were."""
+        """Suspend peers and their handlers, as SIGSTOP does.
+
+        Args:
+            *peers: Peer IDs.
+            for_s: Duration in virtual seconds, or None to last until the fault is ended.
+
+        Returns:
+            The active fault.
+        """
         return self._inject("freeze", peers, for_s)
 
     def kill(self, *peers: str, for_s: float | None = None) -> InjectedFault:
-        """kill -9: handlers are unwound where they wait. Back when it ends, or by `restart`."""
+        """Crash peers, as `kill -9` does. Their handlers are unwound with `PeerDied`.
+
+        Args:
+            *peers: Peer IDs.
+            for_s: Virtual seconds until they restart, or None to wait for `restart` or the end of the fault.
+
+        Returns:
+            The active fault.
+        """
         return self._inject("kill", peers, for_s)
 
     def lose_power(self, *peers: str, for_s: float | None = None) -> InjectedFault:
-        """As `kill`, and what was not flushed is on the disk or not, sector by sector."""
+        """Crash peers and discard a random subset of their unflushed disk sectors.
+
+        Args:
+            *peers: Peer IDs.
+            for_s: Virtual seconds until they restart, or None to wait for `restart` or the end of the fault.
+
+        Returns:
+            The active fault.
+        """
         return self._inject("power", peers, for_s)
 
     def fault(
         self, kind: str, *peers: str, for_s: float | None = None, amount: float | str | None = None
     ) -> InjectedFault:
-        """Any kind the simulator knows: `quorate.netsim.world.faults.registry.KINDS`. Raises ValueError."""
+        """Inject any kind of fault that the simulator supports.
+
+        Args:
+            kind: Fault name, such as "slow_link" or "clock_jump".
+            *peers: Peer IDs.
+            for_s: Duration in virtual seconds, or None to last until the fault is ended.
+            amount: Parameter of the fault, such as a delay, if the kind takes one.
+
+        Returns:
+            The active fault.
+
+        Raises:
+            ValueError: The kind, a peer or the amount is invalid. The message lists the valid values.
+        """
         return self._inject(kind, peers, for_s, amount)
 
     def restart(self, *peers: str) -> None:
-        """Start what was killed. Raises ValueError for a peer that runs."""
+        """Restart crashed peers.
+
+        Args:
+            *peers: Peer IDs.
+
+        Raises:
+            ValueError: A peer is unknown or already running.
+        """
         self._external.require_test_thread("restart")
         self._ensure_started()
         self._check_peers(peers)
@@ -230,7 +355,7 @@ class Cluster(Submitter):
                 self._world.try_start(peer)
 
     def heal(self) -> None:
-        """No fault is left, every peer runs."""
+        """End all faults, stop any chaos, and restart all crashed peers."""
         self._external.require_test_thread("heal")
         self._ensure_started()
         for chaos in self._chaos:
@@ -240,8 +365,12 @@ class Cluster(Submitter):
         self._reap_workers()
 
     def chaos(self, seconds: float, *, kinds: Sequence[str] = DEFAULT_KINDS) -> None:
-        """For the next `seconds`, faults of a mix that the seed chooses among `kinds`; each ends by itself. Returns at
-        once: what the test does next happens in the midst of it."""
+        """Inject random temporary faults in the background. This call returns immediately.
+
+        Args:
+            seconds: Virtual seconds for which to keep injecting faults.
+            kinds: Fault kinds from which the seed selects a subset.
+        """
         self._external.require_test_thread("chaos")
         self._ensure_started()
         self._check_kinds(kinds)
@@ -256,7 +385,7 @@ class Cluster(Submitter):
         self._external.require_test_thread(kind)
         self._ensure_started()
         self._check_peers(peers)
-        # Peers that go down together come back one by one.
+        # Use one rule per crashed peer, so that each can be restarted separately.
         groups = [(peer,) for peer in peers] if kind in CRASH_KINDS else [tuple(peers)]
         rules: list[ActiveFault] = []
         for group in groups:
@@ -270,59 +399,99 @@ class Cluster(Submitter):
         return InjectedFault(f"{kind} of {', '.join(peers)}", rules)
 
     def _check_kinds(self, kinds: Sequence[str]) -> None:
-        wrong = [kind for kind in kinds if kind not in FAULT_KINDS]
-        if wrong or not kinds:
-            got = ", ".join(map(repr, wrong)) or "none"
+        unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
+        if unknown or not kinds:
+            got = ", ".join(map(repr, unknown)) or "none"
             raise ValueError(f"fault: got {got}, expected some of {', '.join(sorted(FAULT_KINDS))}")
 
     def _check_peers(self, peers: Sequence[str]) -> None:
-        wrong = [peer for peer in peers if peer not in self._world.ids]
-        if wrong or not peers:
-            got = ", ".join(map(repr, wrong)) or "none"
+        unknown = [peer for peer in peers if peer not in self._world.ids]
+        if unknown or not peers:
+            got = ", ".join(map(repr, unknown)) or "none"
             raise ValueError(f"peers: got {got}, expected some of {', '.join(self._world.ids)}")
 
-    # --- the outside
+    def effect(self, name: str, **data: Any) -> None:
+        """Record a side effect. In a handler, this takes as much virtual time as an external call.
 
-    def effect(self, name: str, **facts: Any) -> None:
-        """In a handler: something happens outside, once, and takes as long as a call takes."""
-        self._external.call(self._external.effect, name, facts)
+        Args:
+            name: Name of the effect, such as "charge".
+            **data: Values to record with it.
+        """
+        self._external.call(self._external.effect, name, data)
 
-    def effects(self, name: str | None = None, **facts: Any) -> list[Effect]:
-        """What happened, in order: of that name, with these facts among its own."""
+    def effects(self, name: str | None = None, **data: Any) -> list[Effect]:
+        """List the recorded side effects.
+
+        Args:
+            name: Include only effects with this name.
+            **data: Include only effects with these values.
+
+        Returns:
+            The matching effects, oldest first.
+        """
         return [
             effect
             for effect in self._external.effects
-            if name in (None, effect.name) and facts.items() <= effect.data.items()
+            if name in (None, effect.name) and data.items() <= effect.data.items()
         ]
 
-    def call_external(self, do: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """In a handler: call something outside, a fake of yours. The call travels, happens once at one moment (even if
-        the caller has died meanwhile), and the answer travels back. Raises what `do` raises."""
-        return self._external.call(do, *args, **kwargs)
+    def call_external(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a fake external service from a handler, with simulated latency in both directions.
+
+        The function runs exactly once, even if the caller's peer dies while the call is in flight. Its exceptions
+        propagate to the caller.
+
+        Args:
+            function: The fake to call.
+            *args: Positional arguments for it.
+            **kwargs: Keyword arguments for it.
+
+        Returns:
+            The function's return value.
+        """
+        return self._external.call(function, *args, **kwargs)
 
     def ledger(self, name: str) -> Ledger:
-        """Something outside that keeps entries and can refuse stale fences; the same name is the same ledger."""
+        """Get or create a fake external store that checks fencing tokens.
+
+        Args:
+            name: Ledger name.
+
+        Returns:
+            The ledger with that name.
+        """
         return self._ledgers.setdefault(name, Ledger(name, self._external))
 
     def when(self, name: str | None, action: Action) -> None:
-        """At the moment the next effect of that name (None: of any) has happened, before its caller hears of it:
-        `cluster.when("charge", lambda effect: cluster.kill(effect.peer))`. A name that no effect turns out to have is
-        refused, or warned of, by `check_actions`, which the fixture calls at the end of a test."""
+        """Run an action once, after the next matching effect and before its handler resumes.
+
+        For example, `cluster.when("charge", lambda effect: cluster.kill(effect.peer))` crashes a peer just after it
+        charges a customer.
+
+        Args:
+            name: Effect name, or None for any effect. `check_actions` reports names that never occur.
+            action: Function that receives the effect.
+        """
         self._external.when(name, action)
 
     @property
     def unmet_actions(self) -> list[str]:
-        """Names given to `when` that no effect of this run had so far."""
+        """The effect names passed to `when` that have not occurred."""
         return self._external.unmet()
 
     def check_actions(self) -> None:
-        """Whether what actions wait for has happened: raises UnknownEffect for a misspelt name, and warns NeverHappened
-        for one that nothing was called."""
+        """Check that every effect passed to `when` has occurred. The fixture calls this after each test.
+
+        A missing effect causes a `MissingEffectWarning`.
+
+        Raises:
+            UnknownEffectError: A missing name looks like a misspelling of a recorded effect.
+        """
         self._external.check_actions()
 
     @property
     def latency(self) -> tuple[float, float]:
-        """Virtual seconds, least and most, of each way of a call outside; drawn evenly between. May be set."""
+        """The minimum and maximum one-way latency of external calls, in virtual seconds. It can be assigned."""
         return self._external.latency_s
 
     @latency.setter
@@ -332,10 +501,15 @@ class Cluster(Submitter):
             raise ValueError(f"latency: got {bounds!r}, expected (least, most) in virtual seconds")
         self._external.latency_s = bounds
 
-    # --- the end, and looking back
-
     def check(self, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """Heal, let everything settle, and hold the cluster to its own promises. Raises Violation."""
+        """Heal all faults, wait for the replicas to converge, and verify the cluster's guarantees.
+
+        Args:
+            timeout: Virtual seconds to wait for convergence.
+
+        Raises:
+            Violation: A guarantee was broken, or the replicas did not converge.
+        """
         if self._is_started:
             self.heal()
             self._guarantees.settle(timeout)
@@ -343,43 +517,47 @@ class Cluster(Submitter):
             self._guarantees.check()
 
     def close(self) -> None:
-        """Unwind what still runs. Raises HandlerStuck."""
-        works, self._workers = self._workers, []
-        for work in works:
-            work.kill_all()
+        """Stop all running handlers.
+
+        Raises:
+            HandlerStuckError: A handler could not be stopped.
+        """
+        pools, self._workers = self._workers, []
+        for workers in pools:
+            workers.kill_all()
 
     @property
     def digest(self) -> str:
-        """32 hexadecimal digits: the identity of everything that has happened so far."""
+        """A hash of all events so far, as 32 hexadecimal digits. Identical runs have identical digests."""
         return self._trace.digest
 
     def transcript(self) -> str:
-        """What happened so far, in words."""
+        """Return a readable log of the submissions, attempts, effects and faults so far."""
         return format_transcript(self._trace.events)
 
     def __enter__(self) -> "Cluster":
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, where: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.close()
         if error is None:
             self.check_actions()
 
-    def _make_workers(self, machine: SimHost, done: AttemptCallback, watching: WorkObserver) -> WorkerPort:
-        entropy = self._world.stream(f"work {machine.id} {machine.boot_id}")
-        work = LockstepWorkers(self._world, machine, self._registry, done, watching, entropy)
-        self._workers.append(work)
-        return work
+    def _make_workers(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
+        entropy = self._world.stream(f"work {host.id} {host.boot_id}")
+        workers = LockstepWorkers(self._world, host, self._registry, done, observer, entropy)
+        self._workers.append(workers)
+        return workers
 
     def _reap_workers(self) -> None:
         dead, self._workers = (
-            [work for work in self._workers if work.is_over],
-            [work for work in self._workers if not work.is_over],
+            [workers for workers in self._workers if workers.is_over],
+            [workers for workers in self._workers if not workers.is_over],
         )
-        for work in dead:
-            work.kill_all()
+        for workers in dead:
+            workers.kill_all()
 
     def _record(self, effect: Effect) -> None:
         what = " ".join(f"{name}={value!r}" for name, value in effect.data.items())
@@ -393,7 +571,7 @@ def _never() -> bool:
 
 
 def _builtin_handlers() -> list[Handler]:
-    """Those that touch nothing outside."""
+    """Return the built-in handlers that perform no I/O."""
     return [
         Handler("builtin.echo", builtin.echo),
         Handler("builtin.noop", builtin.noop),

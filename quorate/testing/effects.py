@@ -1,9 +1,9 @@
-"""What handlers do to the world outside the cluster, as a test sees it.
+"""Simulated calls from handlers to external systems, and the side effects that they record.
 
-Laws:
-- A call travels there, happens once, at one moment, and its answer travels back. Whoever sent it may die or be frozen
-  meanwhile: what is on its way still happens.
-- Whatever happened is an `Effect`, in order, with the attempt that asked for it.
+Invariants:
+- A call has latency in both directions and executes exactly once, even if the caller dies or freezes while it is in
+  flight.
+- Effects are recorded in order, each with the attempt that caused it.
 """
 
 import difflib
@@ -23,14 +23,24 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 LATENCY_S = (0.001, 0.05)
-"""Of each way."""
+"""Default range of the one-way latency."""
 EFFECTS_MAX = 100_000
 TYPO_SIMILARITY = 0.75
-"""How much two names have in common of which one is taken for the other misspelt (difflib's ratio)."""
+"""The difflib ratio above which an unknown effect name is treated as a misspelling."""
 
 
 class Effect(NamedTuple):
-    """at: virtual seconds. facts: as given. task, attempt, fence, peer: who did it; "" and 0 for the test itself."""
+    """A recorded side effect. If the test itself caused it, the last four fields are empty or 0.
+
+    Attributes:
+        at: Virtual time in seconds.
+        name: Name of the effect.
+        data: Values recorded with it.
+        task: ID of the task that caused it.
+        attempt: Attempt number.
+        fence: Fencing token of the attempt.
+        peer: Peer that ran the attempt.
+    """
 
     at: float
     name: str
@@ -41,28 +51,28 @@ class Effect(NamedTuple):
     peer: str
 
     def __repr__(self) -> str:
-        facts = ", ".join(f"{name}={value!r}" for name, value in self.data.items())
-        by = f" by attempt {self.attempt} on {self.peer}" if self.task else ""
-        return f"<{self.at:.3f} {self.name}({facts}){by}>"
+        data = ", ".join(f"{name}={value!r}" for name, value in self.data.items())
+        caller = f" by attempt {self.attempt} on {self.peer}" if self.task else ""
+        return f"<{self.at:.3f} {self.name}({data}){caller}>"
 
 
 Action = Callable[[Effect], object]
 
 
 class TooManyEffectsError(RuntimeError):
-    """A handler that repeats itself without end."""
+    """A test recorded too many effects, which usually means that a handler is looping."""
 
 
 class UnknownEffectError(LookupError):
-    """An action waits for an effect of a name that nothing has, but for a little: it is misspelt."""
+    """The effect name passed to `cluster.when` appears to be misspelled."""
 
 
 class MissingEffectWarning(UserWarning):
-    """An action waited for an effect that did not happen in this run: what it was to try out was not tried."""
+    """An effect passed to `cluster.when` never occurred, so its action did not run."""
 
 
 class ExternalSystems:
-    """record: told of each effect, at its moment."""
+    """Simulates external calls, and passes each effect to `record` when it occurs."""
 
     def __init__(self, world: World, record: Callable[[Effect], None]) -> None:
         self.effects: list[Effect] = []
@@ -72,85 +82,82 @@ class ExternalSystems:
         self._entropy = world.stream("outside")
         self._thread = threading.get_ident()
         self._current_caller: VirtualContext | None = None
-        """For whom something happens at this moment."""
+        """The attempt whose external call is executing."""
         self._actions: dict[str | None, list[Action]] = {}
 
-    def call(self, do: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """`do(...)` at the moment the call arrives; raises what it raises. From the test itself: here and now. Raises
-        WrongThread."""
+    def call(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call `function` with simulated latency from a handler, or immediately from the test."""
         context = self._caller()
         if context is None:
-            return do(*args, **kwargs)
-        answer: Future[R] = Future()
+            return function(*args, **kwargs)
+        result: Future[R] = Future()
 
         def arrive() -> None:
             with self._on_behalf_of(context):
                 try:
-                    answer.set_result(do(*args, **kwargs))
-                # Whatever it raises is the caller's.
+                    result.set_result(function(*args, **kwargs))
+                # Pass every exception on to the caller.
                 except Exception as error:  # noqa: BLE001
-                    answer.set_exception(error)
+                    result.set_exception(error)
             self._world.after(self._one_way_latency_s(), context.wake)
 
         context.check_may_act()
         self._world.after(self._one_way_latency_s(), arrive)
-        context.notifier.wait_until(answer.done, None)
-        return answer.result()
+        context.notifier.wait_until(result.done, None)
+        return result.result()
 
-    def effect(self, name: str, facts: Mapping[str, Any]) -> None:
-        """Happens now, for whoever acts. Raises TooManyEffects."""
+    def effect(self, name: str, data: Mapping[str, Any]) -> None:
+        """Record an effect of the current caller, and run the actions that wait for it."""
         if len(self.effects) >= EFFECTS_MAX:
             raise TooManyEffectsError(
                 f"{EFFECTS_MAX:,} effects were recorded, the last is {name!r}: does a handler repeat?"
             )
-        by = self._current_caller
-        who = ("", 0, 0, "") if by is None else (by.task, by.attempt, by.fence, by.peer)
-        effect = Effect(self._world.now, name, dict(facts), *who)
+        caller = self._current_caller
+        origin = ("", 0, 0, "") if caller is None else (caller.task, caller.attempt, caller.fence, caller.peer)
+        effect = Effect(self._world.now, name, dict(data), *origin)
         self.effects.append(effect)
         self._record(effect)
         for action in (*self._actions.pop(name, ()), *self._actions.pop(None, ())):
             action(effect)
 
     def when(self, name: str | None, action: Action) -> None:
-        """At the next effect of that name (None: of any), in the moment it has happened, once."""
+        """Run `action` once, at the next effect with this name, or at any effect if `name` is None."""
         self._actions.setdefault(name, []).append(action)
 
     def unmet(self) -> list[str]:
-        """What actions wait for and no effect of this run was called."""
+        """Return the awaited effect names that have never occurred."""
         waiting = {name for name in self._actions if name is not None}
         return sorted(waiting - {effect.name for effect in self.effects})
 
     def check_actions(self) -> None:
-        """No action waits for a name that no effect of this run had. Raises UnknownEffect where one is called nearly
-        so, warns NeverHappened where none is.
-        """
-        happened = sorted({effect.name for effect in self.effects})
+        """Raise `UnknownEffectError` for a misspelled effect name, and warn about other effects that never occurred."""
+        recorded = sorted({effect.name for effect in self.effects})
         waiting = self.unmet()
         for name in waiting:
-            del self._actions[name]  # told once
+            del self._actions[name]  # report each name only once
         for name in waiting:
-            near = difflib.get_close_matches(name, happened, n=1, cutoff=TYPO_SIMILARITY)
-            if near:
+            similar = difflib.get_close_matches(name, recorded, n=1, cutoff=TYPO_SIMILARITY)
+            if similar:
                 raise UnknownEffectError(
-                    f"cluster.when({name!r}, ...): there was no such effect, but {near[0]!r} was; is it misspelt?"
+                    f"cluster.when({name!r}, ...): there was no such effect, but {similar[0]!r} was; is it misspelt?"
                 )
-            others = ", ".join(map(repr, happened)) or "nothing"
+            others = ", ".join(map(repr, recorded)) or "nothing"
             warnings.warn(
                 f"cluster.when({name!r}, ...): there was no such effect in this run; what happened was: {others}",
                 MissingEffectWarning,
                 stacklevel=2,
             )
 
-    def require_test_thread(self, what: str) -> None:
-        """Raises WrongThread unless the test itself calls, or something outside acts."""
+    def require_test_thread(self, operation: str) -> None:
+        """Raise `WrongThreadError` if a handler calls `operation` directly."""
         if self._current_caller is None and self._caller() is not None:
             raise WrongThreadError(
-                f"{what} was called inside a handler, where time cannot pass twice; it can be reached by"
+                f"{operation} was called inside a handler, where time cannot pass twice; it can be reached by"
                 " cluster.outside(...), which does it from outside"
             )
 
     def _caller(self) -> VirtualContext | None:
-        """Whose code calls: a handler, or (None) the test, or what acts outside."""
+        """Return the calling handler's context, or None on the test's thread."""
         if threading.get_ident() == self._thread:
             return None
         try:

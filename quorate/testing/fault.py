@@ -1,8 +1,4 @@
-"""Something that goes wrong in a simulated cluster, and ends.
-
-Law: it has struck when it is made. It ends once: with its `with` block, by `end()`, by itself after its time, or when
-everything heals.
-"""
+"""The handle of a fault in a simulated cluster."""
 
 from collections.abc import Sequence
 from types import TracebackType
@@ -11,7 +7,10 @@ from quorate.netsim.world.faults.registry import ActiveFault
 
 
 class InjectedFault:
-    """Made by a `Cluster`."""
+    """A fault that a `Cluster` has injected.
+
+    It ends when its `with` block exits, its duration elapses, `end` is called, or the cluster is healed.
+    """
 
     def __init__(self, name: str, rules: Sequence[ActiveFault]) -> None:
         self.name = name
@@ -19,9 +18,11 @@ class InjectedFault:
 
     @property
     def is_over(self) -> bool:
+        """Whether the fault has ended."""
         return not any(rule.is_active for rule in self._rules)
 
     def end(self) -> None:
+        """End the fault now. Further calls do nothing."""
         for rule in self._rules:
             rule.end()
 
@@ -29,7 +30,7 @@ class InjectedFault:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, where: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.end()
 

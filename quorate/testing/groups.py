@@ -1,7 +1,4 @@
-"""Groups of tasks in a simulated cluster: the names of `client.groups`, in virtual time.
-
-Law: what is asked passes the very checks of `POST /v1/groups`; waiting lets the world go on and nothing else.
-"""
+"""Task groups in a simulated cluster. Requests pass the same validation as `POST /v1/groups`."""
 
 import itertools
 from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -41,7 +38,11 @@ _read_member = msgspec.json.Decoder(MemberInfo).decode
 
 
 class SimulatedGroupHandle:
-    """A submitted group."""
+    """A reference to a group in a simulated cluster.
+
+    Attributes:
+        id: Group ID.
+    """
 
     __slots__ = ("_groups", "id")
 
@@ -50,15 +51,25 @@ class SimulatedGroupHandle:
         self._groups = groups
 
     def info(self) -> GroupInfo:
-        """As the best informed running peer knows it; no time passes. Raises NotFound."""
+        """Return the group's details, without advancing time."""
         return self._groups.get(self.id)
 
     def members(self) -> list[MemberInfo]:
-        """In the order of acceptance, compensations included; no time passes."""
+        """Return the group's tasks in submission order, including compensations, without advancing time."""
         return self._groups.members(self.id)
 
     def wait(self, timeout: float = DEFAULT_TIMEOUT_S) -> GroupInfo:
-        """When it has ended, or needs a person; `timeout` in virtual seconds. Raises TimeoutError."""
+        """Advance time until the group ends or needs intervention.
+
+        Args:
+            timeout: Virtual seconds to wait.
+
+        Returns:
+            The group's details.
+
+        Raises:
+            TimeoutError: The group is still running.
+        """
         return self._groups.wait(self.id, timeout)
 
     def __repr__(self) -> str:
@@ -66,12 +77,14 @@ class SimulatedGroupHandle:
 
 
 class SimulatedGroups:
-    """`cluster.groups`. go_on: lets time pass until a condition, or for so many seconds; whether it came true."""
+    """The simulated counterpart of `client.groups`, available as `cluster.groups`."""
 
-    def __init__(self, world: World, asking: FixtureClient, go_on: Callable[[Callable[[], bool], float], bool]) -> None:
+    def __init__(
+        self, world: World, client: FixtureClient, advance: Callable[[Callable[[], bool], float], bool]
+    ) -> None:
         self._world = world
-        self._client = asking
-        self._advance = go_on
+        self._client = client
+        self._advance = advance
         self._keys = itertools.count(1)
 
     def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
@@ -90,16 +103,16 @@ class SimulatedGroups:
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
     ) -> SimulatedGroupHandle:
         """Items stream through stages, each handed what the stage before made of the item."""
-        described = {"items": list(items), "stages": [build_template(work) for work in stages], "buffer": buffer}
-        return self.submit(build_group_request("pipelined", described, options))
+        fields = {"items": list(items), "stages": [build_template(stage) for stage in stages], "buffer": buffer}
+        return self.submit(build_group_request("pipelined", fields, options))
 
     def worker_pool(
         self, worker: TaskTemplate, items: Iterable[Any], *, workers: int = 1, **options: Unpack[GroupOptions]
     ) -> SimulatedGroupHandle:
         """Workers that live as long as there are items; the handler says `for item in quorate.current().bag():`. No
         items can be added later."""
-        described = {"worker": build_template(worker), "workers": workers, "items": list(items)}
-        return self.submit(build_group_request("worker_pool", described, options))
+        fields = {"worker": build_template(worker), "workers": workers, "items": list(items)}
+        return self.submit(build_group_request("worker_pool", fields, options))
 
     def submit(self, group: TaskObject) -> SimulatedGroupHandle:
         """A group as `POST /v1/groups` takes it; time passes until a majority has it on disk. Raises as
@@ -108,56 +121,57 @@ class SimulatedGroups:
         self._advance(lambda: True, 0.0)
         keyed = group if group.get("key") else {**group, "key": f"auto-group-{next(self._keys)}"}
         try:
-            asked = decode(next(iter(encode_tasks([keyed]))), GroupRequest)
-            if asked.config is not None:
+            request = decode(next(iter(encode_tasks([keyed]))), GroupRequest)
+            if request.config is not None:
                 raise invalid_field("config", "a simulated cluster knows no configurations; leave it out")
-            found = groups.plan_group(asked)
-            tasks = _run(groups.expand_tasks(asked, found))
+            found = groups.plan_group(request)
+            tasks = _run(groups.expand_tasks(request, found))
             samples = list(groups.sample_tasks(found, tasks))
             self._client.check_handlers([task for _, task in samples], [f"{where}." for where, _ in samples])
         except ProblemError as problem:
             raise as_error(problem) from None
-        key = groups.build_key(asked, asked.key or "")
+        key = groups.build_key(request, request.key or "")
 
         def start(peer: Peer, deadline: float, reply: Reply) -> None:
-            by, peers = submission_context(peer), sorted(peer.machine.sessions)
-            made = _run(groups.build_group(asked, found, tasks, key, by, peers, peer.new_id, None))
-            peer.groups.submit(made.group, made.tasks, made.items, deadline, reply)
+            context, peers = submission_context(peer), sorted(peer.machine.sessions)
+            submission = _run(groups.build_group(request, found, tasks, key, context, peers, peer.new_id, None))
+            peer.groups.submit(submission.group, submission.tasks, submission.items, deadline, reply)
 
         return SimulatedGroupHandle(self, TaskId(self._client.send(start, None)[0]))
 
     def get(self, group: str) -> GroupInfo:
-        """Raises NotFound."""
+        """Return a group's details, or raise `NotFoundError`."""
         machine = self._client.latest_state()
         return read_group(encode(render_group(self._client.group(TaskId(group)), machine)))
 
     def members(self, group: str) -> list[MemberInfo]:
+        """Return a group's tasks in submission order."""
         machine = self._client.latest_state()
         found = machine.groups.members(TaskId(group), 0, MAX_MEMBERS)
         return [_read_member(encode(render_member(member, machine))) for member in found]
 
     def wait(self, group: str, timeout: float) -> GroupInfo:
-        """Raises TimeoutError."""
+        """Advance time until a group ends or needs intervention, or raise `TimeoutError` after `timeout` seconds."""
 
         def settled() -> bool:
             return any(
-                machine.peer is not None
-                and (known := machine.peer.machine.groups.get(TaskId(group))) is not None
+                host.peer is not None
+                and (known := host.peer.machine.groups.get(TaskId(group))) is not None
                 and known.phase in SETTLED_PHASES
-                for machine in self._world.live()
+                for host in self._world.live()
             )
 
         if not self._advance(settled, timeout):
-            told = self.get(group)
-            raise TimeoutError(f"group {group} has not ended within {timeout:g} virtual seconds: it is {told.phase}")
+            info = self.get(group)
+            raise TimeoutError(f"group {group} has not ended within {timeout:g} virtual seconds: it is {info.phase}")
         return self.get(group)
 
 
-def _run(making: Coroutine[Any, Any, T]) -> T:
-    """To its end: it only ever yields to let others go on."""
+def _run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never waits for I/O, and return its result."""
     try:
         while True:
-            making.send(None)
-    except StopIteration as made:
-        result: T = made.value
+            coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
         return result

@@ -1,6 +1,6 @@
-"""What every cluster promises, watched while a test runs and checked at its end.
+"""Check the cluster's guarantees during and after a test.
 
-Law: the simulator's own checkers, all of them but the one that asks every task to end: a test may leave work undone.
+All of the simulator's checkers run, except the one that requires every task to finish.
 """
 
 from quorate.netsim.checkers import ClientRecord, InvariantMonitor, checkers_for_partial_run
@@ -15,19 +15,19 @@ class GuaranteeChecker:
         world.watchers.append(self._watch.step)
 
     def all_peers_ready(self) -> bool:
-        """Every peer runs and holds a session it trusts."""
-        peers = [machine.peer for machine in self._world.hosts.values()]
+        """Return whether every peer is running and has a valid session lease."""
+        peers = [host.peer for host in self._world.hosts.values()]
         return all(peer is not None and peer.proctor.trusted(peer.now()) for peer in peers)
 
-    def settle(self, within_s: float) -> None:
-        """Let time pass until all replicas are equal. Raises Violation if they never are."""
-        if not self._world.run_until(self._is_settled, within_s):
+    def settle(self, timeout_s: float) -> None:
+        """Advance time until all replicas converge, and report a violation if they do not."""
+        if not self._world.run_until(self._is_settled, timeout_s):
             missing = self._watch.outstanding() or "a peer has no session"
-            raise Violation("progress", f"not settled {within_s:g} s after healing: {missing}", self._world.now)
+            raise Violation("progress", f"not settled {timeout_s:g} s after healing: {missing}", self._world.now)
 
     def _is_settled(self) -> bool:
         return self.all_peers_ready() and not self._watch.outstanding()
 
     def check(self) -> None:
-        """Of a settled cluster. Raises Violation."""
+        """Run the final checks on a converged cluster."""
         self._watch.end()

@@ -1,7 +1,4 @@
-"""A submitted task of a simulated cluster: the names of `quorate.Handle`, in virtual time.
-
-Law: waiting lets the world go on, up to a limit; nothing waits in real time.
-"""
+"""Task handles for a simulated cluster."""
 
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
@@ -18,40 +15,75 @@ DEFAULT_TIMEOUT_S = 60.0
 
 
 class Handle(Generic[R]):
+    """The simulated counterpart of `quorate.Handle`. Waiting advances virtual time.
+
+    Attributes:
+        id: Task ID.
+        key: Idempotency key of the submission.
+    """
+
     __slots__ = ("_cluster", "id", "key")
 
     def __init__(self, cluster: "Cluster", task: TaskId, key: str) -> None:
         self.id = task
         self.key = key
-        """The idempotency key it was submitted under."""
         self._cluster = cluster
 
     def result(self, timeout: float = DEFAULT_TIMEOUT_S) -> R:
-        """The result, once the task has ended; `timeout` in virtual seconds. Raises TaskFailed, TaskCancelled,
-        TimeoutError."""
-        ended = self._wait(timeout)
-        if failure := ended.failure():
+        """Advance time until the task finishes, and return its result.
+
+        Args:
+            timeout: Virtual seconds to wait.
+
+        Returns:
+            The handler's return value.
+
+        Raises:
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
+            TimeoutError: The task did not finish in time.
+        """
+        info = self._wait(timeout)
+        if failure := info.failure():
             raise failure
-        return cast(R, ended.result)
+        return cast(R, info.result)
 
     def exception(self, timeout: float = DEFAULT_TIMEOUT_S) -> TaskFailedError | TaskCancelledError | None:
-        """What `result` would raise of the task's own; None if it succeeded. Raises TimeoutError."""
+        """Advance time until the task finishes, and return its error instead of raising it.
+
+        Args:
+            timeout: Virtual seconds to wait.
+
+        Returns:
+            The error that `result` would raise, or None if the task succeeded.
+
+        Raises:
+            TimeoutError: The task did not finish in time.
+        """
         return self._wait(timeout).failure()
 
     def done(self) -> bool:
-        """Whether it has ended; no time passes."""
+        """Return whether the task has finished, without advancing time."""
         return self.info().has_ended
 
     @property
     def state(self) -> State:
+        """The current state of the task."""
         return self.info().state
 
     def info(self) -> TaskInfo:
-        """As the best informed running peer knows it; no time passes. Raises NotFound."""
+        """Return the task's details from the most up-to-date running peer, without advancing time."""
         return self._cluster.info(self.id)
 
     def cancel(self, reason: str = "") -> bool:
-        """Whether it is cancelled now; False if it ended before."""
+        """Cancel the task.
+
+        Args:
+            reason: Explanation to record with the task.
+
+        Returns:
+            True if the task is now cancelled, or False if it had already succeeded or failed.
+        """
         try:
             self._cluster.cancel(self.id, reason)
         except ConflictError:
@@ -60,10 +92,10 @@ class Handle(Generic[R]):
 
     def _wait(self, timeout: float) -> TaskInfo:
         if not self._cluster.wait(self.id, timeout):
-            told = self.info()
-            where = f"it is {told.state}" + (f" ({told.reason})" if told.reason else "")
-            on = f", attempt {told.attempt} on {told.peer}" if told.peer else ""
-            raise TimeoutError(f"task {self.id} has not ended within {timeout:g} virtual seconds: {where}{on}")
+            info = self.info()
+            status = f"it is {info.state}" + (f" ({info.reason})" if info.reason else "")
+            location = f", attempt {info.attempt} on {info.peer}" if info.peer else ""
+            raise TimeoutError(f"task {self.id} has not ended within {timeout:g} virtual seconds: {status}{location}")
         return self.info()
 
     def __repr__(self) -> str:

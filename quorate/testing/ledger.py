@@ -1,7 +1,7 @@
-"""Something outside the cluster that keeps entries under keys: a payment provider, a warehouse, a row of a database.
+"""A fake external store, standing in for a payment provider or a database.
 
-Law: it knows nothing of the cluster. Shown a fence, it remembers the highest one per key and refuses every lower one,
-for good; shown none, it does what it is asked, as most things do.
+The ledger records the highest fencing token for each key and rejects lower ones. A call without a token is always
+accepted, as it would be by most real services.
 """
 
 from collections.abc import Mapping
@@ -13,7 +13,13 @@ Entry = Mapping[str, Any]
 
 
 class LedgerFenceError(Exception):
-    """The caller's attempt has been replaced: a later one has already shown its fence here."""
+    """A ledger rejected a fencing token because a later attempt has already used the key.
+
+    Attributes:
+        key: The ledger key.
+        fence: The rejected token.
+        highest: The highest token seen for the key.
+    """
 
     def __init__(self, key: str, fence: int, highest: int) -> None:
         super().__init__(f"{key}: fence {fence} is stale, {highest} was shown before")
@@ -23,32 +29,55 @@ class LedgerFenceError(Exception):
 
 
 class Ledger:
-    """Made by `cluster.ledger(name)`. Its calls take virtual time in handlers; they are the effects `<name>.look` and
-    `<name>.add`."""
+    """A fake append-only store, created by `cluster.ledger(name)`.
 
-    def __init__(self, name: str, outside: ExternalSystems) -> None:
+    Its calls take virtual time in handlers, and are recorded as the effects `<name>.read`, `<name>.add` and
+    `<name>.refused`.
+    """
+
+    def __init__(self, name: str, external: ExternalSystems) -> None:
         self.name = name
-        self._external = outside
+        self._external = external
         self._entries: dict[str, list[Entry]] = {}
         self._highest: dict[str, int] = {}
 
     def read(self, key: str, *, fence: int | None = None) -> list[Entry]:
-        """The entries under `key`, oldest first. Raises StaleFence."""
+        """Read the entries under a key.
+
+        Args:
+            key: Ledger key.
+            fence: Fencing token to check, if any.
+
+        Returns:
+            The entries, oldest first.
+
+        Raises:
+            LedgerFenceError: The token is stale.
+        """
         return self._external.call(self._read, key, fence)
 
-    def add(self, key: str, *, fence: int | None = None, **facts: Any) -> None:
-        """One more entry. Raises StaleFence."""
-        self._external.call(self._add, key, fence, facts)
+    def add(self, key: str, *, fence: int | None = None, **data: Any) -> None:
+        """Append an entry under a key.
+
+        Args:
+            key: Ledger key.
+            fence: Fencing token to check, if any.
+            **data: Fields of the entry.
+
+        Raises:
+            LedgerFenceError: The token is stale.
+        """
+        self._external.call(self._add, key, fence, data)
 
     def _read(self, key: str, fence: int | None) -> list[Entry]:
         self._check_fence(key, fence)
         self._external.effect(f"{self.name}.look", {"key": key})
         return list(self._entries.get(key, ()))
 
-    def _add(self, key: str, fence: int | None, facts: Entry) -> None:
+    def _add(self, key: str, fence: int | None, data: Entry) -> None:
         self._check_fence(key, fence)
-        self._entries.setdefault(key, []).append(facts)
-        self._external.effect(f"{self.name}.add", {"key": key, **facts})
+        self._entries.setdefault(key, []).append(data)
+        self._external.effect(f"{self.name}.add", {"key": key, **data})
 
     def _check_fence(self, key: str, fence: int | None) -> None:
         if fence is None:

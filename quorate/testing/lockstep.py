@@ -1,10 +1,10 @@
-"""A handler's thread in lockstep with the world.
+"""Handler threads that run in lockstep with the simulation.
 
-Laws:
-- Of the world's thread and all strands exactly one runs at any time: who passes the baton waits until it comes back.
-- A strand stops only where its handler touches the context or something outside (`park`). There it can be killed: its
-  thread is unwound, and from then on every such touch unwinds again.
-- A strand that does not come back within a limit of real time is an error that says where it stands.
+Invariants:
+- Exactly one thread runs at a time: the simulation's or one handler's.
+- A handler yields only in `park`, when it uses its context or makes an external call. Once it has been killed, every
+  yield point raises `PeerDied`.
+- A handler that does not yield within a real-time limit causes an error that shows its stack.
 """
 
 import ctypes
@@ -14,43 +14,40 @@ import traceback
 from collections.abc import Callable
 
 STUCK_TIMEOUT_S = 10.0
-"""Real seconds a handler may compute between two touches."""
+"""Real time for which a handler may run between two yield points."""
 STOP_TIMEOUT_S = 1.0
 
 
 class PeerDied(BaseException):
-    """Unwinds a handler whose peer was killed. Nobody is meant to catch it; `finally` runs, which a real kill -9 does
-    not grant."""
+    """Unwinds a handler whose peer was killed. Do not catch it. Unlike a real `kill -9`, it runs `finally` blocks."""
 
 
 class HandlerStuckError(AssertionError):
-    """A handler computes on and on without touching its context, or waits for something real."""
+    """A handler computed or blocked for too long in real time without using its context."""
 
 
 class WrongThreadError(RuntimeError):
-    """The simulated cluster is used from a thread that is not part of it, or in the wrong place of one."""
+    """The simulated cluster was used from an unrelated thread, or a handler called a method reserved for the test."""
 
 
 class LockstepThread:
-    """body: runs in a thread of its own, from the first `resume` on."""
+    """Runs `body` in a thread that starts at the first `resume`."""
 
     def __init__(self, name: str, body: Callable[[], None]) -> None:
         self.ended = False
         self.is_dead = False
-        """Its peer was killed."""
+        """Whether the handler's peer was killed."""
         self.is_abandoned = False
-        """It waits for something real and cannot be stopped; its thread is left to itself."""
+        """Whether the thread is blocked in a real call and could not be stopped."""
         self._body = body
         self._timeout_s = STUCK_TIMEOUT_S
         self._resumed = threading.Semaphore(0)
         self._yielded = threading.Semaphore(0)
-        # A daemon, because a handler that never returns must not keep the interpreter from ending.
+        # A handler that never returns must not prevent the interpreter from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
-    # --- the world's side
-
     def resume(self) -> None:
-        """Let it run until it parks or ends. Raises HandlerStuck."""
+        """Run the thread until it parks or ends, or raise `HandlerStuckError`."""
         if self._thread.ident is None:
             self._thread.start()
         else:
@@ -61,17 +58,17 @@ class LockstepThread:
             self._thread.join()
 
     def kill(self) -> None:
-        """Unwind it. Raises HandlerStuck."""
+        """Unwind the thread with `PeerDied`, or raise `HandlerStuckError`."""
         self.is_dead = True
         if self._thread.ident is not None and not self.ended and not self.is_abandoned:
             self.resume()
 
     def _stop(self) -> str:
-        """Ends the thread as well as can be, and says where it stood."""
+        """Try to stop a stuck thread, and return an error message with its stack."""
         frame = sys._current_frames().get(self._thread.ident or 0)
-        where = "".join(traceback.format_stack(frame)[-4:]) if frame is not None else ""
+        stack = "".join(traceback.format_stack(frame)[-4:]) if frame is not None else ""
         self.is_dead = True
-        # Reaches code that computes; what waits inside a system call sees it when the call returns.
+        # This interrupts Python code. A thread in a system call sees the exception when the call returns.
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self._thread.ident or 0), ctypes.py_object(PeerDied))
         if self._yielded.acquire(timeout=STOP_TIMEOUT_S):
             self._thread.join()
@@ -81,13 +78,11 @@ class LockstepThread:
             f"{self._thread.name} ran for {self._timeout_s:g} real seconds without touching its context: in a"
             f" simulated cluster time passes only in quorate.current() and cluster.outside(...), so use"
             f" `quorate.current().sleep(...)` instead of `time.sleep(...)`, and fakes instead of real I/O. It stood"
-            f" here:\n{where}"
+            f" here:\n{stack}"
         )
 
-    # --- the handler's side
-
     def park(self) -> None:
-        """Give the baton back until `resume`. Raises PeerDied, WrongThread."""
+        """Yield to the simulation until the next `resume`. Raise `PeerDied` if the peer was killed."""
         self.check_thread()
         if self.is_dead:
             raise PeerDied
@@ -97,7 +92,7 @@ class LockstepThread:
             raise PeerDied
 
     def check_thread(self) -> None:
-        """Raises WrongThread."""
+        """Raise `WrongThreadError` unless called from this thread."""
         if threading.get_ident() != self._thread.ident:
             raise WrongThreadError(
                 f"the context of {self._thread.name} was used by another thread ({threading.current_thread().name}):"

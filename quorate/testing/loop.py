@@ -1,9 +1,9 @@
 """The event loop of an `async def` handler in a simulated cluster.
 
-Laws:
-- Its time is the virtual one: `asyncio.sleep`, timeouts and timers pass with the world.
-- Every turn is a touch, so that the handler can be killed there and a loop that only spins takes virtual time.
-- `run_in_executor` and `asyncio.to_thread` run the function there and then: nothing runs beside the world.
+Invariants:
+- Sleeps, timeouts and timers use virtual time.
+- Every iteration yields to the simulation, so the handler can be killed there and a busy loop consumes virtual time.
+- `run_in_executor` and `asyncio.to_thread` run their function inline, so nothing runs concurrently with the simulation.
 """
 
 import asyncio
@@ -17,12 +17,12 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 Pause = Callable[[float | None], None]
-"""Parks the handler for so many virtual seconds (None: until somebody wakes it)."""
+"""Suspends the handler for a number of virtual seconds, or until it is woken if given None."""
 Events = list[tuple[selectors.SelectorKey, int]]
 
 
 class _PausingSelector(selectors.DefaultSelector):
-    """Looks at real files without waiting; what would be waited for is virtual."""
+    """Polls real file descriptors without blocking, and spends the timeout in virtual time."""
 
     def __init__(self, pause: Pause) -> None:
         super().__init__()
@@ -46,14 +46,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(
         self,
-        executor: Any,  # noqa: ARG002 - there is none to run it in
+        executor: Any,  # noqa: ARG002 - the function runs inline
         func: Callable[[*Ts], T],
         *args: *Ts,
     ) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
         try:
             future.set_result(func(*args))
-        # Whatever the function raises is the awaiting code's.
+        # Pass every exception on to the awaiting code.
         except Exception as error:  # noqa: BLE001
             future.set_exception(error)
         return future

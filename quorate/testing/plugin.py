@@ -1,9 +1,9 @@
-"""The pytest plugin: the fixture `cluster`, seeds, and what a failing test prints.
+"""The pytest plugin, which provides the `cluster` fixture, the seed options and failure transcripts.
 
-Laws:
-- A test runs once for each seed, as a test of its own, so that a failing seed has a name and can be repeated alone.
-- What the cluster promises is checked within the test, so that a broken promise is a failure of that test.
-- Loaded by every pytest run where Quorate is installed: it costs nothing until a test asks for `cluster`.
+Invariants:
+- Each seed is a separate test case, so a failing seed can be rerun by name.
+- The cluster's guarantees are checked in the call phase, so a violation is a test failure and not a teardown error.
+- The simulator is imported only when a test requests `cluster`, because every pytest run loads this plugin.
 """
 
 import argparse
@@ -29,7 +29,7 @@ PEERS_MAX = 9
 MARK = "quorate"
 MARK_OPTIONS = {"peers", "seeds", "check"}
 SEEDED_TEST_ID = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
-"""A test and its seed, as pytest names a failure: whoever copies that name gets that seed."""
+"""Matches a test ID with a seed, so that an ID copied from a failure report selects that seed."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -57,14 +57,14 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "quorate_seed" not in metafunc.fixturenames:
         return
-    alone = metafunc.config.getoption("quorate_seed")
-    if alone is not None:
-        seeds = [alone]
+    single_seed = metafunc.config.getoption("quorate_seed")
+    if single_seed is not None:
+        seeds = [single_seed]
     else:
-        asked = metafunc.config.getoption("quorate_seeds")
-        marked = _marker_options(metafunc.definition)
-        drawn = range(asked if asked is not None else marked.get("seeds", 1))
-        seeds = sorted({*drawn, *_seeds_in_args(metafunc.config.args, metafunc.function.__name__)})
+        count = metafunc.config.getoption("quorate_seeds")
+        options = _marker_options(metafunc.definition)
+        default_seeds = range(count if count is not None else options.get("seeds", 1))
+        seeds = sorted({*default_seeds, *_seeds_in_args(metafunc.config.args, metafunc.function.__name__)})
     metafunc.parametrize("quorate_seed", seeds, ids=[f"seed={seed}" for seed in seeds])
 
 
@@ -75,24 +75,24 @@ def _seeds_in_args(args: list[str], function: str) -> set[int]:
 
 @pytest.fixture
 def quorate_seed() -> int:
-    """The seed this test runs on: everything that is left to chance is drawn from it."""
+    """Return the seed of the current test case."""
     return 0  # overridden for each test by `pytest_generate_tests`
 
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Cluster]":
-    """A simulated cluster of three peers (`@pytest.mark.quorate(peers=5)`), in virtual time."""
+    """Provide a simulated cluster. It has three peers unless the test is marked `@pytest.mark.quorate(peers=N)`."""
     from quorate.testing.cluster import Cluster
 
     state = random.getstate()
-    random.seed(quorate_seed)  # handlers that use the global generator are repeatable too
+    random.seed(quorate_seed)  # also make handlers that use the global generator deterministic
     try:
-        made = Cluster(quorate_seed, peers=_marker_options(request.node).get("peers", 3))
-        request.node.stash[CLUSTER] = made
+        simulated = Cluster(quorate_seed, peers=_marker_options(request.node).get("peers", 3))
+        request.node.stash[CLUSTER] = simulated
         try:
-            yield made
+            yield simulated
         finally:
-            made.close()
+            simulated.close()
     finally:
         random.setstate(state)
 
@@ -132,19 +132,21 @@ def _failure_report(item: pytest.Item, cluster: "Cluster") -> str:
 
 
 def _marker_options(node: Any) -> dict[str, Any]:
-    """What the closest mark says. Raises pytest.UsageError naming what is wrong."""
+    """Return the options of the closest `quorate` marker, or raise `pytest.UsageError` if they are invalid."""
     mark = node.get_closest_marker(MARK)
     if mark is None:
         return {}
     if mark.args or not mark.kwargs.keys() <= MARK_OPTIONS:
-        wrong = ", ".join([*map(repr, mark.args), *sorted(mark.kwargs.keys() - MARK_OPTIONS)])
+        unknown = ", ".join([*map(repr, mark.args), *sorted(mark.kwargs.keys() - MARK_OPTIONS)])
         raise pytest.UsageError(
-            f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARK_OPTIONS))}; got {wrong}"
+            f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARK_OPTIONS))}; got {unknown}"
         )
     peers, seeds, check = mark.kwargs.get("peers", 3), mark.kwargs.get("seeds", 1), mark.kwargs.get("check", True)
-    for name, value, most in (("peers", peers, PEERS_MAX), ("seeds", seeds, SEEDS_MAX)):
-        if type(value) is not int or not 1 <= value <= most:
-            raise pytest.UsageError(f"{node.nodeid}: {name} of @pytest.mark.{MARK} is {value!r}, expected 1 to {most}")
+    for name, value, maximum in (("peers", peers, PEERS_MAX), ("seeds", seeds, SEEDS_MAX)):
+        if type(value) is not int or not 1 <= value <= maximum:
+            raise pytest.UsageError(
+                f"{node.nodeid}: {name} of @pytest.mark.{MARK} is {value!r}, expected 1 to {maximum}"
+            )
     if type(check) is not bool:
         raise pytest.UsageError(f"{node.nodeid}: check of @pytest.mark.{MARK} is {check!r}, expected True or False")
     return dict(mark.kwargs)

@@ -1,7 +1,4 @@
-"""Ways to submit to a simulated cluster, with the types of the handlers.
-
-Law: the same words as `quorate.Client`, so that what a test says a program can say too.
-"""
+"""Typed task submission for a simulated cluster, with the same methods as `quorate.Client`."""
 
 from collections.abc import Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
@@ -17,7 +14,7 @@ R = TypeVar("R")
 
 
 class Submitter:
-    """Under the same options, through the same peer (None: any)."""
+    """Submits tasks to a simulated cluster with fixed options, and optionally through a fixed peer."""
 
     def __init__(self, cluster: "Cluster", options: TaskOptions, via: str | None) -> None:
         self._cluster = cluster
@@ -25,11 +22,25 @@ class Submitter:
         self._via = via
 
     def options(self, **options: Unpack[TaskOptions]) -> "Submitter":
-        """`cluster.options(key="o-1", after=[first]).submit(...)`: how the tasks submitted through it are to be run."""
+        """Set task options, as in `cluster.options(key="o-1").submit(...)`.
+
+        Args:
+            **options: See `TaskOptions`.
+
+        Returns:
+            A submitter that applies the options.
+        """
         return Submitter(self._cluster, {**self._options, **options}, self._via)
 
     def via(self, peer: str) -> "Submitter":
-        """Ask this peer and no other."""
+        """Submit through one peer, without failover.
+
+        Args:
+            peer: Peer ID.
+
+        Returns:
+            A submitter that uses only that peer.
+        """
         return Submitter(self._cluster, self._options, peer)
 
     @overload
@@ -43,12 +54,29 @@ class Submitter:
     @overload
     def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> Handle[Any]: ...
     def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> Handle[Any]:
-        """A task for a handler; time passes until a majority has it on disk.
+        """Submit a task, advancing time until a majority has stored it.
 
-        Raises Refused (with the field), NoQuorum, CannotConnect or Unknown; TypeError if the arguments do not fit.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle for the task.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature.
+            QuorateError: The submission failed, with the same error that `quorate.Client` would raise.
         """
         return self.submit_many([build_task_request(handler, args, kwargs, self._options)])[0]
 
     def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Task objects (`charge.request("o-1", 999)` makes one), all or none. Raises as `submit`."""
+        """Submit several tasks atomically.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            One handle per task, in order.
+        """
         return self._cluster.submit_tasks(tasks, self._via)

@@ -1,10 +1,10 @@
-"""The workers of a simulated peer: the user's own handlers, run for real, one at a time, in virtual time.
+"""The workers of a simulated peer, which run the user's handlers one at a time in virtual time.
 
-Laws:
-- As the port `Work` asks: each started attempt is reported exactly once, later.
-- As in the pool of a real peer: what is told to stop before it began is returned; what is out of time is reported at
-  once, and what it returns later is discarded.
-- A frozen peer's handlers stand still; a killed peer's are unwound.
+Invariants:
+- Each started attempt is reported exactly once, and asynchronously.
+- As on a real peer, an attempt that is stopped before it starts is requeued. A timeout is reported immediately, and a
+  later result is discarded.
+- The handlers of a frozen peer are suspended, and those of a killed peer are unwound.
 """
 
 from collections.abc import Callable
@@ -23,39 +23,37 @@ from quorate.testing.attempt import VirtualAttempt
 
 RESULT_MAX_BYTES = 256 * 1024
 START_S = (0.0001, 0.003)
-"""From the grant of an attempt to the first line of its handler."""
+"""Range of the delay between granting an attempt and starting its handler."""
 STEP_S = (0.00001, 0.0002)
-"""What a touch takes."""
+"""Range of the virtual duration of one yield point."""
 
 
 class LockstepWorkers:
-    """`ports.Work` of one life of one machine."""
+    """The worker pool of one incarnation of a simulated peer."""
 
     def __init__(
         self,
         world: World,
-        machine: SimHost,
+        host: SimHost,
         registry: HandlerRegistry,
         done: AttemptCallback,
-        watching: WorkObserver,
+        observer: WorkObserver,
         entropy: Entropy,
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
-        """Whose thread may still run, reported or not."""
+        """Attempts whose threads may still be running, including those already reported."""
         self._world = world
-        self._host = machine
-        self._incarnation = machine.boot_id
+        self._host = host
+        self._incarnation = host.boot_id
         self._registry = registry
         self._done = done
-        self._observer = watching
+        self._observer = observer
         self._entropy = entropy
 
     @property
     def is_over(self) -> bool:
-        """The process it belongs to has died."""
+        """Whether the peer process has died."""
         return self._host.boot_id != self._incarnation
-
-    # --- the port
 
     def start(self, attempt: Attempt) -> None:
         handler = self._registry.get(attempt.handler, attempt.version)
@@ -84,10 +82,8 @@ class LockstepWorkers:
         for run in list(self.runs.values()):
             run.context.lost.set("lost")
 
-    # --- lives and deaths
-
     def kill_all(self) -> None:
-        """Unwind every handler: the process is gone. Raises HandlerStuck."""
+        """Unwind every handler, or raise `HandlerStuckError`."""
         while self.runs:
             _, run = self.runs.popitem()
             run.thread.kill()
@@ -95,10 +91,10 @@ class LockstepWorkers:
     def _wake_after(self, run: VirtualAttempt, delay_s: float) -> None:
         self._world.after(self._world_s(delay_s), self._resume, run, run.pause_count)
 
-    def _world_s(self, own_s: float) -> float:
-        """What so much time on this machine's clock is in the world."""
+    def _world_s(self, local_s: float) -> float:
+        """Convert a duration on this host's drifting clock to simulation time."""
         clock = self._host.clock
-        return clock.world_time(clock.monotonic() + own_s) - self._world.now
+        return clock.world_time(clock.monotonic() + local_s) - self._world.now
 
     def _resume(self, run: VirtualAttempt, number: int) -> None:
         if run.pause_count != number or run.thread.ended:
@@ -123,13 +119,13 @@ class LockstepWorkers:
 
     def _body(self, run: VirtualAttempt) -> None:
         handler = self._registry.get(run.attempt.handler, run.attempt.version)
-        assert handler is not None  # it was there at the start, and nothing is ever taken out
+        assert handler is not None  # `start` found it, and handlers are never unregistered
         run.context.started_at = run.clock.monotonic()
         run.outcome = invoke_handler(handler, run.attempt, run.context, RESULT_MAX_BYTES)
 
-    def _finish(self, run: VirtualAttempt, ending: AttemptOutcome) -> None:
+    def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
         self.runs.pop((run.attempt.task, run.attempt.fence), None)
-        self._report(run, ending)
+        self._report(run, outcome)
 
     def _on_timeout(self, run: VirtualAttempt) -> None:
         if self.is_over or run.is_reported:
@@ -142,34 +138,32 @@ class LockstepWorkers:
         error = TaskError("TimeoutError", f"{run.attempt.handler} did not end within its {timeout_s:g} s")
         self._report(run, Failed(error, run.attempt.timeout_ms))
 
-    def _report(self, run: VirtualAttempt, ending: AttemptOutcome) -> None:
+    def _report(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
         if run.is_reported:
             return
         run.is_reported = True
-        self._deliver(run.attempt, ending)
+        self._deliver(run.attempt, outcome)
 
-    def _deliver(self, attempt: Attempt, ending: AttemptOutcome) -> None:
+    def _deliver(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
         if self.is_over:
             return
-        self._observer.on_finish(attempt, _describe_outcome(ending))
-        self._done(attempt.task, attempt.fence, ending)
+        self._observer.on_finish(attempt, _describe_outcome(outcome))
+        self._done(attempt.task, attempt.fence, outcome)
 
-    def _send_request(self, run: VirtualAttempt, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """In the peer's next turn; a frozen peer hears it when it thaws, a dead one never."""
+    def _send_request(self, run: VirtualAttempt, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        """Deliver a handler's request in the peer's next step. It is delayed by a freeze and dropped by a crash."""
 
-        def answered(answer: RpcResponse) -> None:
-            if isinstance(question, TakeItem) and question.done and isinstance(answer, commands.Done):
-                self._observer.on_item_acknowledged(run.attempt, question.done)
-            reply(answer)
+        def on_response(response: RpcResponse) -> None:
+            if isinstance(request, TakeItem) and request.done and isinstance(response, commands.Done):
+                self._observer.on_item_acknowledged(run.attempt, request.done)
+            reply(response)
             run.wake()
 
         def send() -> None:
             if not self.is_over:
-                self._observer.call_peer(question, answered)
+                self._observer.call_peer(request, on_response)
 
         self._world.after(0.0, send)
-
-    # --- chance
 
     def _step_s(self) -> float:
         return self._between(STEP_S)
@@ -179,8 +173,8 @@ class LockstepWorkers:
         return low + (high - low) * self._entropy.random()
 
 
-def _describe_outcome(ending: AttemptOutcome) -> str:
-    """In a word or two, for the story of a test."""
-    if isinstance(ending, Failed):
-        return f"failed: {ending.error.type}: {ending.error.message}"
-    return f"returned: {ending.why}" if isinstance(ending, Returned) else "succeeded"
+def _describe_outcome(outcome: AttemptOutcome) -> str:
+    """Summarize an outcome for the transcript."""
+    if isinstance(outcome, Failed):
+        return f"failed: {outcome.error.type}: {outcome.error.message}"
+    return f"returned: {outcome.why}" if isinstance(outcome, Returned) else "succeeded"

@@ -1,4 +1,4 @@
-"""What the tests of the client share: three fake peers, and a client of them."""
+"""Fixtures for client tests: three fake peers and a client connected to them."""
 
 from collections.abc import Iterator
 

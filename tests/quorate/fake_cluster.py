@@ -1,6 +1,6 @@
-"""A small stand-in for a cluster: several HTTP peers in one thread over one table of tasks.
+"""A fake cluster: several HTTP servers in one thread that share a task table.
 
-Law: it keeps the promises a client relies on (keys, states, problems) and breaks, on command, what a network breaks.
+It implements idempotency keys, task states and error responses, and injects network failures on request.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import Any
 from aiohttp import web
 
 ACCEPT_ITERATIONS = 5
-"""Of the loop: a connection that is being accepted as its port closes is made within these, and then closed as well."""
+"""Event-loop iterations needed to finish accepting a pending connection, so that shutdown closes it too."""
 
 ScriptedResponse = tuple[int, dict[str, str], dict[str, Any]]
 ENDED = {"succeeded", "failed", "cancelled"}
@@ -37,10 +37,9 @@ class FakePeer:
     name: str
     url: str = ""
     requests: list[tuple[str, str, dict[str, str]]] = field(default_factory=list)
-    """(method, path with query, headers) of every request that came."""
+    """The method, path with query, and headers of every request received."""
     script: deque[ScriptedResponse | str] = field(default_factory=deque)
-    """What the next requests meet instead of an answer: an answer given here, or one of: `drop`, `drop-after` (it was
-    done), `freeze`."""
+    """Behavior for the next requests: a fixed response, `drop`, `drop-after` (apply, then disconnect) or `freeze`."""
 
     def paths(self) -> list[str]:
         return [f"{method} {path}" for method, path, _ in self.requests]
@@ -51,15 +50,15 @@ class FakeCluster:
         self.peers = [FakePeer(name) for name in "abcde"[:peers]]
         self.tasks: dict[str, dict[str, Any]] = {}
         self.ready_keys: set[str | None] = set()
-        """Keys of the requests that did."""
+        """Idempotency keys of successful `ready` requests."""
         self.keys: dict[str, tuple[str, str]] = {}
         self.events: list[tuple[str, dict[str, Any]]] = []
         self.cut_streams_after = 10**9
-        """Events after which a stream breaks."""
+        """The number of events after which a stream disconnects."""
         self.line_script: deque[dict[str, Any]] = deque()
-        """What the next lines of a streamed submission are answered instead."""
+        """Fixed results for the next lines of a streamed submission."""
         self.awaited: list[str] = []
-        """The ids of the last request that awaited many."""
+        """The task IDs in the last wait request."""
         self._number = itertools.count(1)
         self._loop = asyncio.new_event_loop()
         self._changed: asyncio.Event = asyncio.Event()
@@ -71,7 +70,7 @@ class FakeCluster:
         return [peer.url for peer in self.peers]
 
     def run_in_loop(self, action: Callable[[], None]) -> None:
-        """In the cluster's own thread, done when this returns."""
+        """Run `action` in the cluster's thread and wait for it."""
 
         async def run() -> None:
             action()
@@ -83,7 +82,7 @@ class FakeCluster:
         self.run_in_loop(lambda: self.tasks[task].update({"state": "succeeded", **fields}))
 
     def kill(self, peer: FakePeer) -> None:
-        """Its port refuses connections, those that are open break."""
+        """Close the peer's port and its open connections."""
         asyncio.run_coroutine_threadsafe(self._stop(peer), self._loop).result(5)
 
     def start(self) -> None:
@@ -92,7 +91,7 @@ class FakeCluster:
             asyncio.run_coroutine_threadsafe(self._serve(peer), self._loop).result(5)
 
     def replace(self, old: FakePeer, name: str) -> None:
-        """By a new peer, at a new address."""
+        """Replace a peer with a new one at a different address."""
         new = FakePeer(name)
         asyncio.run_coroutine_threadsafe(self._serve(new), self._loop).result(5)
         self.peers[self.peers.index(old)] = new
@@ -105,8 +104,6 @@ class FakeCluster:
         self._thread.join(5)
         self._loop.close()
 
-    # --- HTTP ---------------------------------------------------------------------------------------------------------
-
     async def _serve(self, peer: FakePeer) -> None:
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             peer.requests.append((request.method, request.path_qs, dict(request.headers)))
@@ -118,8 +115,8 @@ class FakeCluster:
                 await asyncio.Event().wait()
             if scripted == "drop":
                 return _drop_connection(request)
-            answer = await self._dispatch(request, peer)
-            return _drop_connection(request) if scripted == "drop-after" else answer
+            response = await self._dispatch(request, peer)
+            return _drop_connection(request) if scripted == "drop-after" else response
 
         server = web.Server(handle, handler_cancellation=True)
         runner = web.ServerRunner(server, shutdown_timeout=0.01)
@@ -136,7 +133,7 @@ class FakeCluster:
                 await asyncio.sleep(0)
             await runner.cleanup()
 
-    async def _dispatch(self, request: web.BaseRequest, asked: FakePeer) -> web.StreamResponse:
+    async def _dispatch(self, request: web.BaseRequest, responder: FakePeer) -> web.StreamResponse:
         parts = request.path.strip("/").split("/")
         match request.method, parts:
             case "POST", ["v1", "tasks"]:
@@ -151,8 +148,8 @@ class FakeCluster:
                 return web.json_response({"leader": "a", "peers": [{"id": peer.name} for peer in self.peers]})
             case "GET", ["v1", "cluster", "peers"]:
                 members = [{"id": peer.name, "http": peer.url, "incarnation": 1} for peer in self.peers]
-                whose = {"cluster": "fake", "peer": asked.name, "incarnation": 1, "ready": True}
-                return web.json_response({**whose, "peers": members})
+                identity = {"cluster": "fake", "peer": responder.name, "incarnation": 1, "ready": True}
+                return web.json_response({**identity, "peers": members})
             case _, ["v1", "tasks", task, *verb]:
                 return await self._handle_task(request, task, "/".join(verb))
         return _problem(404, "not_found", "nothing here")
@@ -161,13 +158,13 @@ class FakeCluster:
         if request.content_type == "application/x-ndjson":
             lines = [self._line(n, line) for n, line in enumerate((await request.read()).splitlines(), 1)]
             return web.Response(text="".join(json.dumps(line) + "\n" for line in lines))
-        asked = await request.json()
-        many = "tasks" in asked
-        for n, task in enumerate(asked["tasks"] if many else [asked]):
-            if refusal := self._validate(task):
+        body = await request.json()
+        many = "tasks" in body
+        for n, task in enumerate(body["tasks"] if many else [body]):
+            if rejection := self._validate(task):
                 at = f"tasks[{n}]." if many else ""
-                return _problem(*refusal[:3], field=at + refusal[3])
-        stored = [self._store(task) for task in (asked["tasks"] if many else [asked])]
+                return _problem(*rejection[:3], field=at + rejection[3])
+        stored = [self._store(task) for task in (body["tasks"] if many else [body])]
         if "Prefer" in request.headers:
             await self._wait_for_end(stored[0]["id"], float(request.headers["Prefer"].removeprefix("wait=")))
         return web.json_response({"tasks": stored} if many else stored[0], status=201)
@@ -175,34 +172,34 @@ class FakeCluster:
     def _line(self, number: int, line: bytes) -> dict[str, Any]:
         if self.line_script:
             return {"line": number, **self.line_script.popleft()}
-        asked = json.loads(line)
-        if refusal := self._validate(asked):
-            status, kind, detail, where = refusal
+        body = json.loads(line)
+        if rejection := self._validate(body):
+            status, kind, detail, where = rejection
             return {"line": number, "status": status, "type": kind, "detail": detail, "field": where}
-        return {"line": number, "status": 201, "id": self._store(asked)["id"]}
+        return {"line": number, "status": 201, "id": self._store(body)["id"]}
 
-    def _validate(self, asked: dict[str, Any]) -> tuple[int, str, str, str] | None:
-        if asked["handler"] == "nobody.knows":
+    def _validate(self, body: dict[str, Any]) -> tuple[int, str, str, str] | None:
+        if body["handler"] == "nobody.knows":
             return 400, "bad_field", "no peer has ever registered it", "handler"
-        known = self.keys.get(asked.get("key", ""))
-        if known is not None and known[1] != json.dumps(asked, sort_keys=True):
+        known = self.keys.get(body.get("key", ""))
+        if known is not None and known[1] != json.dumps(body, sort_keys=True):
             return 422, "key_reused", "the key was used with other contents", "key"
         return None
 
-    def _store(self, asked: dict[str, Any]) -> dict[str, Any]:
-        key = asked.get("key", "")
+    def _store(self, body: dict[str, Any]) -> dict[str, Any]:
+        key = body.get("key", "")
         if key in self.keys:
             return self.tasks[self.keys[key][0]]
         task = f"0{next(self._number):025d}"
-        self.keys[key] = task, json.dumps(asked, sort_keys=True)
+        self.keys[key] = task, json.dumps(body, sort_keys=True)
         error = {"type": "Boom", "message": "it broke", "code": "", "traceback": "Traceback ..."}
         ends: dict[str, dict[str, Any]] = {
             "builtin.noop": {"state": "succeeded", "result": None},
-            "builtin.echo": {"state": "succeeded", "result": asked.get("args", {})},
+            "builtin.echo": {"state": "succeeded", "result": body.get("args", {})},
             "builtin.fail": {"state": "failed", "error": error},
         }
-        end = {"state": "held"} if asked.get("held") else ends.get(asked["handler"], {"state": "running"})
-        self.tasks[task] = {"id": task, "attempt": 1, **{k: v for k, v in asked.items() if k != "ref"}, **end}
+        end = {"state": "held"} if body.get("held") else ends.get(body["handler"], {"state": "running"})
+        self.tasks[task] = {"id": task, "attempt": 1, **{k: v for k, v in body.items() if k != "ref"}, **end}
         return self.tasks[task]
 
     async def _handle_task(self, request: web.BaseRequest, name: str, verb: str) -> web.StreamResponse:
@@ -234,16 +231,16 @@ class FakeCluster:
         return web.json_response(task)
 
     async def _wait(self, request: web.BaseRequest) -> web.StreamResponse:
-        asked = await request.json()
+        body = await request.json()
         response = web.StreamResponse()
         await response.prepare(request)
-        self.awaited = asked["ids"]
-        left = dict.fromkeys(asked["ids"])
+        self.awaited = body["ids"]
+        left = dict.fromkeys(body["ids"])
         for name in [name for name in left if name not in self.tasks]:
             del left[name]
             missing = {"id": name, "status": 404, "problem": {"type": "x:not_found", "detail": f"no task {name}"}}
             await response.write(json.dumps(missing).encode() + b"\n")
-        until = self._loop.time() + asked["wait"]
+        until = self._loop.time() + body["wait"]
         while True:
             for name in [name for name in left if self.tasks[name]["state"] in ENDED]:
                 del left[name]
@@ -272,14 +269,12 @@ class FakeCluster:
             for address, data in self.events[seen:]:
                 if sent >= self.cut_streams_after:
                     assert request.transport is not None
-                    request.transport.close()  # what was sent still arrives
+                    request.transport.close()  # flushes buffered data first
                     return response
                 text = f"id: {address}\nevent: task\ndata: {json.dumps(data)}\n\n"
                 await response.write(text.encode())
                 seen, sent = seen + 1, sent + 1
             await self._wait_for_change(self._loop.time() + 60)
-
-    # --- waiting ------------------------------------------------------------------------------------------------------
 
     async def _wait_for_end(self, task: str, wait_s: float) -> None:
         until = self._loop.time() + wait_s
@@ -287,7 +282,7 @@ class FakeCluster:
             continue
 
     async def _wait_for_change(self, until: float) -> bool:
-        """Whether something changed before the time was over."""
+        """Return whether the state changed before the deadline."""
         try:
             async with asyncio.timeout_at(until):
                 await self._changed.wait()

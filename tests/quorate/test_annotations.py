@@ -1,4 +1,4 @@
-"""From Python 3.14 on, an annotation may name what only a type checker imports (PEP 649)."""
+"""Tests for handlers with deferred annotations (PEP 649, Python 3.14)."""
 
 import runpy
 import sys
@@ -21,7 +21,7 @@ def ship(order: Order) -> Order:
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="Python itself refuses such a module before 3.14")
-def test_a_handler_may_be_annotated_with_what_is_not_imported(tmp_path: Path) -> None:
+def test_handler_annotation_may_use_type_checking_import(tmp_path: Path) -> None:
     (tmp_path / "shipping.py").write_text(MODULE)
     handler = runpy.run_path(str(tmp_path / "shipping.py"))["ship"].handler
     handler.check({"order": 1})

@@ -1,4 +1,4 @@
-"""`@quorate.task` leaves a function what it was and gives it a name."""
+"""Tests for the `@quorate.task` decorator."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ async def write(**fields: str) -> int:
 def move(source: str, /, target: str, *, fast: bool = False) -> None: ...
 
 
-def test_the_decorated_function_is_still_the_function() -> None:
+def test_decorated_function_keeps_behavior_and_metadata() -> None:
     assert charge("o-1", cents=5) == {"order": "o-1", "cents": 5}
     assert charge.__doc__ == "Charges an order."
     assert charge.__name__ == "charge"
@@ -41,7 +41,7 @@ async def test_a_decorated_coroutine_function_can_still_be_awaited() -> None:
     assert await write(a="b") == 1
 
 
-def test_a_request_is_the_task_object_with_what_was_declared() -> None:
+def test_request_includes_declared_options() -> None:
     assert charge.request("o-1", cents=5) == {
         "handler": "orders.charge",
         "args": {"order": "o-1", "cents": 5},
@@ -52,34 +52,34 @@ def test_a_request_is_the_task_object_with_what_was_declared() -> None:
     }
 
 
-def test_what_was_left_open_is_left_to_the_cluster() -> None:
+def test_request_omits_undeclared_options() -> None:
     assert total.request(1, 2) == {"handler": "orders.sum", "args": [1, 2]}
     assert write.request(a="b") == {"handler": "orders.log", "args": {"a": "b"}}
 
 
-def test_options_stand_above_what_was_declared() -> None:
-    asked = charge.options(priority=50, key="o-1/charge", after=["x"]).request("o-1")
-    assert asked["priority"] == 50
-    assert (asked["key"], asked["after"], asked["queue"]) == ("o-1/charge", ["x"], "money")
+def test_options_override_declared_options() -> None:
+    request = charge.options(priority=50, key="o-1/charge", after=["x"]).request("o-1")
+    assert request["priority"] == 50
+    assert (request["key"], request["after"], request["queue"]) == ("o-1/charge", ["x"], "money")
 
 
-def test_arguments_that_do_not_fit_are_refused_where_they_are_written() -> None:
+def test_request_rejects_mismatched_arguments() -> None:
     with pytest.raises(BadArguments, match=r"orders\.charge\(order: str.*missing a required argument: 'order'"):
-        charge.request()  # type: ignore[call-arg]  # the refusal of this call is what is tested
+        charge.request()  # type: ignore[call-arg]  # deliberately invalid
     with pytest.raises(BadArguments, match="fast"):
         move.request("a", "b", fast=True)
     assert move.request("a", "b")["args"] == ["a", "b"]
 
 
-def test_submitting_through_the_function_outside_a_handler_is_refused() -> None:
+def test_function_submit_requires_handler_context() -> None:
     with pytest.raises(NoContextError):
         charge.submit("o-1")
 
 
-def test_the_declared_retry_does_not_change_with_the_list_it_was_made_from() -> None:
+def test_retry_policy_copies_mutable_list() -> None:
     names = ["A"]
 
-    @task("x.y", retry=Retry(max=1, on=names))  # type: ignore[arg-type]  # people write lists
+    @task("x.y", retry=Retry(max=1, on=names))  # type: ignore[arg-type]  # users often pass lists
     def work() -> None: ...
 
     names.append("B")
@@ -87,7 +87,7 @@ def test_the_declared_retry_does_not_change_with_the_list_it_was_made_from() -> 
 
 
 @pytest.mark.parametrize(
-    ("name", "options", "words"),
+    ("name", "options", "message"),
     [
         ("", {}, "handler name ''"),
         ("a b", {}, "handler name 'a b'"),
@@ -99,12 +99,12 @@ def test_the_declared_retry_does_not_change_with_the_list_it_was_made_from() -> 
         ("a", {"isolation": "fork"}, "isolation"),
     ],
 )
-def test_a_declaration_that_cannot_work_is_refused_at_once(name: str, options: dict[str, Any], words: str) -> None:
-    with pytest.raises(ValueError, match=words):
+def test_invalid_declaration_is_rejected(name: str, options: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         task(name, **options)(lambda: None)
 
 
-def test_a_generator_is_refused_because_nobody_would_run_it() -> None:
+def test_generator_function_is_rejected() -> None:
     def lazy() -> Any:
         yield 1
 

@@ -1,4 +1,4 @@
-"""What a type checker tells a user before anything runs."""
+"""Tests that mypy infers result types and rejects invalid arguments in user code."""
 
 from pathlib import Path
 
@@ -57,8 +57,8 @@ def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> Non
     program.write_text(PROGRAM)
     out, problems, _ = api.run([str(program), f"--config-file={ROOT / 'pyproject.toml'}", "--no-error-summary"])
     assert not problems
-    told = [line.partition(": ") for line in out.splitlines() if "program.py" in line]
-    revealed = [words.split('"')[1] for _, _, words in told if "Revealed type is" in words]
+    messages = [line.partition(": ") for line in out.splitlines() if "program.py" in line]
+    revealed = [text.split('"')[1] for _, _, text in messages if "Revealed type is" in text]
     assert [name.replace("builtins.", "").replace("quorate.client.handle.", "") for name in revealed] == REVEALED
     wrong = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
-    assert {int(place.rpartition(":")[2]) for place, _, words in told if words.startswith("error")} == wrong
+    assert {int(location.rpartition(":")[2]) for location, _, text in messages if text.startswith("error")} == wrong

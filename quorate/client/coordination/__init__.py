@@ -1,5 +1,5 @@
-"""What programs agree on through a cluster: locks, semaphores, elections. `client.lock("door")` begins it.
+"""Locks, semaphores, elections, barriers and the other coordination primitives.
 
-Law: everything a client holds hangs on a session that it keeps alive in the background, and is trusted only as long as
-the client's own clock says that the cluster cannot have given it to another.
+Everything that a client holds is owned by a session, which the client renews in the background. The client trusts a
+grant only while its own clock proves that the cluster cannot have reassigned it.
 """

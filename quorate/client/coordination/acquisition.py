@@ -1,8 +1,8 @@
-"""One request for a lock or its like, from the asking to the letting go.
+"""The life cycle of one lock acquisition, from request to release.
 
-Laws:
-- It has a key of its own, which no other request ever has: whichever peer is asked, it is the same place in line.
-- What is returned as held can be trusted at that moment.
+Invariants:
+- Each acquisition has a unique idempotency key, so it keeps its queue position when it fails over to another peer.
+- A grant is returned to the caller only while its lease is valid.
 """
 
 import asyncio
@@ -20,34 +20,34 @@ from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRe
 from quorate.scheduling.policy.lease import safe_lease_s
 
 MAX_WAIT_S = 365 * 24 * 3600.0
-"""As long as a place may wait."""
+"""The longest wait that the server accepts."""
 POLL_HOLD_FRACTION = 1 / 8
-"""Of the time it may be held: that counts from the last moment at which it surely was not."""
+"""Poll interval as a fraction of the hold time, which is counted from the last poll that found the request waiting."""
 GRACE_S = 1.0
-"""That a wait is over is for the cluster to say. If it says nothing for so long, whoever waited goes."""
+"""The cluster decides when a wait has timed out. The client gives up on its own this long after the deadline."""
 
 
 class Acquisition:
-    def __init__(self, sign: KeepaliveSession, wanted: LockSpec, owner: str) -> None:
+    """A pending or granted request for a lock, semaphore, election, membership or ring."""
+
+    def __init__(self, session: KeepaliveSession, spec: LockSpec, owner: str) -> None:
         self.key = secrets.token_urlsafe(16)
-        self.session = sign
-        self.spec = wanted
+        self.session = session
+        self.spec = spec
         self.owner = owner
         self.fences: dict[str, int] = {}
-        """By name; empty while it waits."""
+        """Fencing tokens by lock name. Empty while the request waits."""
         self.held_until = float("inf")
-        """By `boot_s`: then it goes to the next, however well we are."""
-        self._hold_s = float(wanted.options.get("hold", 0))
+        """The end of a ring's hold time, on the `boottime_s` clock. Renewals do not extend it."""
+        self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
         self._granted: asyncio.Future[dict[str, int]] = asyncio.get_running_loop().create_future()
         self._deadline = 0.0
         self._sent_at = self._not_held_at = boottime_s()
         self._is_queued = False
         self.has_ended = False
-        """Let go, or gone."""
+        """Whether the acquisition was released, abandoned or lost."""
         self.was_released = False
-
-    # --- what its session knows of it ---------------------------------------------------------------------------------
 
     @property
     def is_held(self) -> bool:
@@ -65,21 +65,23 @@ class Acquisition:
     def is_trusted(self) -> bool:
         return not self.has_ended and self.session.is_trusted and boottime_s() < self.held_until
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    async def acquire(self, deadline: float) -> None:
+        """Wait for the grant until `deadline`, on the `boottime_s` clock.
 
-    async def acquire(self, until: float) -> None:
-        """until: by `boot_s`. Raises Conflict if it was not free until then, or would never be; NotFound if the session
-        has ended; another QuorateError."""
+        Raises:
+            ConflictError: The deadline passed, or waiting would deadlock.
+            NotFoundError: The session has ended.
+        """
         self.session.attach(self)
-        self._deadline = until
-        over = asyncio.get_running_loop().call_later(max(0.0, until - boottime_s()) + GRACE_S, self._on_deadline)
+        self._deadline = deadline
+        timer = asyncio.get_running_loop().call_later(max(0.0, deadline - boottime_s()) + GRACE_S, self._on_deadline)
         try:
             self.session.batcher.add(self)
             self.fences = await self._granted
             self.session.mark_held(self)
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
-            await self.session.ensure_trusted()  # whoever was frozen when he got it makes sure that he has it still
+            await self.session.ensure_trusted()  # the process may have been frozen since the grant
         except BaseException as error:
             self.end()
             self.session.detach(self)
@@ -87,67 +89,67 @@ class Acquisition:
                 self.session.run_in_background(self._withdraw)
             raise
         finally:
-            over.cancel()
+            timer.cancel()
 
     def build_request(self) -> dict[str, Any]:
-        """As a peer takes it. Asked again, it has the rest of its time to wait."""
+        """Build this acquisition's item of a batch request, with the wait time that remains."""
         self._sent_at = boottime_s()
-        wanted = self.spec
-        name, *also = wanted.names
+        spec = self.spec
+        name, *also = spec.names
         wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_WAIT_S)
-        body = {"owner": self.owner, "wait": wait_s, **wanted.options, **({"also": also} if also else {})}
-        return {"kind": wanted.kind, "namespace": wanted.namespace, "name": name, "key": self.key, "body": body}
+        body = {"owner": self.owner, "wait": wait_s, **spec.options, **({"also": also} if also else {})}
+        return {"kind": spec.kind, "namespace": spec.namespace, "name": name, "key": self.key, "body": body}
 
-    def on_result(self, told: AcquireResult) -> None:
-        if self.has_ended:  # it was given up while it was asked for
-            if told.status in (STATUS_HELD, STATUS_WAITING):
+    def on_result(self, result: AcquireResult) -> None:
+        if self.has_ended:  # abandoned while the request was in flight
+            if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
-        elif told.status == STATUS_WAITING:
+        elif result.status == STATUS_WAITING:
             self._not_held_at, self._is_queued = self._sent_at, True
-        elif told.status == STATUS_HELD:
-            if not self._granted.done():  # who has just been cancelled takes it back himself
-                self._granted.set_result(told.fences)
+        elif result.status == STATUS_HELD:
+            if not self._granted.done():  # a cancelled `acquire` withdraws the request itself
+                self._granted.set_result(result.fences)
         else:
-            self.fail(make_rejection_error(told.status, told.problem))
+            self.fail(make_rejection_error(result.status, result.problem))
 
     def fail(self, error: Exception) -> None:
-        """It waits no more. Nothing happens to who has had his turn."""
+        """End the wait with an error, unless it has already ended."""
         if not self._granted.done():
             self._granted.set_exception(error)
 
     def _on_deadline(self) -> None:
-        if self._is_queued:  # otherwise no peer has answered yet, and that is what will be told
+        if self._is_queued:  # otherwise no peer has responded, and the transport reports that
             names = ", ".join(map(repr, self.spec.names))
             detail = f"{self.spec.kind} {names}: it was not free before the wait was over"
             self.fail(ConflictError(409, {"type": "urn:quorate:problem:held", "status": 409, "detail": detail}))
             self.session.run_in_background(self._withdraw)
 
     async def _withdraw(self) -> None:
-        wanted = self.spec
-        name, *also = wanted.names
-        await withdraw(self.session, PlaceInfo(wanted.kind, wanted.namespace, name, self.owner), self.key, tuple(also))
-
-    # --- letting go ---------------------------------------------------------------------------------------------------
+        spec = self.spec
+        name, *also = spec.names
+        await withdraw(self.session, PlaceInfo(spec.kind, spec.namespace, name, self.owner), self.key, tuple(also))
 
     async def release(self) -> bool:
-        """Whether it was held until now: no other can have had it meanwhile. Raises nothing: what no peer hears now,
-        the session sees to, or it ends with it."""
+        """Release the grant, and return whether it was held without interruption.
+
+        This method does not raise. If no peer is reachable, a later renewal or the session's expiry releases the grant.
+        """
         was_trusted, self.was_released = self.is_trusted, True
         released = [True]
         if not self.has_ended:
-            released = await asyncio.gather(*[self._release(*one) for one in self.fences.items()])
+            released = await asyncio.gather(*[self._release(*item) for item in self.fences.items()])
         self.end()
         self.session.detach(self)
         return was_trusted and all(released)
 
     async def _release(self, name: str, fence: int) -> bool:
-        wanted = self.spec
+        spec = self.spec
         body = {"session": self.session.id, "owner": self.owner, "fence": fence, "key": self.key}
         call = ClientRequest(
             "POST",
-            path_of(wanted.kind, name, VERBS[wanted.kind][1]),
+            path_of(spec.kind, name, VERBS[spec.kind][1]),
             Effect.ONCE,
-            query={"namespace": wanted.namespace},
+            query={"namespace": spec.namespace},
             body=msgspec.json.encode(body),
         )
         try:
@@ -155,28 +157,30 @@ class Acquisition:
         except (ConflictError, NotFoundError):
             return False
         except QuorateError:
-            return True  # nobody said that it was lost
+            return True  # there is no evidence that the grant was lost
         return True
 
 
-async def acquire(signs: SessionPool, wanted: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
-    """wait_s: None for as long as it takes. Raises as `Request.take`, but for a session that ended: a new one begins,
-    at the end of the line."""
-    until = boottime_s() + (MAX_WAIT_S if wait_s is None else wait_s)
+async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
+    """Acquire `spec`, waiting up to `wait_s` or indefinitely if that is None.
+
+    If the session ends during the wait, the request joins the end of the queue with a new session.
+    """
+    deadline = boottime_s() + (MAX_WAIT_S if wait_s is None else wait_s)
     while True:
-        sign = await signs.get(wanted.ttl_s, wanted.renew_interval_s, wanted.slots(owner, ""))
-        request = Acquisition(sign, wanted, owner)
+        session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""))
+        acquisition = Acquisition(session, spec, owner)
         try:
-            await request.acquire(until)
-        except NotFoundError as gone:
-            if gone.kind != "no_session":
+            await acquisition.acquire(deadline)
+        except NotFoundError as error:
+            if error.kind != "no_session":
                 raise
-            request.session.mark_ended()
+            acquisition.session.mark_ended()
             continue
-        if not request.has_ended:
-            return request
+        if not acquisition.has_ended:
+            return acquisition
 
 
 def _may_be_queued(error: RequestRejectedError) -> bool:
-    """A refusal for good leaves none; one of a peer that could not say may follow an earlier one that did something."""
+    """Return whether the rejection is transient, in which case an earlier attempt may have queued the request."""
     return error.status not in (400, 403, 404, 409, 413)

@@ -1,10 +1,10 @@
-"""All that one session waits for, on as few connections as can be.
+"""Batch the pending acquisitions of one session into a few long polls.
 
-Laws:
-- Whatever is asked for while a request is being placed comes with the next one. So a thousand who come at once cost
-  what a few cost, and who comes alone does not wait.
-- Who waits is asked for again under its own key until it is told how that ended: a peer that dies costs a repetition,
-  and nobody his place.
+Invariants:
+- Acquisitions that arrive while a request is unanswered are sent together in the next request. A single acquisition is
+  sent immediately.
+- A waiting acquisition is resent with the same key until it has a result, so it keeps its queue position if a peer
+  fails.
 """
 
 import asyncio
@@ -19,10 +19,12 @@ from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError
 
 MAX_BATCH_SIZE = 1_000
-"""As many as a peer takes at once."""
+"""The server's limit on acquisitions per request."""
 POLL_TTL_FRACTION = 1 / 2
-"""Of the TTL: for so long a peer is asked to hold a request back, and for as long again its answer is waited for. So
-who waits at a peer that died without a word has left it when the holder who died with it has lost his place."""
+"""The long-poll duration and the additional per-peer timeout, each as a fraction of the TTL.
+
+A waiter therefore leaves a dead peer by the time the session of a holder on the same host expires.
+"""
 STATUS_HELD = 200
 STATUS_WAITING = 202
 
@@ -40,25 +42,25 @@ _read = msgspec.json.Decoder(AcquireResult).decode
 
 
 class PendingAcquire(Protocol):
-    """A request for a place, on its way to its turn."""
+    """An acquisition that is waiting for its result."""
 
     key: str
     poll_interval_s: float
-    """It wants to hear this often that it waits still."""
+    """Maximum time between confirmations that the acquisition is still waiting."""
 
     @property
     def has_ended(self) -> bool:
-        """Nobody wants it any more."""
+        """Whether the caller has abandoned the acquisition."""
         ...
 
     def build_request(self) -> dict[str, Any]:
-        """As it is sent now."""
+        """Build this acquisition's item of the next batch request."""
         ...
 
-    def on_result(self, told: AcquireResult) -> None: ...
+    def on_result(self, result: AcquireResult) -> None: ...
 
     def fail(self, error: Exception) -> None:
-        """No peer can say."""
+        """Handle the failure of the batch request."""
 
 
 class BatcherSession(Protocol):
@@ -68,16 +70,16 @@ class BatcherSession(Protocol):
 
 
 class AcquireBatcher:
-    """Used from one event loop. Waiters by key, everywhere."""
+    """Sends and resends the pending acquisitions of a session, indexed by idempotency key. Not thread-safe."""
 
     def __init__(self, session: BatcherSession) -> None:
         self._session = session
         self._queued: dict[str, PendingAcquire] = {}
-        """To be asked for with the next request."""
+        """Acquisitions for the next request."""
         self._requests: dict[asyncio.Task[None], dict[str, PendingAcquire]] = {}
-        """Under way, with those who wait on each."""
+        """In-flight requests and their acquisitions."""
         self._unanswered: asyncio.Task[None] | None = None
-        """The one that nobody has answered yet."""
+        """The request that has not received its first response line yet."""
 
     def add(self, waiter: PendingAcquire) -> None:
         self._queued[waiter.key] = waiter
@@ -97,20 +99,20 @@ class AcquireBatcher:
             self._unanswered = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
-        """One request, to the end of its answer."""
+        """Send one batch and process its response."""
         request = asyncio.current_task()
         assert request is not None
         waiters = self._requests[request] = self._collect_batch()
 
-        def take(lines: list[bytes]) -> None:
+        def on_lines(lines: list[bytes]) -> None:
             self._on_response(request)
             for line in lines:
                 _deliver(waiters, _read(line))
 
         try:
             if waiters:
-                await self._session.transport.long_poll(self._build_request(waiters), take)
-        except Exception as error:  # noqa: BLE001  # whatever it is, those who wait have to hear of it
+                await self._session.transport.long_poll(self._build_request(waiters), on_lines)
+        except Exception as error:  # noqa: BLE001  # every error must reach the waiters
             _fail(waiters, error)
         finally:
             del self._requests[request]
@@ -123,32 +125,34 @@ class AcquireBatcher:
         self._flush()
 
     def _collect_batch(self) -> dict[str, PendingAcquire]:
-        """Who has come; and who waits on requests that are no larger than what is gathered by then, the smallest first.
-        So no two are of one size, and there are few."""
-        coming = dict(islice(self._queued.items(), MAX_BATCH_SIZE))
-        for key in coming:
+        """Take the queued acquisitions and absorb every in-flight request that is no larger, smallest first.
+
+        As in a binary counter, this keeps the number of open requests logarithmic.
+        """
+        batch = dict(islice(self._queued.items(), MAX_BATCH_SIZE))
+        for key in batch:
             del self._queued[key]
-        for request, waiters in sorted(self._requests.items(), key=lambda one: len(one[1])):
-            if len(waiters) <= len(coming) <= MAX_BATCH_SIZE - len(waiters):
+        for request, waiters in sorted(self._requests.items(), key=lambda item: len(item[1])):
+            if len(waiters) <= len(batch) <= MAX_BATCH_SIZE - len(waiters):
                 request.cancel()
-                coming |= waiters
+                batch |= waiters
                 waiters.clear()
-        return {key: waiter for key, waiter in coming.items() if not waiter.has_ended}
+        return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
     def _build_request(self, waiters: dict[str, PendingAcquire]) -> ClientRequest:
-        patience_s = min(PEER_TIMEOUT_S, self._session.ttl_s * POLL_TTL_FRACTION)
-        wait_s = min(LONG_POLL_S, patience_s, *[waiter.poll_interval_s for waiter in waiters.values()])
+        peer_timeout_s = min(PEER_TIMEOUT_S, self._session.ttl_s * POLL_TTL_FRACTION)
+        wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
         body = {"requests": [waiter.build_request() for waiter in waiters.values()], "wait": wait_s}
         path, encoded = f"/v1/sessions/{self._session.id}/acquire", msgspec.json.encode(body)
-        return ClientRequest("POST", path, Effect.SAFE, body=encoded, wait_s=wait_s, peer_timeout_s=patience_s)
+        return ClientRequest("POST", path, Effect.SAFE, body=encoded, wait_s=wait_s, peer_timeout_s=peer_timeout_s)
 
 
-def _deliver(waiters: dict[str, PendingAcquire], told: AcquireResult) -> None:
-    waiter = waiters.get(told.key)
+def _deliver(waiters: dict[str, PendingAcquire], result: AcquireResult) -> None:
+    waiter = waiters.get(result.key)
     if waiter is not None:
-        if told.status != STATUS_WAITING:
-            del waiters[told.key]
-        waiter.on_result(told)
+        if result.status != STATUS_WAITING:
+            del waiters[result.key]
+        waiter.on_result(result)
 
 
 def _fail(waiters: dict[str, PendingAcquire], error: Exception) -> None:

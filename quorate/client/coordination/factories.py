@@ -1,6 +1,6 @@
-"""What both clients offer beside tasks: the same names with the same meanings.
+"""The methods that create coordination primitives on both clients.
 
-Law: nothing is asked of the cluster here. In `AsyncClient` what is returned is awaited, and entered with `async with`.
+These methods send no requests. The objects that `AsyncClient` returns are used with `await` and `async with`.
 """
 
 from abc import ABC, abstractmethod
@@ -21,7 +21,6 @@ from quorate.client.coordination.specs import (
 )
 
 H = TypeVar("H")
-"""What is held: a lock, permits, the token of a ring."""
 E = TypeVar("E")
 B = TypeVar("B")
 L = TypeVar("L")
@@ -31,7 +30,7 @@ V = TypeVar("V")
 
 
 class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
-    """Of locks and their like, elections, barriers, latches, memberships, rate limiters and votes, one kind each."""
+    """Factory methods for coordination primitives, generic in the blocking or async classes that they return."""
 
     def lock(
         self,
@@ -43,11 +42,24 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         delay: float = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> H:
-        """`with client.lock("door") as grant:` holds it as long as the block runs and this program lives.
+        """Create a distributed lock, which is reentrant for the thread or asyncio task that holds it.
 
-        Several names are taken together, or none. ttl: if nothing is heard of this program for so many seconds, another
-        may have it. wait: seconds, None for as long as it takes. shared: beside others who only read. delay: if this
-        program dies, nobody gets it for so many seconds more.
+        Use it as a context manager: `with client.lock("report") as grant:`.
+
+        Args:
+            *names: Lock names. Several locks are acquired atomically.
+            ttl: Seconds without a keepalive from this process before the cluster releases the lock.
+            wait: Seconds to wait for the lock, or None to wait indefinitely.
+            shared: Acquire a shared (read) lock instead of an exclusive one.
+            priority: Waiters with a higher priority are served first.
+            delay: Seconds for which the lock stays unavailable after this holder's session expires.
+            namespace: Namespace of the lock.
+
+        Returns:
+            The lock, not yet acquired.
+
+        Raises:
+            ValueError: No name was given, or a name is empty.
         """
         return self._make_lock(lock_spec(names, namespace, ttl, shared, priority, delay), wait)
 
@@ -62,10 +74,23 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         priority: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> H:
-        """So many `permits` of the `limit` that all who use it share, and all have to name alike. Else as `lock`."""
+        """Create a distributed counting semaphore.
+
+        Args:
+            name: Semaphore name.
+            limit: Total number of permits. All users must specify the same limit.
+            permits: Number of permits per acquisition.
+            ttl: Seconds without a keepalive from this process before the cluster releases the permits.
+            wait: Seconds to wait for the permits, or None to wait indefinitely.
+            priority: Waiters with a higher priority are served first.
+            namespace: Namespace of the semaphore.
+
+        Returns:
+            A lock object that acquires and releases the permits.
+        """
         return self._make_lock(semaphore_spec(name, limit, permits, namespace, ttl, priority), wait)
 
-    def election(  # noqa: PLR0913  # keywords that one seldom needs, each with its default
+    def election(  # noqa: PLR0913  # optional keyword arguments
         self,
         name: str,
         value: Any = None,
@@ -78,16 +103,26 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         heartbeat: float | None = None,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> E:
-        """`with client.election("head", value="10.0.0.7:80") as leadership:` waits until this program leads.
+        """Create a candidacy in a leader election.
 
-        value: what everybody can see of the leader. Who waits with a higher `priority` goes first, and so does who is
-        in a `region` that stands further to the front in `prefer`; a leader is not deposed for them. heartbeat: seconds
-        from one life sign to the next, a fifth of the `ttl` if it is not said. Else as `lock`.
+        `with client.election("primary", value="10.0.0.7:80") as leadership:` waits until this process is the leader.
+
+        Args:
+            name: Election name.
+            value: JSON value to publish while leading, such as an address.
+            ttl: Seconds without a keepalive from this process before it loses the leadership.
+            wait: Seconds to campaign, or None to campaign indefinitely.
+            priority: Candidates with a higher priority are elected first. They never preempt the current leader.
+            region: Region of this candidate.
+            prefer: Regions in order of preference. Candidates in earlier regions get a higher priority.
+            heartbeat: Seconds between keepalives. Defaults to a fifth of `ttl`.
+            namespace: Namespace of the election.
+
+        Returns:
+            An object for campaigning in the election or observing it.
         """
-        wanted = election_spec(name, value, namespace, ttl, priority, region, prefer)._replace(
-            renew_interval_s=heartbeat
-        )
-        return self._make_election(wanted, wait)
+        spec = election_spec(name, value, namespace, ttl, priority, region, prefer)._replace(renew_interval_s=heartbeat)
+        return self._make_election(spec, wait)
 
     def ring(
         self,
@@ -99,10 +134,20 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         wait: float | None = None,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> H:
-        """`with client.ring("round", priority=3) as turn:` waits for the token, and passes it on.
+        """Create a participant in a token ring: a lock that rotates among its waiters.
 
-        It goes from the highest `priority` to the lowest of those who wait for it, and begins anew. hold: after so many
-        seconds the next has it, whatever the holder does. Else as `lock`.
+        The token passes from the highest priority to the lowest and then starts over.
+
+        Args:
+            name: Ring name.
+            priority: Position of this participant in the rotation.
+            hold: Seconds after which the token moves on, even if the holder has not released it.
+            ttl: Seconds without a keepalive from this process before it loses the token.
+            wait: Seconds to wait for the token, or None to wait indefinitely.
+            namespace: Namespace of the ring.
+
+        Returns:
+            A lock object that acquires the token and passes it on.
         """
         return self._make_lock(ring_spec(name, priority, hold, namespace, ttl), wait)
 
@@ -118,57 +163,100 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         ttl: float = TTL_S,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> B:
-        """`client.barrier("step", 3).wait()` goes on when three are there, in whichever programs.
+        """Create a barrier, which blocks its parties until all of them have arrived.
 
-        party: a name that no other has; who is started again under it takes its own place. timeout: seconds; if not
-        all are there by then, none passes. style: "once" stays open when it has been passed; of a "double" one those
-        who enter together (`with`) leave together. on_death: what the death of a party does, "break" or "shrink".
+        Args:
+            name: Barrier name.
+            parties: Number of parties to wait for.
+            party: Unique name of this party, which lets a restarted process replace its earlier arrival. Defaults to a
+                name for the calling thread or asyncio task.
+            timeout: Seconds to wait for the other parties. After that, the wait fails for all of them.
+            style: "cyclic" resets after each use, "once" stays open, and "double" also synchronizes leaving when the
+                barrier is used as a context manager.
+            on_death: What happens if a party's session expires: "break" fails all waiters, and "shrink" continues
+                without that party.
+            ttl: Seconds without a keepalive from this process before it is considered dead.
+            namespace: Namespace of the barrier.
+
+        Returns:
+            The barrier. Call its `wait` method to arrive.
         """
-        terms = {"parties": parties, "style": style, "on_death": on_death}
-        return self._make_barrier(BarrierSpec("barrier", name, namespace, ttl, terms), party, timeout)
+        options = {"parties": parties, "style": style, "on_death": on_death}
+        return self._make_barrier(BarrierSpec("barrier", name, namespace, ttl, options), party, timeout)
 
     def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> L:
-        """Opens for all who `wait` when so many have counted down; everybody says the same `count`."""
+        """Create a countdown latch.
+
+        Args:
+            name: Latch name.
+            count: Number of `count_down` calls that open the latch. All users must specify the same count.
+            namespace: Namespace of the latch.
+
+        Returns:
+            The latch.
+        """
         return self._make_latch(BarrierSpec("latch", name, namespace, options={"count": count}))
 
     def membership(
         self, name: str, value: Any = None, *, member: str = "", ttl: float = TTL_S, namespace: str = DEFAULT_NAMESPACE
     ) -> M:
-        """`with client.membership("workers", value={"host": "a"}):` is a member as long as the block runs.
+        """Create a group membership, for service discovery or sharding.
 
-        value: what the others can see of it. member: by which name; that of the thread or asyncio task, if it is not
-        said. Without joining, `members()` and `observe()` say who is there. `quorate.responsible` says who does what.
+        Inside `with client.membership("workers", value={"host": "a"}):`, this process is a member.
+
+        Args:
+            name: Group name.
+            value: JSON value to publish to the other members.
+            member: Name of this member. Defaults to a name for the calling thread or asyncio task.
+            ttl: Seconds without a keepalive from this process before it is removed.
+            namespace: Namespace of the group.
+
+        Returns:
+            An object for joining the group or observing it.
         """
         return self._make_membership(membership_spec(name, value, namespace, ttl), member)
 
     def limiter(self, name: str, rate: int, *, per: float = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE) -> R:
-        """`client.limiter("gateway", 100).take()` returns when it may be done.
+        """Create a cluster-wide rate limiter. All users must specify the same rate.
 
-        All who ask together do it `rate` times in `per` seconds. burst: so many at once, as many as `rate` if it is not
-        said. All who use it name the same.
+        Args:
+            name: Limiter name.
+            rate: Number of permits per period.
+            per: Length of the period in seconds.
+            burst: Number of permits available at once. Defaults to `rate`.
+            namespace: Namespace of the limiter.
+
+        Returns:
+            The rate limiter.
         """
         return self._make_limiter(LimiterSpec(name, rate, per, burst or rate, namespace))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> V:
-        """`client.vote("plan").propose(value, ["a", "b", "c"])`; each voter casts; who asks hears the result."""
+        """Refer to a vote, in which named voters accept or reject a proposal.
+
+        Args:
+            name: Vote name.
+            namespace: Namespace of the vote.
+
+        Returns:
+            A handle for proposing, voting and reading the result.
+        """
         return self._make_vote(name, namespace)
 
-    # --- as each client makes them ------------------------------------------------------------------------------------
+    @abstractmethod
+    def _make_lock(self, spec: LockSpec, wait: float | None) -> H: ...
 
     @abstractmethod
-    def _make_lock(self, wanted: LockSpec, wait: float | None) -> H: ...
+    def _make_election(self, spec: LockSpec, wait: float | None) -> E: ...
 
     @abstractmethod
-    def _make_election(self, wanted: LockSpec, wait: float | None) -> E: ...
+    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> B: ...
 
     @abstractmethod
-    def _make_barrier(self, gate: BarrierSpec, party: str, timeout: float) -> B: ...
+    def _make_latch(self, spec: BarrierSpec) -> L: ...
 
     @abstractmethod
-    def _make_latch(self, gate: BarrierSpec) -> L: ...
-
-    @abstractmethod
-    def _make_membership(self, wanted: LockSpec, member: str) -> M: ...
+    def _make_membership(self, spec: LockSpec, member: str) -> M: ...
 
     @abstractmethod
     def _make_limiter(self, rate: LimiterSpec) -> R: ...

@@ -1,10 +1,10 @@
-"""The session of a client: kept alive in the background, and trusted by the client's own clock alone.
+"""Client sessions, which are renewed in the background and own the client's locks.
 
-Laws:
-- Trust counts from before an opening or renewal was sent, for the TTL less the clock-rate bound (promise 4). The clock
-  goes on while the machine sleeps, so whoever wakes knows at once that his session may be gone.
-- What the cluster says hangs on the session and the client knows nothing of is taken back: a request that was given up,
-  and carried out later all the same.
+Invariants:
+- The client trusts a session for its TTL minus the clock drift bound, counted from before it sent the last successful
+  keepalive (the lease safety guarantee). The clock includes time spent suspended.
+- The client withdraws any acquisition that the cluster lists for the session but the client does not know. This happens
+  when an abandoned request is applied late.
 """
 
 import asyncio
@@ -30,18 +30,18 @@ from quorate.errors import NotFoundError, QuorateError
 from quorate.scheduling.policy.lease import safe_lease_s
 
 RENEWAL_TTL_FRACTION = 1 / 5
-"""Of the TTL, if nothing else was asked for."""
+"""Default renewal interval, as a fraction of the TTL."""
 PEER_TIMEOUT_RANGE_S = 0.1, 2.0
-"""Least and most, with a peer that says nothing, before the next one is asked."""
+"""Minimum and maximum time to wait for one peer before sending a keepalive to the next."""
 IDLE_TTLS = 2
-"""A session on which nothing hangs is kept for so many TTLs, and then ended."""
+"""A session that owns nothing is closed after this many TTLs."""
 CLOSE_TIMEOUT_S = 1.0
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def boottime_s() -> float:
-    """Seconds since the machine started, sleep included where the system can say so."""
+    """Return the seconds since boot, including time spent suspended if the platform reports it."""
     return time.clock_gettime(_BOOT_CLOCK)
 
 
@@ -55,7 +55,7 @@ class PlaceInfo(msgspec.Struct, frozen=True):
 
 
 class SessionResource(Protocol):
-    """Something that hangs on a session: a request on its way, or what it was granted."""
+    """A pending request or a grant that belongs to a session."""
 
     key: str
 
@@ -66,7 +66,7 @@ class SessionResource(Protocol):
     def slots(self) -> Iterable[Slot]: ...
 
     def end(self) -> None:
-        """It is gone: its session has ended, or somebody took it away."""
+        """Handle the loss of the resource, because its session ended or it was forcibly released."""
 
 
 class _Session(msgspec.Struct, frozen=True):
@@ -79,23 +79,23 @@ _read = msgspec.json.Decoder(_Session).decode
 
 
 class KeepaliveSession:
-    """Used from one event loop; whether it is trusted may be asked from any thread."""
+    """A self-renewing session. Only its trust status may be read from outside the event loop."""
 
-    def __init__(self, calls: HttpTransport, ttl_s: float, every_s: float) -> None:
-        """every_s: from one renewal to the next; infinite if only `renew` is to do it."""
+    def __init__(self, transport: HttpTransport, ttl_s: float, renew_interval_s: float) -> None:
+        """Create an unopened session. An infinite `renew_interval_s` disables automatic renewal."""
         self.id = ""
-        """Empty until the cluster knows it."""
+        """Empty until the session has been opened."""
         self.ttl_s = ttl_s
-        self._renew_interval_s = every_s
+        self._renew_interval_s = renew_interval_s
         self.trusted_until = float("-inf")
-        """By `boot_s`."""
+        """Lease deadline, on the `boottime_s` clock."""
         self.has_ended = False
-        self.transport = calls
+        self.transport = transport
         self.batcher = AcquireBatcher(self)
         self._key = secrets.token_urlsafe(16)
         self._resources: dict[str, SessionResource] = {}
         self._requested: Counter[Slot] = Counter()
-        """How many of those have each slot, or wait for it. Looked at with every request, however many there are."""
+        """The number of resources that hold or await each slot, maintained so that lookups take constant time."""
         self._held: Counter[Slot] = Counter()
         self._idle_since = boottime_s()
         self._renew_lock = asyncio.Lock()
@@ -106,20 +106,19 @@ class KeepaliveSession:
     def is_trusted(self) -> bool:
         return not self.has_ended and boottime_s() < self.trusted_until
 
-    def attach(self, what: SessionResource) -> None:
-        self._resources[what.key] = what
-        self._requested.update(what.slots)
+    def attach(self, resource: SessionResource) -> None:
+        self._resources[resource.key] = resource
+        self._requested.update(resource.slots)
 
-    def mark_held(self, what: SessionResource) -> None:
-        """It is held from now on."""
-        if what.key in self._resources:
-            self._held.update(what.slots)
+    def mark_held(self, resource: SessionResource) -> None:
+        if resource.key in self._resources:
+            self._held.update(resource.slots)
 
-    def detach(self, what: SessionResource) -> None:
-        if self._resources.pop(what.key, None) is None:
+    def detach(self, resource: SessionResource) -> None:
+        if self._resources.pop(resource.key, None) is None:
             return
-        for slots in (self._requested, self._held) if what.is_held else (self._requested,):
-            for slot in what.slots:
+        for slots in (self._requested, self._held) if resource.is_held else (self._requested,):
+            for slot in resource.slots:
                 slots[slot] -= 1
                 if not slots[slot]:
                     del slots[slot]
@@ -130,20 +129,20 @@ class KeepaliveSession:
         return slot in self._held
 
     async def ensure_trusted(self) -> None:
-        """It can be trusted now. Raises NotFound if it has ended, or another QuorateError."""
+        """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended."""
         async with self._renew_lock:
-            while not self.is_trusted:  # an answer may come too late to give any trust
+            while not self.is_trusted:  # a late response may carry an already expired lease
                 if self.id:
                     await self._renew()
                 else:
                     await self._open()
 
-    def run_in_background(self, errand: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """For what nobody waits for. Should no peer hear it, the next renewals tell what is left to do."""
+    def run_in_background(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a best-effort operation. If it fails, a later renewal detects and repairs the difference."""
 
         async def run() -> None:
             with contextlib.suppress(QuorateError):
-                await errand()
+                await operation()
 
         task = asyncio.get_running_loop().create_task(run())
         self._background_tasks.add(task)
@@ -153,20 +152,20 @@ class KeepaliveSession:
         body = {"ttl": self.ttl_s, "label": process_label(Path(sys.argv[0]).name)}
         try:
             await self._send_keepalive(self._call("/v1/sessions", body, {"Idempotency-Key": self._key}))
-        except NotFoundError as missing:
-            if missing.kind == "no_session":  # opened by an earlier try, whose answer was lost, and ended since
+        except NotFoundError as error:
+            if error.kind == "no_session":  # an earlier, unanswered attempt opened it, and it has ended
                 self.mark_ended()
             raise
         if self._renew_interval_s < math.inf:
             self._keepalive_task = asyncio.get_running_loop().create_task(self._keep_alive())
 
     async def renew(self) -> None:
-        """Now. Raises NotFound if it has ended, or another QuorateError."""
+        """Renew the session now. Raise `NotFoundError` if it has ended."""
         async with self._renew_lock:
             await self._renew()
 
     async def close(self) -> None:
-        """All that hangs on it is free."""
+        """End the session, releasing everything that it owns."""
         running = [*self._background_tasks, *([self._keepalive_task] if self._keepalive_task else [])]
         for task in running:
             task.cancel()
@@ -174,24 +173,22 @@ class KeepaliveSession:
         await self._close()
 
     def mark_ended(self) -> None:
-        """The cluster has said so."""
+        """Record that the session has ended, and notify its resources."""
         self.has_ended = True
-        hanging, self._resources = self._resources, {}
+        resources, self._resources = self._resources, {}
         self._requested.clear()
         self._held.clear()
-        for what in hanging.values():
-            what.end()
+        for resource in resources.values():
+            resource.end()
 
     async def _close(self) -> None:
         is_known = bool(self.id) and not self.has_ended
         self.mark_ended()
         if is_known:
-            # Should nobody hear it, the session ends by itself.
+            # If this request fails, the session expires after its TTL.
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.transport.send(ClientRequest("DELETE", f"/v1/sessions/{self.id}", Effect.SAFE))
-
-    # --- keeping it alive ---------------------------------------------------------------------------------------------
 
     async def _keep_alive(self) -> None:
         while not self.has_ended:
@@ -199,90 +196,101 @@ class KeepaliveSession:
             if not self._resources and boottime_s() > self._idle_since + self.ttl_s * IDLE_TTLS:
                 await self._close()
                 return
-            # What does not succeed in time is begun again, and then counts from a later moment.
+            # Restart a slow renewal, because the lease is counted from the time it was sent.
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self.ttl_s / 2):
                     await self.renew()
 
     async def _renew(self) -> None:
         try:
-            places = await self._send_keepalive(self._call(f"/v1/sessions/{self.id}/renew", {}))
+            count = await self._send_keepalive(self._call(f"/v1/sessions/{self.id}/renew", {}))
         except NotFoundError:
             self.mark_ended()
             raise
-        if not len(self._held) <= places <= len(self._requested):
+        if not len(self._held) <= count <= len(self._requested):
             await self._reconcile()
 
-    async def _send_keepalive(self, call: ClientRequest) -> int:
-        """How many places hang on it."""
+    async def _send_keepalive(self, request: ClientRequest) -> int:
+        """Extend the lease, and return the number of locks that the session holds or awaits."""
         sent_at = boottime_s()
-        told = _read((await self.transport.send(call)).body)
-        self.id = told.id
+        info = _read((await self.transport.send(request)).body)
+        self.id = info.id
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
-        return told.places
+        return info.places
 
     def _call(self, path: str, body: Any, headers: Mapping[str, str] | None = None) -> ClientRequest:
-        """With so little patience that a second and a third peer can be asked while the session is trusted."""
-        least_s, most_s = PEER_TIMEOUT_RANGE_S
-        patience_s = max(least_s, min(most_s, self.ttl_s * RENEWAL_TTL_FRACTION))
+        """Build a request whose per-peer timeout leaves time to try three peers before the lease expires."""
+        min_s, max_s = PEER_TIMEOUT_RANGE_S
+        peer_timeout_s = max(min_s, min(max_s, self.ttl_s * RENEWAL_TTL_FRACTION))
         encoded = msgspec.json.encode(body)
-        return ClientRequest("POST", path, Effect.SAFE, body=encoded, headers=headers or {}, peer_timeout_s=patience_s)
+        return ClientRequest(
+            "POST", path, Effect.SAFE, body=encoded, headers=headers or {}, peer_timeout_s=peer_timeout_s
+        )
 
     async def _reconcile(self) -> None:
-        """What we hold and the cluster does not know is gone; what it knows and we do not is taken back."""
+        """End local grants that the cluster no longer lists, and withdraw listed ones that are unknown locally."""
         before = dict(self._resources)
-        held = [what for what in before.values() if what.is_held]
-        told = _read((await self.transport.send(ClientRequest("GET", f"/v1/sessions/{self.id}", Effect.READ))).body)
-        known = {key for place in told.holds for key in place.keys}
-        if told.places == len(told.holds):
-            for what in held:
-                if what.key not in known and what.key in self._resources:
-                    self.detach(what)
-                    what.end()
-        for place in told.holds:
-            for key in place.keys:
+        held = [resource for resource in before.values() if resource.is_held]
+        info = _read((await self.transport.send(ClientRequest("GET", f"/v1/sessions/{self.id}", Effect.READ))).body)
+        known = {key for entry in info.holds for key in entry.keys}
+        if info.places == len(info.holds):
+            for resource in held:
+                if resource.key not in known and resource.key in self._resources:
+                    self.detach(resource)
+                    resource.end()
+        for entry in info.holds:
+            for key in entry.keys:
                 if key not in before and key not in self._resources:
-                    await withdraw(self, place, key)
+                    await withdraw(self, entry, key)
 
 
-async def withdraw(sign: KeepaliveSession, place: PlaceInfo, key: str, also: tuple[str, ...] = ()) -> None:
-    """Whatever the request with this key got there, or still waits for. Raises a QuorateError."""
-    body = {"session": sign.id, "owner": place.owner, "key": key, "also": also}
-    path, query = path_of(place.kind, place.name, VERBS[place.kind][1]), {"namespace": place.namespace}
-    await sign.transport.send(ClientRequest("POST", path, Effect.SAFE, query=query, body=msgspec.json.encode(body)))
+async def withdraw(session: KeepaliveSession, entry: PlaceInfo, key: str, also: tuple[str, ...] = ()) -> None:
+    """Release whatever the request with this key has acquired, or remove it from the wait queue."""
+    body = {"session": session.id, "owner": entry.owner, "key": key, "also": also}
+    path, query = path_of(entry.kind, entry.name, VERBS[entry.kind][1]), {"namespace": entry.namespace}
+    await session.transport.send(ClientRequest("POST", path, Effect.SAFE, query=query, body=msgspec.json.encode(body)))
 
 
 def process_label(program: str) -> str:
-    """For people who ask who holds what."""
+    """Return a label with the host, process ID and program name, for operators who inspect lock holders."""
     return f"{socket.gethostname()}:{os.getpid()} {program}"[:256]
 
 
 class SessionPool:
-    """Of one client: a session for each TTL and interval it asks for, renewed whatever hangs on it."""
+    """The sessions of one client: one for each combination of TTL and renewal interval."""
 
-    def __init__(self, calls: HttpTransport) -> None:
-        self._transport = calls
+    def __init__(self, transport: HttpTransport) -> None:
+        self._transport = transport
         self._sessions: dict[tuple[float, float], KeepaliveSession] = {}
 
-    async def get(self, ttl_s: float, every_s: float | None = None, slots: Iterable[Slot] = ()) -> KeepaliveSession:
-        """One that can be trusted now: that of whoever holds one of `slots` already, whatever its TTL. every_s: from
-        one renewal to the next. Raises a QuorateError."""
-        asked = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if every_s is None else every_s
+    async def get(
+        self, ttl_s: float, renew_interval_s: float | None = None, slots: Iterable[Slot] = ()
+    ) -> KeepaliveSession:
+        """Return a session with a valid lease.
+
+        A session that already holds one of `slots` is preferred regardless of its TTL, which keeps locks reentrant.
+        """
+        timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
         while True:
-            sign = self._find_holder(slots) or self._sessions.get(asked)
-            if sign is None or sign.has_ended:
-                sign = self._sessions[asked] = KeepaliveSession(self._transport, *asked)
+            session = self._find_holder(slots) or self._sessions.get(timing)
+            if session is None or session.has_ended:
+                session = self._sessions[timing] = KeepaliveSession(self._transport, *timing)
             try:
-                await sign.ensure_trusted()
+                await session.ensure_trusted()
             except NotFoundError:
-                if not sign.has_ended:
+                if not session.has_ended:
                     raise
                 continue
-            return sign
+            return session
 
     def _find_holder(self, slots: Iterable[Slot]) -> KeepaliveSession | None:
-        held = (sign for sign in self._sessions.values() for slot in slots if not sign.has_ended and sign.holds(slot))
+        held = (
+            session
+            for session in self._sessions.values()
+            for slot in slots
+            if not session.has_ended and session.holds(slot)
+        )
         return next(held, None)
 
     async def close(self) -> None:
-        await asyncio.gather(*[sign.close() for sign in self._sessions.values()])
+        await asyncio.gather(*[session.close() for session in self._sessions.values()])

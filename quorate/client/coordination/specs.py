@@ -1,4 +1,7 @@
-"""What is asked for, and under which names peers serve it."""
+"""Descriptions of the lock-like primitives, and the owner names under which they are acquired.
+
+The owner is the calling thread or asyncio task. The cluster uses it for reentrancy and deadlock detection.
+"""
 
 import asyncio
 import itertools
@@ -9,7 +12,7 @@ from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
 Slot = tuple[str, ...]
-"""What a session has once, whoever holds it how often."""
+"""Identifies one holder or waiter entry in the cluster. Reentrant acquisitions share a slot."""
 LockKind = Literal["lock", "semaphore", "election", "membership", "ring"]
 DEFAULT_NAMESPACE = "default"
 TTL_S = 10.0
@@ -24,8 +27,13 @@ VERBS: Mapping[str, tuple[str, str]] = {
 
 
 class LockSpec(NamedTuple):
-    """names: in the order in which they are taken. terms: fields of the request that are the kind's own. every_s: how
-    often the session is renewed, None for as often as its TTL suggests."""
+    """The parameters of a lock, semaphore, election, membership or ring.
+
+    Attributes:
+        names: Names in acquisition order.
+        options: Request fields specific to `kind`.
+        renew_interval_s: Session renewal interval, or None to derive it from the TTL.
+    """
 
     kind: LockKind
     names: tuple[str, ...]
@@ -35,13 +43,13 @@ class LockSpec(NamedTuple):
     renew_interval_s: float | None = None
 
     def slots(self, owner: str, key: str) -> list[Slot]:
-        """What the cluster gives this owner once, by whichever request: permits of a semaphore add up."""
-        once = key if self.kind == "semaphore" else ""
-        return [(self.kind, self.namespace, name, owner, once) for name in self.names]
+        """Return the slots that an acquisition occupies. Semaphores are not reentrant, so each request has its own."""
+        discriminator = key if self.kind == "semaphore" else ""
+        return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]
 
 
 def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
-    """Whoever takes several in the same order as everybody else cannot wait for them in a circle."""
+    """Sort lock names, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
         raise ValueError("name: expected at least one, and none of them empty")
     return tuple(sorted(set(names)))
@@ -51,7 +59,6 @@ def path_of(kind: str, name: str, *verb: str) -> str:
     return "/".join((f"/v1/{kind}s", quote(name, safe=""), *verb))
 
 
-# --- who asks: a lock is re-entrant for its owner, and a circle of owners who wait for each other a deadlock ----------
 _threads = threading.local()
 _tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
 _numbers = itertools.count(1)
@@ -60,13 +67,14 @@ MAX_PRIORITY = 100
 
 
 def thread_owner() -> str:
-    """Not by the system's number of it, which goes to another thread when this one has ended."""
+    """Return a unique owner name for the current thread. OS thread IDs are unsuitable because they are reused."""
     if not hasattr(_threads, "owner"):
         _threads.owner = _make_owner(threading.current_thread().name)
     return str(_threads.owner)
 
 
 def task_owner() -> str:
+    """Return a unique owner name for the current asyncio task."""
     task = asyncio.current_task()
     assert task is not None, "called from a coroutine"
     if task not in _tasks:
@@ -79,7 +87,6 @@ def _make_owner(name: str) -> str:
     return f"{printable} #{next(_numbers)}"
 
 
-# --- what each kind is asked with -------------------------------------------------------------------------------------
 def lock_spec(names: Sequence[str], namespace: str, ttl: float, shared: bool, priority: int, delay: float) -> LockSpec:
     return LockSpec(
         "lock", _sort_names(names), namespace, ttl, {"shared": shared, "priority": priority, "delay": delay}
@@ -87,14 +94,14 @@ def lock_spec(names: Sequence[str], namespace: str, ttl: float, shared: bool, pr
 
 
 def semaphore_spec(name: str, limit: int, permits: int, namespace: str, ttl: float, priority: int) -> LockSpec:
-    terms = {"limit": limit, "permits": permits, "priority": priority}
-    return LockSpec("semaphore", _sort_names([name]), namespace, ttl, terms)
+    options = {"limit": limit, "permits": permits, "priority": priority}
+    return LockSpec("semaphore", _sort_names([name]), namespace, ttl, options)
 
 
 def election_spec(
     name: str, value: Any, namespace: str, ttl: float, priority: int, region: str, prefer: Sequence[str]
 ) -> LockSpec:
-    """Of several candidates the one whose region stands first in `prefer` has the highest priority."""
+    """Describe a candidacy. The earlier `region` appears in `prefer`, the more its priority is raised."""
     if region in prefer:
         priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
     return LockSpec("election", _sort_names([name]), namespace, ttl, {"value": value, "priority": priority})

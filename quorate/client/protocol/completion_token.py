@@ -1,7 +1,6 @@
-"""The completion token: a text that stands for a submitted task and survives the process that submitted it.
+"""Completion tokens: strings that let another process wait for a submitted task.
 
-Law: a token grants nothing. Whoever reads it still needs the right to ask the cluster; it names the task and the key it
-was submitted under.
+A token contains the task ID and the idempotency key. It is not a credential.
 """
 
 import base64
@@ -17,7 +16,7 @@ def encode(task: str, key: str) -> str:
 
 
 def decode(token: str) -> tuple[str, str]:
-    """Id and key. Raises ValueError if it is no token."""
+    """Return the task ID and the idempotency key, or raise `ValueError` for an invalid token."""
     parts = token.split(".")
     if len(parts) != 3 or parts[0] != PREFIX or not _ID.fullmatch(parts[1]):
         raise ValueError(f"got {token[:80]!r}, expected the token of a handle ({PREFIX}.<id>.<key>)")

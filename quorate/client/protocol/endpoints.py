@@ -1,33 +1,32 @@
-"""The peers a client knows, in the order it asks them in.
+"""The peer addresses that a client knows, in the order in which it tries them.
 
-Laws:
-- The one that worked last comes first, one that has failed comes last.
-- Peers that were named stay for good. What the cluster tells of its members comes on top, at most `MOST` addresses, and
-  goes when it tells otherwise.
+Invariants:
+- The peer that responded last comes first, and a peer that fails moves to the end.
+- Configured endpoints are never removed. Discovered endpoints are removed when they leave the cluster.
 """
 
 from collections.abc import Iterable
 
 MAX_DISCOVERED = 16
-"""Members that are remembered: enough for all that can fail at once, also where many follow without a vote."""
+"""Enough to outlast any tolerable number of simultaneous failures, even in a cluster with many non-voters."""
 
 
 class EndpointPool:
-    """Shared by all calls of a client."""
+    """The ordered endpoints shared by all requests of a client."""
 
-    def __init__(self, named: tuple[str, ...]) -> None:
-        self._configured = named
+    def __init__(self, configured: tuple[str, ...]) -> None:
+        self._configured = configured
         self._discovered: tuple[str, ...] = ()
-        self._order = named
+        self._order = configured
 
     @property
     def discovery_enabled(self) -> bool:
-        """Whether the members of the cluster are of interest. Who names one peer alone means that one."""
+        """Whether to discover other members. A client configured with one endpoint uses only that peer."""
         return len(self._configured) > 1
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """All of them, those that were named first."""
+        """The configured endpoints, followed by the discovered ones."""
         return self._configured + self._discovered
 
     def order(self) -> tuple[str, ...]:
@@ -42,7 +41,7 @@ class EndpointPool:
             self._order = (*(other for other in self._order if other != endpoint), endpoint)
 
     def update_members(self, members: Iterable[str]) -> None:
-        """Where the members are now. Before the next one is needed, they come before what was named and is none."""
+        """Replace the discovered endpoints. The current peer stays first, and non-members move to the end."""
         members = tuple(members)[:MAX_DISCOVERED]
         self._discovered = tuple(member for member in members if member not in self._configured)
         known = [endpoint for endpoint in self._order if endpoint in self._configured or endpoint in self._discovered]

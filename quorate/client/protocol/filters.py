@@ -1,4 +1,4 @@
-"""Which tasks, or events, a program wants to see."""
+"""Filters for task lists and event streams."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -7,32 +7,58 @@ from typing import Any, Literal, TypedDict
 from quorate.scheduling.model.task import State
 
 Consistency = Literal["linearizable", "stale"]
-"""`stale`: answered by the peer alone, as it stands there; also without a quorum."""
+"""Read consistency. A "stale" read uses one peer's local state and works without quorum."""
 
 
 class EventFilters(TypedDict, total=False):
+    """Filters that apply to both tasks and task events. All given filters must match.
+
+    Attributes:
+        namespace: Namespace name.
+        queue: Queue name.
+        state: Task state.
+        handler: Handler name.
+        labels: Labels that the task must have. Values cannot contain commas.
+        group: Group ID.
+        schedule: Schedule that created the task.
+    """
+
     namespace: str
     queue: str
     state: State | str
     handler: str
     labels: Mapping[str, str]
-    """All of them; a value with a comma cannot be asked for."""
     group: str
     schedule: str
 
 
 class StreamFilters(EventFilters, total=False):
+    """Filters for `client.events`, in addition to those of `EventFilters`.
+
+    Attributes:
+        primitive: Stream the events of this kind of primitive, such as "lock" or "value", instead of task events.
+        name: Name of one primitive of that kind.
+    """
+
     primitive: str
-    """Instead of tasks: what happens to locks (`lock`), kept values (`value`) ..."""
     name: str
-    """Of one of them."""
 
 
 class TaskFilters(EventFilters, total=False):
+    """Filters for `client.tasks`, in addition to those of `EventFilters`.
+
+    Attributes:
+        reason: Reason why the task is waiting, such as "quota" or "paused".
+        error: Type of the task's last error.
+        submitted_before: Upper bound on the submission time.
+        submitted_after: Lower bound on the submission time.
+        ended_before: Upper bound on the end time.
+        ended_after: Lower bound on the end time.
+        consistency: "linearizable" (the default) or "stale".
+    """
+
     reason: str
-    """Why it stays where it is: `quota`, `paused` ..."""
     error: str
-    """Type of the last error."""
     submitted_before: datetime | str
     submitted_after: datetime | str
     ended_before: datetime | str
@@ -41,9 +67,10 @@ class TaskFilters(EventFilters, total=False):
 
 
 def build_query(filters: Any) -> dict[str, str]:
-    said = {name: value for name, value in filters.items() if value}
-    labels = said.pop("labels", {})
-    query = {name: value.isoformat() if isinstance(value, datetime) else str(value) for name, value in said.items()}
+    """Convert filters to query parameters, omitting empty ones."""
+    present = {name: value for name, value in filters.items() if value}
+    labels = present.pop("labels", {})
+    query = {name: value.isoformat() if isinstance(value, datetime) else str(value) for name, value in present.items()}
     if labels:
         query["label"] = ",".join(f"{name}={value}" for name, value in labels.items())
     return query

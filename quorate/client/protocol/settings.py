@@ -1,7 +1,6 @@
-"""Where the peers are and who asks: endpoints, token, TLS files.
+"""Connection settings: endpoints, bearer token and TLS files.
 
-Law: what is not given comes from the environment (`QUORATE_ENDPOINTS`, `QUORATE_TOKEN`, `QUORATE_CA`, `QUORATE_CERT`,
-`QUORATE_KEY`). A token is never shown, neither by `repr` nor in an error.
+The token never appears in a `repr` or an error message.
 """
 
 import os
@@ -16,7 +15,7 @@ DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://1
 
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
-    """endpoints: base URLs, the first is asked first. ca, cert, key: PEM files, "" for none."""
+    """Base URLs in the order to try them, and credentials. `ca`, `cert` and `key` are PEM paths or empty."""
 
     endpoints: tuple[str, ...]
     token: str = field(default="", repr=False)
@@ -33,7 +32,7 @@ class ConnectionSettings:
             raise ValueError("cert and key: got one of them, expected both or none")
 
     def ssl_context(self) -> ssl.SSLContext | None:
-        """None if no endpoint is https. Raises ValueError naming the file that cannot be used."""
+        """Build the TLS context, or return None if no endpoint uses HTTPS. Raise `ValueError` for an unusable file."""
         if not any(endpoint.startswith("https:") for endpoint in self.endpoints):
             return None
         try:
@@ -57,15 +56,15 @@ def resolve_settings(
     key: str | None = None,
     environment: Mapping[str, str] = os.environ,
 ) -> ConnectionSettings:
-    """Raises ValueError naming what is wrong."""
+    """Validate the arguments, taking omitted ones from the `QUORATE_*` environment variables."""
     ca = environment.get("QUORATE_CA", "") if ca is None else ca
     if endpoints is None:
         endpoints = environment.get("QUORATE_ENDPOINTS") or DEFAULT_ENDPOINTS
-    named = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     scheme = "https" if ca else "http"
-    found = dict.fromkeys(parse_endpoint(name.strip(), scheme) for name in named if name.strip())
+    urls = dict.fromkeys(parse_endpoint(name.strip(), scheme) for name in addresses if name.strip())
     return ConnectionSettings(
-        tuple(found),
+        tuple(urls),
         environment.get("QUORATE_TOKEN", "") if token is None else token,
         ca,
         environment.get("QUORATE_CERT", "") if cert is None else cert,
@@ -74,7 +73,7 @@ def resolve_settings(
 
 
 def parse_endpoint(name: str, scheme: str) -> str:
-    """`host:port` or a base URL -> `scheme://host:port`. Raises ValueError."""
+    """Normalize `host:port` or a base URL to `scheme://host:port`, or raise `ValueError`."""
     url = name if "://" in name else f"{scheme}://{name}"
     try:
         parts = urlsplit(url)

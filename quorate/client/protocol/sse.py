@@ -1,7 +1,6 @@
-"""Server-sent events, cut out of the bytes of a stream (HTML Living Standard, section 9.2.6).
+"""A parser for server-sent events (HTML Living Standard, section 9.2.6).
 
-Law: an event counts when the blank line after it has come; what a broken connection leaves unfinished is dropped and
-comes again.
+An event is complete only after its blank line. A partial event is discarded and received again after reconnecting.
 """
 
 from quorate.client.protocol.responses import Event, read_json
@@ -10,14 +9,14 @@ MAX_EVENT_BYTES = 16 * 1024 * 1024
 
 
 class EventReader:
-    """Feed it bytes as they come; it gives the events completed by them."""
+    """An incremental parser for one event stream."""
 
     def __init__(self) -> None:
         self._buffer = b""
         self.last_id = ""
 
     def feed(self, chunk: bytes) -> list[Event]:
-        """Raises ValueError when an event is larger than any peer sends."""
+        """Return the events that `chunk` completes. Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`."""
         *blocks, self._buffer = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")
         if len(self._buffer) > MAX_EVENT_BYTES:
             raise ValueError(f"an event of more than {MAX_EVENT_BYTES} bytes: this is no event stream of a peer")
@@ -35,5 +34,5 @@ class EventReader:
             elif name == "data":
                 data.append(value)
         if not data:
-            return None  # a comment, sent to keep the connection alive
+            return None  # a keepalive comment
         return Event(self.last_id, kind, read_json("\n".join(data)))

@@ -1,11 +1,6 @@
-"""What a program asks for, as task objects of the HTTP interface.
+"""Build and encode task requests.
 
-Law: what leaves here is JSON, and carries a key: the user's, or one made here, so that repeating it is always safe.
-Whether a field is acceptable is for the cluster to say; here only what has no form in JSON is refused.
-
-Names of tasks across requests: a `ref` holds within one request only, so later requests say the id instead.
-
-Law: what names no earlier task is left as it is; whether it names anything is for the cluster to say.
+The client checks only that a request can be encoded as JSON. The cluster validates the fields.
 """
 
 import itertools
@@ -24,17 +19,43 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class HasId(Protocol):
-    """A handle, or whatever else stands for a task."""
+    """An object that identifies a task, such as a handle."""
 
     @property
     def id(self) -> str: ...
 
 
 class TaskOptions(TypedDict, total=False):
-    """How a task is to be run.
+    """Options for submitting a task. They override the handler's declared defaults.
 
-    Times with a zone; `timeout` in seconds per attempt, 0 for none; `after`: handles or ids. `on_failure`:
-    `{"handler": ..., "args": ...}`, or what `charge.request(...)` gives. `compensate`: as well, of what an island did.
+    Attributes:
+        key: Idempotency key. Generated if omitted.
+        namespace: Namespace (tenant) of the task.
+        queue: Queue within the namespace.
+        priority: Priority from -100 to 100. Higher priorities run first.
+        deadline: Time by which the task should finish, with a time zone.
+        not_before: Earliest start time, with a time zone.
+        at_deadline: Action to take when the deadline passes.
+        total_timeout: Seconds allowed for all attempts together.
+        timeout: Seconds allowed per attempt, or 0 for no limit.
+        held: Keep the task from running until `client.ready` is called.
+        after: Handles or IDs of the tasks that must finish first.
+        retry: Retry policy.
+        on_failure: Handler to run if the task fails, such as `cleanup.request(order)`.
+        labels: Labels for filtering.
+        requires: Resources to reserve on the peer while the task runs.
+        where: Placement constraints that a peer must satisfy.
+        prefer: Placement preferences.
+        strategy: Name of the placement strategy.
+        throttle: Limit shared by all tasks with the same throttle key.
+        on_dependency_failure: Action to take if a task in `after` does not succeed.
+        on_partition: What happens to a running attempt when its peer loses quorum.
+        island: Whether the task may start in a minority partition ("run") or not ("wait").
+        on_conflict: How to resolve conflicting outcomes after a partition heals.
+        merge: Name of the handler that merges conflicting results.
+        compensate: Handler that undoes an attempt made in a minority partition.
+        config: Name of a task config that supplies defaults.
+        allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
 
     key: str
@@ -67,7 +88,7 @@ class TaskOptions(TypedDict, total=False):
 
 
 class TypedHandler(Protocol[P, R_co]):
-    """A function under `@quorate.task`."""
+    """A function decorated with `@quorate.task`."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
@@ -75,7 +96,7 @@ class TypedHandler(Protocol[P, R_co]):
 
 
 class RequestFactory(Protocol[P]):
-    """What knows how to ask for a call: a function under `@quorate.task`, also with options of its own."""
+    """An object that builds task requests: a decorated function, or the result of its `options` method."""
 
     def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
@@ -83,7 +104,11 @@ class RequestFactory(Protocol[P]):
 def build_task_request(
     handler: str | RequestFactory[...], args: Sequence[Any], kwargs: Mapping[str, Any], options: TaskOptions
 ) -> dict[str, Any]:
-    """`options` win over what the handler declares. Raises TypeError for what is no handler, or does not fit it."""
+    """Build a task request in which `options` override the handler's defaults.
+
+    Raises:
+        TypeError: `handler` is not a handler, or the arguments do not match its signature.
+    """
     if not isinstance(handler, str):
         if not hasattr(handler, "request"):
             raise TypeError(f"got {handler!r:.100}, expected a function under @quorate.task, or the name of a handler")
@@ -94,7 +119,7 @@ def build_task_request(
 
 
 def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
-    """Each task object as JSON. Raises TypeError or ValueError naming the task that is not JSON."""
+    """Encode each task as JSON. A `TypeError` or `ValueError` identifies the task that cannot be encoded."""
     lines = []
     for n, task in enumerate(tasks):
         try:
@@ -106,45 +131,45 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
 
 
 def _normalize(task: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Handles become ids, a Retry its set fields, a request for a failure handler what it runs."""
+    """Convert handles, `Retry` objects and nested task requests to their wire form."""
     after, retry = task.get("after"), task.get("retry")
-    on_failure, undo = task.get("on_failure"), task.get("compensate")
-    if not after and on_failure is None and undo is None and not isinstance(retry, Retry):
+    on_failure, compensation = task.get("on_failure"), task.get("compensate")
+    if not after and on_failure is None and compensation is None and not isinstance(retry, Retry):
         return task
     changed = dict(task)
     if after:
         changed["after"] = [name if isinstance(name, str) else name.id for name in after]
     if on_failure is not None:
-        # What `charge.request(...)` gives says more of a task; a failure handler has these two.
+        # `request()` may add task options, but a failure handler accepts only these two fields.
         changed["on_failure"] = {name: value for name, value in on_failure.items() if name in {"handler", "args"}}
-    if undo is not None:
-        changed["compensate"] = build_compensation(undo)
+    if compensation is not None:
+        changed["compensate"] = build_compensation(compensation)
     if isinstance(retry, Retry):
         changed["retry"] = msgspec.to_builtins(retry)
     return changed
 
 
-def build_compensation(undo: Mapping[str, Any]) -> dict[str, Any]:
-    """Of a task object, what is said of a compensation."""
-    made = {name: undo[name] for name in ("handler", "args", "timeout", "retries") if name in undo}
-    retry = undo.get("retry")
+def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:
+    """Reduce a task request to the fields that a compensation accepts."""
+    fields = {name: compensation[name] for name in ("handler", "args", "timeout", "retries") if name in compensation}
+    retry = compensation.get("retry")
     if isinstance(retry, Mapping) and "max" in retry:
-        made.setdefault("retries", retry["max"])
-    return made
+        fields.setdefault("retries", retry["max"])
+    return fields
 
 
 _encode = msgspec.json.Encoder().encode
 
 
 class KeyGenerator:
-    """Idempotency keys that nobody else makes: 80 bits of chance for this process, and a number."""
+    """Generates unique idempotency keys from an 80-bit random prefix and a counter."""
 
     def __init__(self) -> None:
         self._reset()
 
     def __call__(self) -> str:
         if self._pid != os.getpid():
-            self._reset()  # a forked child must not go on with its parent's numbers
+            self._reset()  # a forked child must not repeat its parent's keys
         return f"{self._prefix}-{next(self._counter)}"
 
     def _reset(self) -> None:
@@ -157,7 +182,11 @@ RESULT_REF = "$result"
 
 
 def resolve_refs(task: Mapping[str, Any], ids: Mapping[str, str]) -> dict[str, Any]:
-    """The task object with every ref in `ids` replaced, in `after` and in each `$result` of `args`."""
+    """Replace each ref found in `ids` with its task ID, in `after` and in `$result` references.
+
+    A ref is valid only within one request, so later batches must use the ID. Unknown refs are left for the cluster to
+    validate.
+    """
     changed = dict(task)
     if after := task.get("after"):
         changed["after"] = [ids.get(name, name) if isinstance(name, str) else name for name in after]

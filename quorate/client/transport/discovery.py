@@ -1,11 +1,10 @@
-"""Where the members of the cluster are now, so that a client outlives every peer that it was told of.
+"""Endpoint discovery, which keeps a client working after all its configured peers have been replaced.
 
-Laws:
-- Only who was named, or was told by one of those, says where the others are; it must be in touch with the majority, and
-  of the cluster that was heard first. From a peer behind TLS no address without TLS is taken.
-- A new address is asked for work only once that very life of that member has answered there: what is out of reach from
-  here, or somebody else's machine of the same address, is left alone.
-- It costs a call nothing: it is done beside the calls, at most once in `SOON_S`.
+Invariants:
+- The client accepts a member list only from a known peer that has quorum and belongs to the cluster it first saw. A TLS
+  peer cannot refer the client to a plaintext address.
+- A new address is used only after the expected incarnation of the expected member has responded there.
+- Discovery runs in the background, at most once per `DEBOUNCE_S`, and never delays a request.
 """
 
 import asyncio
@@ -21,15 +20,15 @@ from quorate.client.protocol.settings import parse_endpoint
 from quorate.errors import QuorateError
 
 DEBOUNCE_S = 1.0
-"""After the first answer, a change of the members, or a failure; what comes together is one look."""
+"""Delay before a refresh, so that triggers that arrive together cause only one."""
 REFRESH_INTERVAL_S = 30.0
-"""Who has nothing to ask looks so often."""
+"""Time between refreshes when nothing triggers one."""
 PEER_TIMEOUT_S = 3.0
 
 MEMBERS = ClientRequest("GET", "/v1/cluster/peers", Effect.READ)
 
 SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
-"""(endpoint, call, within_s): the answer of that peer alone. Raises what breaks a connection."""
+"""Sends a request to one endpoint with a timeout in seconds, without failover."""
 
 
 class _Member(msgspec.Struct, frozen=True):
@@ -50,24 +49,24 @@ _read = msgspec.json.Decoder(_View).decode
 
 
 class EndpointDiscovery:
-    """Used from one event loop."""
+    """Updates an endpoint pool with the current cluster members. Not thread-safe."""
 
-    def __init__(self, route: EndpointPool, ask: SendToPeer) -> None:
-        self._pool = route
-        self._send = ask
+    def __init__(self, pool: EndpointPool, send: SendToPeer) -> None:
+        self._pool = pool
+        self._send = send
         self._cluster = ""
         self._members_version = ""
         self._refresh_requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
-    def on_members_version(self, edition: str) -> None:
-        """With every answer: the number that the peer has for the members."""
-        if edition != self._members_version or self._task is None:
-            self._members_version = edition
+    def on_members_version(self, version: str) -> None:
+        """Schedule a refresh if the membership version in a response differs from the last one seen."""
+        if version != self._members_version or self._task is None:
+            self._members_version = version
             self.request_refresh()
 
     def request_refresh(self) -> None:
-        """Soon; returns at once."""
+        """Schedule a refresh without waiting for it."""
         if not self._pool.discovery_enabled:
             return
         self._refresh_requested.set()
@@ -90,7 +89,7 @@ class EndpointDiscovery:
                     await self._refresh_requested.wait()
 
     async def _refresh(self) -> bool:
-        """Whether all members are known now."""
+        """Update the pool, and return whether every member was verified."""
         for endpoint in self._pool.order():
             view = await self._fetch_members(endpoint)
             if view is not None and view.ready and self._cluster in ("", view.cluster):
@@ -101,9 +100,9 @@ class EndpointDiscovery:
                 return all(found)
         return False
 
-    async def _verify_member(self, member: _Member, told_by: str) -> str:
-        """Where it answers; "" if that cannot be said."""
-        scheme = told_by.partition(":")[0]
+    async def _verify_member(self, member: _Member, source: str) -> str:
+        """Return the member's endpoint, or an empty string if it cannot be verified."""
+        scheme = source.partition(":")[0]
         try:
             endpoint = parse_endpoint(member.http, scheme)
         except ValueError:
@@ -113,12 +112,12 @@ class EndpointDiscovery:
         if scheme == "https" and not endpoint.startswith("https:"):
             return ""
         view = await self._fetch_members(endpoint)
-        there = None if view is None else (view.cluster, view.peer, view.incarnation)
-        return endpoint if there == (self._cluster, member.id, member.incarnation) else ""
+        identity = None if view is None else (view.cluster, view.peer, view.incarnation)
+        return endpoint if identity == (self._cluster, member.id, member.incarnation) else ""
 
     async def _fetch_members(self, endpoint: str) -> _View | None:
         try:
-            answer = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
-            return _read(answer.body) if answer.status == 200 else None
+            response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
+            return _read(response.body) if response.status == 200 else None
         except (QuorateError, aiohttp.ClientError, TimeoutError, OSError, msgspec.DecodeError, UnicodeDecodeError):
             return None

@@ -1,8 +1,7 @@
-"""Every call of the HTTP interface, carried out.
+"""The HTTP transport: the only part of the client that opens connections.
 
-Law: this is the only file of a client that opens connections. A call goes to one peer after the other until it is
-settled (`quorate.client.protocol.failover` decides), so that a dead, frozen or leaderless peer costs time and never a task.
-Used from one event loop.
+Each request is tried on one peer after another, as `Failover` directs, so a dead, frozen or leaderless peer delays a
+request but does not lose it.
 """
 
 import asyncio
@@ -47,38 +46,47 @@ from quorate.errors import ConnectError, NotFoundError, OutcomeUnknownError, Quo
 _make_key = KeyGenerator()
 
 MAX_RESPONSE_BYTES = 512 * 1024 * 1024
-"""10,000 tasks with their results are far smaller; more is no answer of a peer."""
+"""Upper bound on a response body, far above the size of 10,000 tasks with their results."""
 MAX_LINE_BYTES = 4 * 1024 * 1024
 CONNECT_S = 2.0
-"""For one connection to one peer, TLS included."""
+"""Timeout for one connection attempt, including the TLS handshake."""
 MAX_CONNECTIONS = 256
-"""To all peers together, for what is answered at once. What waits has connections of its own, as many as wait: else a
-program with many waiters could not renew its session, and would lose what it holds."""
+"""Connection limit for short requests, across all peers.
+
+Long polls use a separate, unlimited pool, so they cannot starve session renewals.
+"""
 IDLE_CONNECTION_S = 30.0
-"""Shorter than a peer's own patience, so that a request is never sent into a connection that is being closed."""
+"""Shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing."""
 LONG_POLL_S = 5.0
-"""A wait is asked for in pieces of this length: a peer that freezes meanwhile is noticed after one."""
+"""Duration of one long poll. Longer waits are split so that the client notices a frozen peer."""
 RESPONSE_MARGIN_S = 1.5
-"""A peer is told to answer this much before we stop listening: `Unknown` from a peer says more than silence."""
+"""The server's deadline is this much earlier than the client's, so the client gets an explanation instead of a timeout.
+"""
 STREAM_READ_TIMEOUT_S = 45.0
-"""An event stream says something, if only a comment, more often than this."""
+"""The server sends an event or a keepalive comment more often than this."""
 REOPEN_PAUSE_S = 0.25
 
 
 class HttpTransport:
-    """timeout_s: for each call, all attempts together. connect_s: as long as nobody was reached at all."""
+    """Sends API requests with failover. Not thread-safe.
 
-    def __init__(self, access: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
-        self._ssl = access.ssl_context()
-        self._pool = EndpointPool(access.endpoints)
+    Args:
+        settings: Endpoints and credentials.
+        timeout_s: Time allowed per request, including failover.
+        connect_s: Time allowed while no peer is reachable.
+    """
+
+    def __init__(self, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
+        self._ssl = settings.ssl_context()
+        self._pool = EndpointPool(settings.endpoints)
         self._discovery = EndpointDiscovery(self._pool, self._send_to)
-        self._token = access.token
+        self._token = settings.token
         self.island: tuple[str, ...] = ()
-        """The peers that are cut off from the majority, among them the one that answered last; none if it is not."""
+        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
         self.timeout_s = timeout_s
         self._connect_s = connect_s
         self._sessions: dict[int, aiohttp.ClientSession] = {}
-        """By how many connections each may have; 0: any number."""
+        """HTTP sessions by connection limit, where 0 means unlimited."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -90,13 +98,11 @@ class HttpTransport:
         for session in opened.values():
             await session.close()
 
-    # --- tasks --------------------------------------------------------------------------------------------------------
-
     async def submit(self, task: bytes, wait_s: float = 0.0) -> TaskInfo:
         """One task object. wait_s: how long to wait for its end; then the task as it is."""
         headers = {"Prefer": f"wait={wait_s:g}"} if wait_s else {}
-        call = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=task, headers=headers, wait_s=wait_s)
-        return read_task((await self.send(call)).body)
+        request = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=task, headers=headers, wait_s=wait_s)
+        return read_task((await self.send(request)).body)
 
     async def submit_all(self, tasks: Sequence[bytes]) -> list[TaskInfo]:
         """All or none."""
@@ -108,11 +114,11 @@ class HttpTransport:
 
         Raises the first refusal: the lines before it, and some after it, are accepted then.
         """
-        call = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=b"\n".join(tasks) + b"\n", content_type=NDJSON)
+        request = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=b"\n".join(tasks) + b"\n", content_type=NDJSON)
         deadline = time.monotonic() + self.timeout_s
         pause_s = REOPEN_PAUSE_S
         while True:
-            lines = read_lines((await self.send(call)).body)
+            lines = read_lines((await self.send(request)).body)
             refused = next((line for line in lines if not line.id), None)
             if refused is None and len(lines) == len(tasks):
                 return [line.id for line in lines]
@@ -127,15 +133,15 @@ class HttpTransport:
     async def task(self, task: str, wait_s: float = 0.0, query: Mapping[str, str] | None = None) -> TaskInfo:
         """wait_s: how long to wait for its end; then the task as it is."""
         asked = {**(query or {}), **({"wait": f"{wait_s:g}"} if wait_s else {})}
-        call = ClientRequest("GET", _path("tasks", task), Effect.READ, query=asked, wait_s=wait_s)
-        return read_task((await self.send(call)).body)
+        request = ClientRequest("GET", _path("tasks", task), Effect.READ, query=asked, wait_s=wait_s)
+        return read_task((await self.send(request)).body)
 
     async def wait(self, tasks: Iterable[str], ended: Callable[[str, TaskInfo | NotFoundError], None]) -> None:
         """Tells tasks as they end, or that there is no such task, for up to `WAIT_S`; returns earlier when all have
         ended or the connection broke.
         """
 
-        def take(lines: list[bytes]) -> None:
+        def on_lines(lines: list[bytes]) -> None:
             for end in map(read_end, lines):
                 if isinstance(end, NotFoundError):
                     ended(str(end.problem["task"]), end)
@@ -143,7 +149,9 @@ class HttpTransport:
                     ended(end.id, end)
 
         body = msgspec.json.encode({"ids": list(tasks), "wait": LONG_POLL_S})
-        await self.long_poll(ClientRequest("POST", "/v1/tasks/wait", Effect.READ, body=body, wait_s=LONG_POLL_S), take)
+        await self.long_poll(
+            ClientRequest("POST", "/v1/tasks/wait", Effect.READ, body=body, wait_s=LONG_POLL_S), on_lines
+        )
 
     async def page(self, query: Mapping[str, str]) -> Page:
         return read_page((await self.send(ClientRequest("GET", "/v1/tasks", Effect.READ, query=query))).body)
@@ -172,14 +180,14 @@ class HttpTransport:
 
     async def _act(self, task: str, verb: str, body: Mapping[str, datetime | str]) -> TaskInfo:
         headers = {"Idempotency-Key": _make_key()}
-        call = ClientRequest(
+        request = ClientRequest(
             "POST", _path("tasks", task, verb), Effect.SAFE, body=msgspec.json.encode(body), headers=headers
         )
-        return read_task((await self.send(call)).body)
+        return read_task((await self.send(request)).body)
 
-    async def stream_lines(self, call: ClientRequest) -> AsyncIterator[list[bytes]]:
-        """Of an answer that goes on, until it ends. Raises a QuorateError, or what breaks a connection."""
-        response = await self._open(call)
+    async def stream_lines(self, request: ClientRequest) -> AsyncIterator[list[bytes]]:
+        """Yield the lines of a streaming response. Connection errors propagate to the caller."""
+        response = await self._open(request)
         try:
             async for lines in _read_lines(response):
                 yield lines
@@ -189,20 +197,24 @@ class HttpTransport:
         finally:
             response.close()
 
-    async def long_poll(self, call: ClientRequest, take: Callable[[list[bytes]], None]) -> None:
-        """`take` is given the lines of an answer as they come. Returns when it has ended, has broken off, or came too
-        late; then another peer is asked next. Raises a QuorateError if none begins to answer."""
-        response = await self._open(call)
+    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+        """Pass the lines of a long-poll response to `on_lines` as they arrive.
+
+        Returns when the response ends, breaks off or times out. In the last two cases, the next request goes to another
+        peer.
+
+        Raises:
+            QuorateError: No peer started a response.
+        """
+        response = await self._open(request)
         try:
-            async with asyncio.timeout(call.wait_s + (call.peer_timeout_s or PEER_TIMEOUT_S)):
+            async with asyncio.timeout(request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)):
                 async for lines in _read_lines(response):
-                    take(lines)
+                    on_lines(lines)
         except (aiohttp.ClientError, TimeoutError, OSError):
             self._pool.mark_failed(str(response.url.origin()))
         finally:
             response.close()
-
-    # --- the cluster --------------------------------------------------------------------------------------------------
 
     async def cluster(self) -> dict[str, Any]:
         return dict(read_json((await self.send(ClientRequest("GET", "/v1/cluster", Effect.READ))).body))
@@ -211,14 +223,14 @@ class HttpTransport:
         return dict(read_json((await self.send(ClientRequest("GET", "/openapi.json", Effect.READ))).body))
 
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
-        """Endless: a broken stream goes on at another peer behind the last event seen.
+        """Yield batches of events indefinitely.
 
-        Raises CannotConnect, NoQuorum, Refused.
+        A broken stream resumes on another peer after the last event received.
         """
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
-            call = ClientRequest("GET", "/v1/events", Effect.READ, query=query, headers=headers)
-            response = await self._open(call)
+            request = ClientRequest("GET", "/v1/events", Effect.READ, query=query, headers=headers)
+            response = await self._open(request)
             reader = EventReader()
             reader.last_id = after
             try:
@@ -233,7 +245,7 @@ class HttpTransport:
             await asyncio.sleep(REOPEN_PAUSE_S)
 
     async def download(self, path: str) -> AsyncIterator[bytes]:
-        """The body of a long answer, as it comes. Raises CannotConnect if it breaks off."""
+        """Yield the chunks of a large response, and raise `ConnectError` if it is interrupted."""
         response = await self._open(ClientRequest("GET", path, Effect.READ))
         try:
             async with response:
@@ -242,77 +254,75 @@ class HttpTransport:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise ConnectError(f"{response.url.origin()} broke off: {error}") from error
 
-    # --- one call, all attempts ---------------------------------------------------------------------------------------
+    async def send(self, request: ClientRequest) -> ClientResponse:
+        """Send a request with failover and return the successful response, or raise a `QuorateError`."""
+        return await self._with_failover(request, lambda attempt: self._exchange(request, attempt))
 
-    async def send(self, call: ClientRequest) -> ClientResponse:
-        """The answer (below 400). Raises a QuorateError."""
-        return await self._with_failover(call, lambda attempt: self._exchange(call, attempt))
+    async def _send_to(self, endpoint: str, request: ClientRequest, timeout_s: float) -> ClientResponse:
+        """Send a request once, to one peer. Connection errors propagate to the caller."""
+        return await self._exchange(request, RequestAttempt(endpoint, 0.0, timeout_s))
 
-    async def _send_to(self, endpoint: str, call: ClientRequest, within_s: float) -> ClientResponse:
-        """Of that peer alone, asked once. Raises what breaks a connection."""
-        return await self._exchange(call, RequestAttempt(endpoint, 0.0, within_s))
-
-    async def _exchange(self, call: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
-        # Not by the library's own timer: when that strikes as somebody cancels the call, he is not heard.
+    async def _exchange(self, request: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
+        # aiohttp's own total timeout swallows a cancellation that coincides with it, so use asyncio's.
         limits = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
-        async with asyncio.timeout(attempt.timeout_s), self._request(call, attempt, limits) as response:
+        async with asyncio.timeout(attempt.timeout_s), self._request(request, attempt, limits) as response:
             return ClientResponse(response.status, response.headers, await _read_body(response))
 
-    async def _open(self, call: ClientRequest) -> aiohttp.ClientResponse:
-        """A response whose body goes on; the caller closes it."""
+    async def _open(self, request: ClientRequest) -> aiohttp.ClientResponse:
+        """Open a streaming response, which the caller must close."""
         opened: list[aiohttp.ClientResponse] = []
 
         async def exchange(attempt: RequestAttempt) -> ClientResponse:
             limits = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=STREAM_READ_TIMEOUT_S)
             async with asyncio.timeout(attempt.timeout_s):
-                response = await self._request(call, attempt, limits)
+                response = await self._request(request, attempt, limits)
             if response.status < 400:
                 opened.append(response)
                 return ClientResponse(response.status, response.headers, b"")
             async with response:
                 return ClientResponse(response.status, response.headers, await _read_body(response))
 
-        await self._with_failover(call, exchange)
+        await self._with_failover(request, exchange)
         return opened[-1]
 
     async def _with_failover(
-        self, call: ClientRequest, exchange: Callable[[RequestAttempt], Awaitable[ClientResponse]]
+        self, request: ClientRequest, exchange: Callable[[RequestAttempt], Awaitable[ClientResponse]]
     ) -> ClientResponse:
         now = time.monotonic()
-        attempts = Failover(call, self._pool, now + self.timeout_s, now + self._connect_s)
+        attempts = Failover(request, self._pool, now + self.timeout_s, now + self._connect_s)
         while True:
             attempt = attempts.next_attempt(time.monotonic())
             if attempt.pause_s > 0:
                 await asyncio.sleep(attempt.pause_s)
             try:
-                answer = await exchange(attempt)
+                result = await exchange(attempt)
             except aiohttp.ClientConnectorError as error:
-                # What the system says; what the library makes of it speaks of its own settings.
-                why = error.os_error.strerror or str(error.os_error)
-                attempts.on_unreachable(attempt.endpoint, why, time.monotonic())
+                # Report the OS error, because aiohttp's message lists irrelevant connector settings.
+                reason = error.os_error.strerror or str(error.os_error)
+                attempts.on_unreachable(attempt.endpoint, reason, time.monotonic())
             except aiohttp.ConnectionTimeoutError:
                 attempts.on_unreachable(attempt.endpoint, f"no connection within {CONNECT_S:g} s", time.monotonic())
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                why = str(error) or f"silent for {attempt.timeout_s:.1f} s"
-                attempts.on_no_response(attempt.endpoint, why, time.monotonic())
+                reason = str(error) or f"silent for {attempt.timeout_s:.1f} s"
+                attempts.on_no_response(attempt.endpoint, reason, time.monotonic())
             else:
-                self._discovery.on_members_version(answer.headers.get("Quorate-Members", ""))
-                self.island = tuple(filter(None, answer.headers.get("Quorate-Island", "").split(",")))
-                if attempts.on_response(attempt.endpoint, answer, time.monotonic()):
-                    return answer
+                self._discovery.on_members_version(result.headers.get("Quorate-Members", ""))
+                self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
+                if attempts.on_response(attempt.endpoint, result, time.monotonic()):
+                    return result
             self._discovery.request_refresh()
 
-    def _request(self, call: ClientRequest, attempt: RequestAttempt, limits: aiohttp.ClientTimeout) -> Any:
-        headers = dict(call.headers)
+    def _request(self, request: ClientRequest, attempt: RequestAttempt, limits: aiohttp.ClientTimeout) -> Any:
+        headers = dict(request.headers)
         margin_s = min(RESPONSE_MARGIN_S, attempt.timeout_s * 0.3)
         headers["Quorate-Timeout"] = f"{max(0.01, attempt.timeout_s - margin_s):.3f}"
-        if call.method != "GET":
-            headers["Content-Type"] = call.content_type
-        return self._session(0 if call.wait_s else MAX_CONNECTIONS).request(
-            call.method,
-            URL(attempt.endpoint + call.path, encoded=True),  # else a lock called `..` would be a step upwards
-            params=call.query or None,
-            data=call.body or None,
+        if request.method != "GET":
+            headers["Content-Type"] = request.content_type
+        return self._session(0 if request.wait_s else MAX_CONNECTIONS).request(
+            request.method,
+            URL(attempt.endpoint + request.path, encoded=True),  # do not normalize names such as `..`
+            params=request.query or None,
+            data=request.body or None,
             headers=headers,
             timeout=limits,
             allow_redirects=False,
@@ -326,7 +336,7 @@ class HttpTransport:
             )
             headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
             session = aiohttp.ClientSession(connector=connector, headers=headers, raise_for_status=False)
-            # It would send a PUT or DELETE again by itself, and nobody would know that the first may have been done.
+            # aiohttp would silently retry PUT and DELETE, hiding that the first attempt may have succeeded.
             session._retry_connection = False
             self._sessions[connections] = session
         return session
@@ -358,7 +368,7 @@ async def _read_body(response: aiohttp.ClientResponse) -> bytes:
 
 
 async def _read_lines(response: aiohttp.ClientResponse) -> AsyncIterator[list[bytes]]:
-    """Complete lines, as many as came together; blank ones, sent to keep the connection alive, are left out."""
+    """Yield batches of complete lines, skipping blank keepalive lines."""
     rest = b""
     async for chunk in response.content.iter_any():
         *lines, rest = (rest + chunk).split(b"\n")

@@ -1,8 +1,4 @@
-"""An event loop in a thread of its own, for programs that have none.
-
-Law: the thread is a daemon that starts with the first call and ends with its owner, at the latest with the process; a
-forked child, which inherits no threads, starts its own.
-"""
+"""A background event loop for the blocking client."""
 
 import asyncio
 import threading
@@ -15,13 +11,15 @@ STOP_S = 2.0
 
 
 class LoopThread:
+    """An event loop in a daemon thread. A forked child does not inherit the thread and must create its own."""
+
     def __init__(self, name: str) -> None:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Blocks until it is done. An interrupt of the caller (Ctrl-C) cancels it."""
+        """Run a coroutine and return its result. Interrupting the caller (Ctrl-C) cancels the coroutine."""
         if threading.current_thread() is self._thread:
             coroutine.close()
             raise RuntimeError(
@@ -35,16 +33,16 @@ class LoopThread:
             raise
 
     def call(self, function: Callable[[], None]) -> None:
-        """In the loop, as soon as it has a turn; does not wait for it."""
+        """Schedule a function on the loop without waiting for it."""
         self._loop.call_soon_threadsafe(function)
 
-    def stop(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `last` and end. Called again, it does nothing."""
+    def stop(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run `cleanup` and stop the loop. Further calls do nothing."""
         if self._loop.is_closed() or not self._thread.is_alive():
             return
-        closing = asyncio.run_coroutine_threadsafe(last(), self._loop)
+        closing = asyncio.run_coroutine_threadsafe(cleanup(), self._loop)
         closing.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self._loop.stop))
-        if threading.current_thread() is not self._thread:  # a garbage collection may run this anywhere
+        if threading.current_thread() is not self._thread:  # a finalizer can run on any thread
             self._thread.join(STOP_S)
 
     def _run(self) -> None:

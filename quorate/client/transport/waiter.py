@@ -1,8 +1,7 @@
-"""Waiting for the ends of many tasks at once.
+"""Wait for many tasks over a few long polls.
 
-Law: one request awaits thousands. Whatever is awaited in the same turn of the loop shares a stream; beyond
-`MAX_STREAMS` of them the smallest is merged into the next, as long as both fit into one request. A peer that dies while
-we wait costs a repeated request and nothing else.
+All tasks watched in the same event-loop iteration share one request. Beyond `MAX_STREAMS` open requests, the smallest
+is merged into the new one if both fit. If a peer fails, the request is repeated on another peer.
 """
 
 import asyncio
@@ -15,31 +14,31 @@ from quorate.errors import ConnectError, QuorateError
 
 MAX_STREAMS = 8
 MAX_IDS = 10_000
-"""Of one request, as for everything a peer takes at once."""
+"""The server's limit on task IDs per request."""
 NO_PROGRESS_PAUSE_S = 0.1
 
 WaitOutcome = TaskInfo | QuorateError
 
 
 class CompletionListener(Protocol):
-    """Called once, in the event loop: with the ended task, or with why its end cannot be learned.
+    """A callback that receives the finished task, or the error that ended the wait.
 
-    Quick, and raises nothing.
+    It is called once, in the event loop, and must neither block nor raise.
     """
 
     @property
     def is_active(self) -> bool:
-        """False: it need not be called any more."""
+        """Whether the listener still needs the outcome."""
         ...
 
-    def __call__(self, ended: WaitOutcome) -> None: ...
+    def __call__(self, outcome: WaitOutcome) -> None: ...
 
 
 class TaskWaiter:
-    """Used from one event loop."""
+    """Notifies listeners when their tasks finish. Not thread-safe."""
 
-    def __init__(self, calls: HttpTransport) -> None:
-        self._transport = calls
+    def __init__(self, transport: HttpTransport) -> None:
+        self._transport = transport
         self._listeners: dict[str, list[CompletionListener]] = {}
         self._pending: list[str] = []
         self._streams: dict[asyncio.Task[None], dict[str, None]] = {}
@@ -65,8 +64,8 @@ class TaskWaiter:
     def _flush(self) -> None:
         self._flush_scheduled = False
         ids, self._pending = dict.fromkeys(self._pending), []
-        for begun in range(0, len(ids), MAX_IDS):
-            self._open_stream(dict.fromkeys(list(ids)[begun : begun + MAX_IDS]))
+        for offset in range(0, len(ids), MAX_IDS):
+            self._open_stream(dict.fromkeys(list(ids)[offset : offset + MAX_IDS]))
 
     def _open_stream(self, ids: dict[str, None]) -> None:
         if len(self._streams) >= MAX_STREAMS:
@@ -79,9 +78,9 @@ class TaskWaiter:
         stream.add_done_callback(lambda done: self._streams.pop(done, None))
 
     async def _run(self, ids: dict[str, None]) -> None:
-        def ended(task: str, end: WaitOutcome) -> None:
+        def on_end(task: str, outcome: WaitOutcome) -> None:
             ids.pop(task, None)
-            self._notify(task, end)
+            self._notify(task, outcome)
 
         while True:
             self._drop_inactive(ids)
@@ -89,7 +88,7 @@ class TaskWaiter:
                 return
             before = len(ids)
             try:
-                await self._transport.wait(ids, ended)
+                await self._transport.wait(ids, on_end)
             except QuorateError as error:
                 self._fail(ids, error)
                 return
@@ -109,6 +108,6 @@ class TaskWaiter:
         for task in list(ids):
             self._notify(task, error)
 
-    def _notify(self, task: str, ended: WaitOutcome) -> None:
+    def _notify(self, task: str, outcome: WaitOutcome) -> None:
         for listener in self._listeners.pop(task, ()):
-            listener(ended)
+            listener(outcome)

@@ -1,4 +1,4 @@
-"""A driver for tooz, OpenStack's library for coordination: `quorate://host:port,host:port` (`docs/guide/tooz.md`)."""
+"""A driver for tooz, OpenStack's coordination library, with URLs such as `quorate://host:port,host:port`."""
 
 from quorate.contrib.tooz.driver import QuorateDriver
 

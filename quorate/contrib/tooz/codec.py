@@ -1,6 +1,6 @@
-"""How bytes and dicts of tooz stand in the cluster.
+"""Encode tooz names and capabilities for storage in the cluster.
 
-Law: what is text is readable there as it is, and whatever it was comes back the same.
+Every value round-trips, and printable text stays readable.
 """
 
 import json
@@ -11,11 +11,10 @@ from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 from tooz import utils
 
 GROUP_KEY_PREFIX = "tooz.group."
-"""How the keys of the values begin that say which groups there are."""
 
 
 def encode_name(name: bytes | str) -> str:
-    """Of a group, member or lock. What is not printable text is percent-encoded."""
+    """Convert a group, member or lock name to text, percent-encoding it unless it is printable."""
     raw = name.encode() if isinstance(name, str) else name
     text = raw.decode(errors="replace")
     return text if "%" not in text and text.encode() == raw and text.isprintable() else quote_from_bytes(raw)
@@ -26,7 +25,7 @@ def decode_name(text: str) -> bytes:
 
 
 def group_to_key(group: str) -> str:
-    """Keys of kept values have a small alphabet: `:2F` is a slash."""
+    """Return the key of a group's entry. Keys cannot contain `%`, so escapes use `:` (`:2F` is a slash)."""
     return GROUP_KEY_PREFIX + quote(group, safe="").replace("~", "%7E").replace("%", ":")
 
 
@@ -35,7 +34,7 @@ def key_to_group(key: str) -> str:
 
 
 def encode_capabilities(capabilities: dict[str, Any] | None) -> Any:
-    """As JSON if that says the same; else as tooz packs it for everybody: dates, sets, bytes."""
+    """Encode capabilities as plain JSON if that is lossless, and with tooz's serializer otherwise."""
     try:
         if json.loads(json.dumps(capabilities)) == capabilities:
             return {"capabilities": capabilities}
@@ -45,7 +44,7 @@ def encode_capabilities(capabilities: dict[str, Any] | None) -> Any:
 
 
 def decode_capabilities(value: Any) -> Any:
-    """Also of a member that did not join through tooz: whatever it says."""
+    """Decode capabilities. The value of a member that did not join through tooz is returned unchanged."""
     if not isinstance(value, dict):
         return value
     if "packed" in value:

@@ -1,6 +1,6 @@
-"""The driver that tooz loads for `quorate://`.
+"""The driver that tooz loads for `quorate://` URLs.
 
-Law: what the cluster cannot be sure of is an error, never a guess; each error is one that tooz names.
+An uncertain outcome is always reported as an error, and every error is a tooz exception.
 """
 
 import os
@@ -28,24 +28,26 @@ from quorate.errors import ConflictError, LeaseLostError
 T = TypeVar("T")
 TIMEOUT_S = 30.0
 HEARTBEATS_PER_TIMEOUT = 3
-"""In each timeout, if heartbeats come as late as `heartbeat` asks for."""
 CREDENTIAL_OPTIONS = ("token", "ca", "cert", "key")
 OPTIONS = {"timeout", "namespace", *CREDENTIAL_OPTIONS}
 
 
 class _DriverState(NamedTuple):
-    """What a coordinator has from its start to its stop."""
+    """The resources of a started coordinator."""
 
     pid: int
     client: HeartbeatClient
     groups: ToozGroups
     thread: ThreadPoolExecutor
     leaderships: dict[str, Leadership]
-    """By group."""
+    """Leaderships by group name."""
 
 
 class QuorateDriver(CoordinationDriverCachedRunWatchers):
-    """`quorate://host:port,host:port?timeout=30&namespace=default`; see `docs/guide/tooz.md` for the options."""
+    """A tooz coordinator for `quorate://host:port,host:port?timeout=30&namespace=default`.
+
+    The URL also accepts the client's `token`, `ca`, `cert` and `key` options.
+    """
 
     CHARACTERISTICS = (
         Characteristics.DISTRIBUTED_ACROSS_THREADS,
@@ -62,20 +64,18 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
     def __init__(self, member_id: bytes | str, parsed_url: Any, options: dict[str, Any]) -> None:
         member = encode_name(member_id)
         super().__init__(decode_name(member), parsed_url, options)
-        said = utils.collapse(options)
-        if unknown := sorted(said.keys() - OPTIONS):
+        values = utils.collapse(options)
+        if unknown := sorted(values.keys() - OPTIONS):
             raise ToozError(f"{', '.join(unknown)}: no option of quorate://; it knows {', '.join(sorted(OPTIONS))}")
         try:
-            self._timeout_s = float(said.get("timeout", TIMEOUT_S))
+            self._timeout_s = float(values.get("timeout", TIMEOUT_S))
         except ValueError as error:
-            raise ToozError(f"timeout: got {said['timeout']!r}, expected seconds", cause=error) from error
+            raise ToozError(f"timeout: got {values['timeout']!r}, expected seconds", cause=error) from error
         self._endpoints = parsed_url.netloc or None
-        self._credentials = {name: str(said[name]) for name in CREDENTIAL_OPTIONS if name in said}
-        self._namespace = str(said.get("namespace", DEFAULT_NAMESPACE))
+        self._credentials = {name: str(values[name]) for name in CREDENTIAL_OPTIONS if name in values}
+        self._namespace = str(values.get("namespace", DEFAULT_NAMESPACE))
         self._member = member
         self._state: _DriverState | None = None
-
-    # --- from start to stop -------------------------------------------------------------------------------------------
 
     def _start(self) -> None:
         with translate_errors():
@@ -89,13 +89,12 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         self._state = _DriverState(os.getpid(), client, groups, thread, {})
 
     def _stop(self) -> None:
-        """All that this member still holds is free at once."""
-        running, self._state = self._require_started(), None
-        running.thread.shutdown()
-        running.client.close()
+        """Close the session, which releases everything that this member holds."""
+        state, self._state = self._require_started(), None
+        state.thread.shutdown()
+        state.client.close()
 
     def _require_started(self) -> _DriverState:
-        """Raises ToozError if there is nothing that runs here."""
         if self._state is None:
             raise ToozError("the coordinator is not started")
         if self._state.pid != os.getpid():
@@ -103,15 +102,19 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return self._state
 
     def heartbeat(self) -> float:
-        """Seconds until the next one is due. Raises ToozError if this one came too late: the groups, locks and
-        leaderships of before are gone."""
+        """Renew the session.
+
+        Returns:
+            Seconds until the next heartbeat is due.
+
+        Raises:
+            ToozError: The session had expired, so this member has lost its groups, locks and leaderships.
+        """
         with translate_errors():
             if not self._require_started().client.heartbeat():
-                silence = f"{self._member} was not heard for {self._timeout_s:g} s"
-                raise ToozError(f"{silence}: the groups, locks and leaderships that it had are gone")
+                cause = f"{self._member} was not heard for {self._timeout_s:g} s"
+                raise ToozError(f"{cause}: the groups, locks and leaderships that it had are gone")
         return self._timeout_s / HEARTBEATS_PER_TIMEOUT
-
-    # --- groups -------------------------------------------------------------------------------------------------------
 
     def create_group(self, group_id: bytes) -> CoordinatorResult[None]:
         return self._submit(lambda groups: groups.create(encode_name(group_id)))
@@ -141,53 +144,49 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
             lambda groups: groups.update_value(encode_name(group_id), encode_capabilities(capabilities))
         )
 
-    # --- members ------------------------------------------------------------------------------------------------------
-
     def get_members(self, group_id: bytes) -> CoordinatorResult[set[bytes]]:
         return self._submit(lambda groups: set(map(decode_name, groups.members(encode_name(group_id)))))
 
     def get_members_with_capabilities(self, group_id: bytes) -> CoordinatorResult[dict[bytes, Any]]:
-        def told(groups: ToozGroups) -> dict[bytes, Any]:
+        def fetch(groups: ToozGroups) -> dict[bytes, Any]:
             members = groups.members(encode_name(group_id))
             return {decode_name(name): decode_capabilities(member.value) for name, member in members.items()}
 
-        return self._submit(told)
+        return self._submit(fetch)
 
     def get_member_capabilities(self, group_id: bytes, member_id: bytes) -> CoordinatorResult[Any]:
         return self._submit(lambda groups: _member_info(groups, group_id, member_id)["capabilities"])
 
     def get_member_info(self, group_id: bytes, member_id: bytes) -> CoordinatorResult[dict[str, Any]]:
-        """`capabilities` and `created_at`, when it joined."""
+        """Fetch a member's `capabilities` and its join time, `created_at`."""
         return self._submit(lambda groups: _member_info(groups, group_id, member_id))
 
     def _submit(self, work: Callable[[ToozGroups], T]) -> CoordinatorResult[T]:
-        """In the one thread of this coordinator: one after the other, also if nobody waits for the answer."""
-        running = self._require_started()
+        """Queue an operation on the coordinator's single thread, so that operations run in the order of the calls."""
+        state = self._require_started()
 
         def run() -> T:
             with translate_errors():
-                return work(running.groups)
+                return work(state.groups)
 
-        return CoordinatorResult(running.thread.submit(run))
-
-    # --- leaders ------------------------------------------------------------------------------------------------------
+        return CoordinatorResult(state.thread.submit(run))
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Also tries to lead each group whose election is watched."""
+        """Run the watch callbacks, and campaign in every group whose election is watched."""
         results: list[Any] = super().run_watchers(timeout=timeout)
         self.run_elect_coordinator()
         return results
 
     def run_elect_coordinator(self) -> None:
-        running = self._require_started()
+        state = self._require_started()
         for group_id, hooks in list(self._hooks_elected_leader.items()):
             group = encode_name(group_id)
-            if group in running.leaderships and not running.leaderships[group].lost:
+            if group in state.leaderships and not state.leaderships[group].lost:
                 continue
-            wanted = election_spec(group, None, self._namespace, 0, priority=0, region="", prefer=())
+            spec = election_spec(group, None, self._namespace, 0, priority=0, region="", prefer=())
             with translate_errors():
                 try:
-                    running.leaderships[group] = running.client.acquire(wanted, self._member, 0)
+                    state.leaderships[group] = state.client.acquire(spec, self._member, 0)
                 except ConflictError as conflict:
                     if conflict.kind != "held":
                         raise
@@ -195,7 +194,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
             hooks.run(LeaderElected(group_id, self._member_id))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        """Whether this member led until now."""
+        """Resign the leadership of a group, and return whether this member was its leader."""
         leadership = self._require_started().leaderships.pop(encode_name(group_id), None)
         if leadership is None:
             return False
@@ -207,15 +206,13 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return True
 
     def get_leader(self, group_id: bytes) -> CoordinatorResult[Any]:
-        """Its member's id; None while there is none."""
+        """Fetch the member ID of the group's leader, or None if it has no leader."""
 
         def leader(_: ToozGroups) -> bytes | None:
             party = self._require_started().client.election(encode_name(group_id), namespace=self._namespace).leader()
             return None if party is None else decode_name(party.owner)
 
         return self._submit(leader)
-
-    # --- locks --------------------------------------------------------------------------------------------------------
 
     def get_lock(self, name: bytes) -> QuorateLock:
         return QuorateLock(name, lambda: self._require_started().client, self._namespace, self._member)

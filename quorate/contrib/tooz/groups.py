@@ -1,9 +1,9 @@
-"""Groups that are there without members, and members that are there once.
+"""tooz groups, each stored as a key-value entry plus a membership of the same name.
 
-Laws:
-- A group is a kept value, its members are those of the membership with its name. Nobody joins what is deleted: who
-  deletes says so first and looks for members then; who joins is a member first and looks then whether somebody said so.
-- Of two with the same name the one that came first is the member.
+Invariants:
+- A deleted group has no members. Deletion marks the group as closing and then checks for members; joining adds the
+  member and then checks for the mark.
+- If two processes join under the same name, only the first becomes a member.
 """
 
 import contextlib
@@ -23,15 +23,13 @@ OPEN, CLOSING = "open", "closing"
 
 
 class ToozGroups:
-    """As one member sees them. Used by one thread at a time."""
+    """Group operations on behalf of one member. Not thread-safe."""
 
     def __init__(self, client: HeartbeatClient, namespace: str, member: str) -> None:
         self._client = client
         self._namespace = namespace
         self._member = member
         self._joined: dict[str, Leadership] = {}
-
-    # --- groups -------------------------------------------------------------------------------------------------------
 
     def create(self, group: str) -> None:
         try:
@@ -40,37 +38,35 @@ class ToozGroups:
             raise GroupAlreadyExist(group) from None
 
     def list_names(self) -> list[str]:
-        """Their names, in order."""
-        found = self._client.kv.list(GROUP_KEY_PREFIX, namespace=self._namespace)
-        return [key_to_group(value.key) for value in found]
+        """Return the names of all groups, sorted."""
+        entries = self._client.kv.list(GROUP_KEY_PREFIX, namespace=self._namespace)
+        return [key_to_group(value.key) for value in entries]
 
     def delete(self, group: str) -> None:
         while True:
-            found = self._get_entry(group)
-            with contextlib.suppress(ConflictError):  # somebody joins, or deletes it too: look again
-                version = found.version if found.value == CLOSING else self._put(group, CLOSING, found.version)
+            entry = self._get_entry(group)
+            with contextlib.suppress(ConflictError):  # retry after a concurrent join or deletion
+                version = entry.version if entry.value == CLOSING else self._put(group, CLOSING, entry.version)
                 if self._holders(group):
                     self._put(group, OPEN, version)
                     raise GroupNotEmpty(f"Group {group} has members")
                 self._client.kv.delete(group_to_key(group), expect=version, namespace=self._namespace)
                 return
 
-    # --- members ------------------------------------------------------------------------------------------------------
-
     def members(self, group: str) -> dict[str, PartyInfo]:
-        """Of one moment at which there was the group: it is the same before and after."""
+        """Return the members by name, retrying if the group's entry changes during the read."""
         while True:
-            found = self._get_entry(group)
+            entry = self._get_entry(group)
             holders = self._holders(group)
-            if not holders or self._get_entry(group).version == found.version:
-                return {one.owner: one for one in reversed(holders)}
+            if not holders or self._get_entry(group).version == entry.version:
+                return {holder.owner: holder for holder in reversed(holders)}
 
     def join(self, group: str, value: Any) -> None:
         grant = self._client.acquire(
             membership_spec(group, value, self._namespace, self._client.ttl_s), self._member, 0
         )
         before = self._joined.get(group)
-        first = next((one.fence for one in self._holders(group) if one.owner == self._member), None)
+        first = next((holder.fence for holder in self._holders(group) if holder.owner == self._member), None)
         if first != grant.fence or (before is not None and before.fence == grant.fence):
             self._release_quietly(grant)
             raise MemberAlreadyExist(group, self._member)
@@ -82,7 +78,7 @@ class ToozGroups:
         self._joined[group] = grant
 
     def update_value(self, group: str, value: Any) -> None:
-        """Instead of what this member said when it joined."""
+        """Replace the value that this member published when it joined."""
         try:
             if group in self._joined:
                 self._joined[group].proclaim(value)
@@ -92,22 +88,20 @@ class ToozGroups:
         self._raise_not_member(group)
 
     def leave(self, group: str) -> None:
-        """Also for another program that joined under this member's name."""
+        """Leave a group, even if another process joined it under this member's name."""
         grant = self._joined.pop(group, None)
         try:
             if grant is not None:
                 grant.release()
                 return
-            for one in self._holders(group):
-                if one.owner == self._member:
-                    there = self._client.membership(group, namespace=self._namespace)
-                    there.force_release("left by another program of its name", fence=one.fence)
+            for holder in self._holders(group):
+                if holder.owner == self._member:
+                    membership = self._client.membership(group, namespace=self._namespace)
+                    membership.force_release("left by another program of its name", fence=holder.fence)
                     return
         except (LeaseLostError, ConflictError, NotFoundError):
             pass
         self._raise_not_member(group)
-
-    # --- how it stands ------------------------------------------------------------------------------------------------
 
     def _get_entry(self, group: str) -> ValueInfo:
         try:
@@ -116,21 +110,20 @@ class ToozGroups:
             raise GroupNotCreated(group) from None
 
     def _abort_deletion(self, group: str) -> None:
-        """Whoever is about to delete it has to look again."""
-        while (found := self._get_entry(group)).value == CLOSING:
+        """Reopen a closing group, which forces the deleting process to check for members again."""
+        while (entry := self._get_entry(group)).value == CLOSING:
             with contextlib.suppress(ConflictError):
-                self._put(group, OPEN, found.version)
+                self._put(group, OPEN, entry.version)
                 return
 
     def _put(self, group: str, state: str, expect: int) -> int:
         return self._client.kv.put(group_to_key(group), state, expect=expect, namespace=self._namespace)
 
     def _holders(self, group: str) -> tuple[PartyInfo, ...]:
-        """Those who came first stand first."""
+        """Return the members in the order in which they joined."""
         return self._client.membership(group, namespace=self._namespace).members()
 
     def _raise_not_member(self, group: str) -> NoReturn:
-        """What only a member may do."""
         self._get_entry(group)
         raise MemberNotJoined(group, self._member)
 

@@ -1,7 +1,6 @@
-"""A client that lives by its heartbeats.
+"""A client whose session is renewed only by explicit heartbeats.
 
-Law: what it holds is kept as long as the program says that it works, not as long as the process is there: the others
-notice a program that hangs.
+Background renewal would keep the locks of a hung application alive. tooz expects them to expire instead.
 """
 
 import contextlib
@@ -22,51 +21,51 @@ from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUn
 
 MANUAL_RENEWAL = math.inf
 RENEW_BELOW_TTL_FRACTION = 9 / 10
-"""Of the TTL: with less left of it, whoever takes something says with it that he is there."""
+"""An acquisition renews the session first if less than this fraction of the TTL remains."""
 
 
 class HeartbeatClient(Client):
-    """ttl_s: without a heartbeat it is given up after so many seconds. access: as `Client` takes it."""
+    """A client whose session expires `ttl_s` seconds after the last heartbeat."""
 
-    def __init__(self, endpoints: str | None, ttl_s: float, access: Mapping[str, Any]) -> None:
-        super().__init__(endpoints, **access)
+    def __init__(self, endpoints: str | None, ttl_s: float, credentials: Mapping[str, Any]) -> None:
+        super().__init__(endpoints, **credentials)
         self.ttl_s = ttl_s
         self._session: KeepaliveSession | None = None
-        """At the last heartbeat."""
+        """The session that the last heartbeat renewed."""
 
     def open_session(self) -> None:
-        """Raises QuorateError."""
-        self._session = self._run(lambda talk: self._ensure_session(talk, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
+        """Open the session, which also verifies that the cluster is reachable."""
+        self._session = self._run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
 
     def heartbeat(self) -> bool:
-        """Whether it was alive since the last one. If not, all that it held then is gone. Raises QuorateError."""
-        before, self._session = self._session, self._run(lambda talk: self._ensure_session(talk, math.inf))
+        """Renew the session. Return False if it had expired and was replaced, losing everything it held."""
+        before, self._session = self._session, self._run(lambda core: self._ensure_session(core, math.inf))
         return self._session is before
 
-    def acquire(self, wanted: LockSpec, owner: str, wait_s: float | None) -> Leadership:
-        """wait_s: None for as long as it takes. Raises Conflict if it was not free in time; another QuorateError."""
-        request = self._run(lambda talk: self._acquire(talk, wanted, owner, wait_s))
-        return Leadership(request, lambda work: self._run(lambda _: work()))
+    def acquire(self, spec: LockSpec, owner: str, wait_s: float | None) -> Leadership:
+        """Acquire a lock, leadership or membership, or raise `ConflictError` after `wait_s` (None waits indefinitely)."""
+        acquisition = self._run(lambda core: self._acquire(core, spec, owner, wait_s))
+        return Leadership(acquisition, lambda work: self._run(lambda _: work()))
 
-    async def _acquire(self, talk: ClientCore, wanted: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
-        await self._ensure_session(talk, self.ttl_s * RENEW_BELOW_TTL_FRACTION)
+    async def _acquire(self, core: ClientCore, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
+        await self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION)
         return await acquire(
-            talk.sessions, wanted._replace(ttl_s=self.ttl_s, renew_interval_s=MANUAL_RENEWAL), owner, wait_s
+            core.sessions, spec._replace(ttl_s=self.ttl_s, renew_interval_s=MANUAL_RENEWAL), owner, wait_s
         )
 
-    async def _ensure_session(self, talk: ClientCore, left_s: float) -> KeepaliveSession:
-        """Its session, renewed if it is trusted for less than `left_s`; a new one if that has ended."""
+    async def _ensure_session(self, core: ClientCore, min_remaining_s: float) -> KeepaliveSession:
+        """Return a live session, renewing it if less than `min_remaining_s` of its lease remains."""
         while True:
-            sign = await talk.sessions.get(self.ttl_s, MANUAL_RENEWAL)
+            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL)
             with contextlib.suppress(NotFoundError):
-                if sign.trusted_until < boottime_s() + left_s:
-                    await sign.renew()
-                return sign
+                if session.trusted_until < boottime_s() + min_remaining_s:
+                    await session.renew()
+                return session
 
 
 @contextlib.contextmanager
 def translate_errors() -> Iterator[None]:
-    """What goes wrong with a cluster, in the words of tooz."""
+    """Convert Quorate exceptions to their tooz equivalents."""
     try:
         yield
     except (ConnectError, NoQuorumError) as error:

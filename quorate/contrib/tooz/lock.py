@@ -1,7 +1,6 @@
-"""Locks as tooz has them.
+"""The tooz lock interface.
 
-Law: the owner is this object, not a thread: what one thread acquired another may release, and whoever asks twice for an
-exclusive lock is as much in its own way as everybody else.
+The lock object is the owner, not the thread. Any thread may release the lock, and an exclusive lock is not reentrant.
 """
 
 import itertools
@@ -16,13 +15,12 @@ from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
 from quorate.errors import ConflictError, LeaseLostError
 
 MAX_OWNER_LENGTH = 100
-"""Of a member's name, as the owner of a lock."""
 
 _numbers = itertools.count(1)
 
 
 class QuorateLock(locking.Lock):
-    """client: raises ToozError while the coordinator is not started."""
+    """A tooz lock. The `client` callable raises `ToozError` unless the coordinator is started."""
 
     def __init__(self, name: bytes, client: Callable[[], HeartbeatClient], namespace: str, member: str) -> None:
         super().__init__(name)
@@ -30,16 +28,16 @@ class QuorateLock(locking.Lock):
         self._namespace = namespace
         self._member = member[:MAX_OWNER_LENGTH]
         self._grants: list[Grant] = []
-        """More than one only of a shared lock."""
+        """Only a shared lock can have more than one grant."""
 
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
-        """blocking: False for `now or not at all`, a number for so many seconds."""
+        """Acquire the lock and return whether that succeeded. `blocking` may be a boolean or a timeout in seconds."""
         does_wait, wait_s = utils.convert_blocking(blocking, timeout)
-        wanted = lock_spec([encode_name(self.name)], self._namespace, 0, shared, priority=0, delay=0)
+        spec = lock_spec([encode_name(self.name)], self._namespace, 0, shared, priority=0, delay=0)
         owner = f"{self._member} #{next(_numbers)}"
         with translate_errors():
             try:
-                self._grants.append(self._client().acquire(wanted, owner, wait_s if does_wait else 0))
+                self._grants.append(self._client().acquire(spec, owner, wait_s if does_wait else 0))
             except ConflictError as conflict:
                 if conflict.kind != "held":
                     raise
@@ -47,7 +45,7 @@ class QuorateLock(locking.Lock):
         return True
 
     def release(self) -> bool:
-        """False: it was not held, or another may have had it before now."""
+        """Release the lock. Return False if it was not held or its lease had been lost."""
         try:
             grant = self._grants.pop()
         except IndexError:
@@ -60,7 +58,7 @@ class QuorateLock(locking.Lock):
         return True
 
     def break_(self) -> bool:
-        """Take it from whoever holds it, which is remembered."""
+        """Force the current holder to release the lock, and return whether there was one."""
         with translate_errors():
             try:
                 lock = self._client().lock(encode_name(self.name), namespace=self._namespace)
@@ -69,7 +67,7 @@ class QuorateLock(locking.Lock):
                 return False
 
     def is_still_owner(self) -> bool:
-        """By this machine's own clock, without asking anybody."""
+        """Return whether the lease is still valid according to the local clock."""
         return self.acquired and not self._grants[-1].lost
 
     @property
@@ -78,6 +76,5 @@ class QuorateLock(locking.Lock):
 
     @property
     def fence(self) -> int:
-        """Greater than that of every earlier holder: a resource can refuse whoever comes with a smaller one. 0 if it is
-        not held."""
+        """The fencing token, which is greater than that of every earlier holder, or 0 if the lock is not held."""
         return self._grants[-1].fence if self._grants else 0

@@ -1,4 +1,4 @@
-"""Handlers that fail in every way there is, for `test_failing.py`; importable, so that child processes find them."""
+"""Handlers that fail in various ways. They have their own module so that child processes can import them."""
 
 import errno
 
@@ -6,7 +6,7 @@ import quorate
 
 
 class Refused(ConnectionError):
-    """An error with ancestors that rules may name."""
+    """An error whose base class is listed in a retry policy."""
 
 
 @quorate.task("f.raises", retry=quorate.Retry(max=2, schedule=(0.01,), on=("ConnectionError",)))
@@ -19,7 +19,6 @@ def raises(kind: str) -> int:
 
 
 def raise_on_first_attempt(what: str) -> str:
-    """The first attempt says it, the next one succeeds."""
     if quorate.current().attempt > 1:
         return "done"
     if what == "fail":
@@ -46,7 +45,7 @@ def in_process(what: str) -> str:
 
 @quorate.task("f.cleanup")
 def cleanup(fails: int = 0) -> dict[str, object]:
-    """A failure handler that fails so many times itself."""
+    """A failure handler that itself fails `fails` times before it succeeds."""
     context = quorate.current()
     assert context.failure is not None
     if context.attempt <= fails + 1:

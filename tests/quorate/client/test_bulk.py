@@ -1,4 +1,4 @@
-"""One action on many tasks, from Python and from the command line."""
+"""Tests for bulk actions through the client and the CLI."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,12 +25,11 @@ ADDRESS = "http://127.0.0.1:{}"
 
 @pytest.fixture
 async def client(site: Site) -> AsyncIterator[AsyncClient]:  # noqa: F811  # the fixture
-    async with AsyncClient(ADDRESS.format(site.port), timeout=5) as made:
-        yield made
+    async with AsyncClient(ADDRESS.format(site.port), timeout=5) as connected:
+        yield connected
 
 
-async def test_the_client_reports_what_became_of_all(site: Site, client: AsyncClient) -> None:  # noqa: F811
-    """Done, refused and unknown are counted; what was not done is named."""
+async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: AsyncClient) -> None:  # noqa: F811
     needed = site.peer.put(labels={"team": "red"})
     site.peer.put(after=(needed,), held=True)
     site.peer.succeed(needed)
@@ -61,7 +60,7 @@ async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None
     }
 
 
-async def test_a_report_says_where_to_go_on(site: Site, client: AsyncClient) -> None:  # noqa: F811
+async def test_report_cursor_resumes_after_limit(site: Site, client: AsyncClient) -> None:  # noqa: F811
     for _ in range(4):
         site.peer.put()
     first = await client.bulk.cancel(all=True, limit=3)
@@ -71,12 +70,11 @@ async def test_a_report_says_where_to_go_on(site: Site, client: AsyncClient) -> 
     assert (second.done, second.cursor) == (1, None)
 
 
-async def test_an_answer_that_broke_off_is_gone_on_with(
+async def test_interrupted_stream_resumes_without_skipping_or_repeating(
     site: Site,  # noqa: F811
     client: AsyncClient,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing is lost and nothing done twice."""
     monkeypatch.setattr(bulk, "BATCH_SIZE", 3)
     tasks = [site.peer.put() for _ in range(10)]
     batch, batches = bulk._BulkStream._run_batch, 0
@@ -93,35 +91,31 @@ async def test_an_answer_that_broke_off_is_gone_on_with(
     report = await client.bulk.cancel(all=True)
     assert batches > 2
     assert not site.peer.machine.tasks
-    # The second batch was done, and nobody heard of it; it does not live any more when the client goes on.
+    # The second batch was applied but its response was lost, so its tasks no longer match on resumption.
     assert (report.done, report.refused, report.unknown) == (len(tasks) - 3, 0, 0)
 
 
-async def test_an_empty_filter_is_refused_by_name(client: AsyncClient) -> None:
+async def test_empty_filter_is_rejected(client: AsyncClient) -> None:
     with pytest.raises(RequestRejectedError, match="all: true"):
         await client.bulk.cancel()
 
 
-def test_filters_of_a_list_become_a_query() -> None:
+def test_filters_are_encoded_as_query_parameters() -> None:
     at = datetime(2026, 11, 20, 18, tzinfo=UTC)
     query = build_query({"labels": {"a": "1", "b": "2"}, "ended_before": at, "queue": ""})
     assert query == {"label": "a=1,b=2", "ended_before": "2026-11-20T18:00:00+00:00"}
 
 
-# --- the command ------------------------------------------------------------------------------------------------------
+async def run(site: Site, *args: str, typed: str = "") -> click.testing.Result:  # noqa: F811
+    args = ("--endpoints", ADDRESS.format(site.port), *args)
+    return await asyncio.to_thread(click.testing.CliRunner().invoke, command, args, typed)
 
 
-async def run(site: Site, *words: str, typed: str = "") -> click.testing.Result:  # noqa: F811
-    words = ("--endpoints", ADDRESS.format(site.port), *words)
-    return await asyncio.to_thread(click.testing.CliRunner().invoke, command, words, typed)
-
-
-async def test_the_command_wants_to_hear_the_number(site: Site) -> None:  # noqa: F811
-    """Or that so many were confirmed before."""
+async def test_cli_requires_confirmation_of_task_count(site: Site) -> None:  # noqa: F811
     for _ in range(3):
         site.peer.put(queue="slow")
-    for words, typed in (([], "2\n"), (["--yes", "2"], "")):
-        refused = await run(site, "bulk", "cancel", "--queue", "slow", *words, typed=typed)
+    for args, typed in (([], "2\n"), (["--yes", "2"], "")):
+        refused = await run(site, "bulk", "cancel", "--queue", "slow", *args, typed=typed)
         assert refused.exit_code == 1, refused.output
         assert len(site.peer.machine.tasks) == 3
     counted = await run(site, "bulk", "cancel", "--queue", "slow", "--submitted-before", "1s", "--dry-run")
@@ -130,32 +124,32 @@ async def test_the_command_wants_to_hear_the_number(site: Site) -> None:  # noqa
     assert (done.exit_code, "3 matched: 3 done" in done.output) == (0, True), done.output
 
 
-async def test_the_command_says_by_its_exit_code_that_some_were_refused(
+async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     site: Site,  # noqa: F811
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     needed = site.peer.put()
     site.peer.put(after=(needed,), held=True)
     site.peer.succeed(needed)
-    words = ("--endpoints", ADDRESS.format(site.port), "bulk", "forget", "--all", "--yes", "1")
-    assert await asyncio.to_thread(main, words) == ExitCode.CONFLICT
+    args = ("--endpoints", ADDRESS.format(site.port), "bulk", "forget", "--all", "--yes", "1")
+    assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
     assert needed in capsys.readouterr().out
 
 
-async def test_lists_take_the_same_options(site: Site) -> None:  # noqa: F811
+async def test_cli_list_accepts_same_filters(site: Site) -> None:  # noqa: F811
     red = site.peer.put(labels={"team": "red"})
     site.peer.put(labels={"team": "blue"})
-    told = await run(site, "-o", "json", "list", "--label", "team=red")
-    assert [task["id"] for task in msgspec.json.decode(told.output)] == [red]
+    result = await run(site, "-o", "json", "list", "--label", "team=red")
+    assert [task["id"] for task in msgspec.json.decode(result.output)] == [red]
     bad = await run(site, "list", "--ended-after", "tomorrow")
     assert bad.exit_code != 0
 
 
-async def test_why_is_told_in_sentences_with_what_each_peer_lacks(site: Site) -> None:  # noqa: F811
+async def test_cli_explains_why_no_peer_can_run_task(site: Site) -> None:  # noqa: F811
     task = site.peer.put(handler="shop.gone")
-    told = await run(site, "why", task)
-    assert told.exit_code == 0, told.output
-    head, sentences, *table = told.output.splitlines()
+    result = await run(site, "why", task)
+    assert result.exit_code == 0, result.output
+    head, sentences, *table = result.output.splitlines()
     assert head == f"{task}  ready (no_suitable_peer)"
     assert sentences.startswith("No live peer has the handler 'shop.gone'; start a peer that has it.")
     assert any("no_handler" in line for line in table)

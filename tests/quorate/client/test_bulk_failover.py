@@ -1,4 +1,4 @@
-"""Operations in bulk on three real peers, one of which is killed in the middle of it."""
+"""Tests a bulk action on three real peers while the leader is killed."""
 
 import os
 import signal
@@ -18,17 +18,16 @@ TASKS = 10_000
 
 
 def process_of(peer: str, processes: set[int]) -> int:
-    """The process that is this peer."""
+    """Return the PID of a peer."""
     for process in processes:
-        words = Path(f"/proc/{process}/cmdline").read_bytes().decode().split("\0")
-        if peer in words:
+        argv = Path(f"/proc/{process}/cmdline").read_bytes().decode().split("\0")
+        if peer in argv:
             return process
     raise AssertionError(f"no process of {peer} among {processes}")
 
 
 @pytest.mark.slow  # three real peers, and an election
-def test_a_leader_that_dies_in_the_middle_costs_no_task_and_repeats_none(tmp_path: Path) -> None:
-    """Each of them is cancelled once, and the report says so."""
+def test_bulk_cancel_applies_once_per_task_despite_leader_crash(tmp_path: Path) -> None:
     file, log = write_cluster(tmp_path), tmp_path / "up.log"
     with log.open("wb") as out:
         process = subprocess.Popen(
@@ -38,27 +37,27 @@ def test_a_leader_that_dies_in_the_middle_costs_no_task_and_repeats_none(tmp_pat
     try:
         eventually(lambda: "Try in another terminal" in log.read_text(), within_s=60, what="the cluster is up")
         peers = children_of(process.pid)
-        places = [line.split()[-1] for line in file.read_text().splitlines() if " http: " in line]
-        with Client(places) as anybody:
-            anybody.submit_stream({"handler": "builtin.noop", "held": True, "queue": "q"} for _ in range(TASKS))
-            leader = anybody.cluster()["leader"]
+        addresses = [line.split()[-1] for line in file.read_text().splitlines() if " http: " in line]
+        with Client(addresses) as setup:
+            setup.submit_stream({"handler": "builtin.noop", "held": True, "queue": "q"} for _ in range(TASKS))
+            leader = setup.cluster()["leader"]
         victim = process_of(leader, peers)
-        others = [place for peer, place in zip("abc", places, strict=True) if peer != leader]
+        others = [address for peer, address in zip("abc", addresses, strict=True) if peer != leader]
         with Client(others, timeout=30) as client, ThreadPoolExecutor(1) as pool:
             report = pool.submit(client.bulk.cancel, "enough", queue="q")
             with Client(others) as watcher:
                 eventually(lambda: next(watcher.tasks(state=State.CANCELLED, consistency="stale"), None), within_s=20)
             assert not report.done(), "it was over before anything could go wrong"
             os.kill(victim, signal.SIGKILL)
-            told = report.result(90)
-            assert (told.matched, told.done, told.refused, told.unknown) == (TASKS, TASKS, 0, 0), told
+            result = report.result(90)
+            assert (result.matched, result.done, result.refused, result.unknown) == (TASKS, TASKS, 0, 0), result
             assert not list(client.tasks(state=State.HELD))
             cancelled = list(client.tasks(state=State.CANCELLED))
             assert len(cancelled) == TASKS
             for task in cancelled[:: TASKS // 50]:
-                assert [moment["kind"] for moment in client.timeline(task.id)] == ["submitted", "cancelled"]
-            forgotten = client.bulk.purge(queue="q", state=State.CANCELLED)
-            assert (forgotten.done, forgotten.refused) == (TASKS, 0)
+                assert [event["kind"] for event in client.timeline(task.id)] == ["submitted", "cancelled"]
+            purged = client.bulk.purge(queue="q", state=State.CANCELLED)
+            assert (purged.done, purged.refused) == (TASKS, 0)
             assert not list(client.tasks(queue="q"))
     finally:
         process.kill()

@@ -1,4 +1,4 @@
-"""The cluster as a `concurrent.futures.Executor`."""
+"""Tests for `quorate.Executor`."""
 
 import threading
 from concurrent.futures import CancelledError, as_completed, wait
@@ -16,7 +16,7 @@ def add(first: int, second: int) -> int:
     return first + second
 
 
-def test_futures_of_the_standard_library_are_what_comes_back(client: Client) -> None:
+def test_submit_returns_standard_futures(client: Client) -> None:
     with Executor(client) as pool:
         futures = [pool.submit("builtin.echo", n) for n in range(5)]
         assert {tuple(future.result()) for future in as_completed(futures, timeout=5)} == {(n,) for n in range(5)}
@@ -28,7 +28,7 @@ def test_map_gives_results_in_order(client: Client) -> None:
         assert list(pool.map("builtin.echo", [])) == []
 
 
-def test_a_failure_is_the_futures_exception(client: Client) -> None:
+def test_task_failure_becomes_future_exception(client: Client) -> None:
     with Executor(client) as pool:
         assert isinstance(pool.submit("builtin.fail").exception(timeout=5), TaskFailedError)
 
@@ -43,7 +43,7 @@ def test_cancelling_a_future_cancels_the_task(cluster: FakeCluster, client: Clie
     assert not pool.submit("builtin.noop").handle.cancel()
 
 
-def test_shutdown_waits_for_all_and_takes_nothing_more(cluster: FakeCluster, client: Client) -> None:
+def test_shutdown_waits_and_rejects_new_tasks(cluster: FakeCluster, client: Client) -> None:
     pool = Executor(client)
     future = pool.submit("builtin.sleep")
     threading.Timer(0.1, lambda: cluster.finish(future.handle.id, result=1)).start()
@@ -53,7 +53,7 @@ def test_shutdown_waits_for_all_and_takes_nothing_more(cluster: FakeCluster, cli
         pool.submit("builtin.noop")
 
 
-def test_shutdown_can_cancel_what_has_not_ended(cluster: FakeCluster, client: Client) -> None:
+def test_shutdown_can_cancel_unfinished_tasks(cluster: FakeCluster, client: Client) -> None:
     pool = Executor(client)
     futures = [pool.submit("builtin.sleep") for _ in range(3)]
     pool.shutdown(wait=True, cancel_futures=True)
@@ -61,19 +61,19 @@ def test_shutdown_can_cancel_what_has_not_ended(cluster: FakeCluster, client: Cl
     assert wait(futures, timeout=5).not_done == set()
 
 
-def test_options_hold_for_every_task(cluster: FakeCluster, client: Client) -> None:
+def test_options_apply_to_every_task(cluster: FakeCluster, client: Client) -> None:
     with Executor(client, {"queue": "bulk"}) as pool:
         future = pool.submit("builtin.noop")
     assert cluster.tasks[future.handle.id]["queue"] == "bulk"
 
 
-def test_a_function_without_a_name_in_the_cluster_is_refused(client: Client) -> None:
+def test_undecorated_function_is_rejected(client: Client) -> None:
     pool = Executor(client)
     with pytest.raises(TypeError, match=r"@quorate\.task"):
         pool.submit(len, [])  # type: ignore[call-overload]
 
 
-def test_a_declared_function_is_submitted_by_its_name(cluster: FakeCluster, client: Client) -> None:
+def test_decorated_function_is_submitted_with_named_arguments(cluster: FakeCluster, client: Client) -> None:
     pool = Executor(client)
     future = pool.submit(add, 1, second=2)
     assert cluster.tasks[future.handle.id]["args"] == {"first": 1, "second": 2}

@@ -1,4 +1,4 @@
-"""Calls that wait long, many at once, and the moment in which somebody has had enough."""
+"""Tests for cancellation and connection limits during long polls."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ PATIENCE_S = 0.2
 
 @pytest.fixture
 def heard() -> asyncio.Event:
-    """The peer has a request that it will not answer."""
+    """Provide an event that is set when the server receives a request that it will never answer."""
     return asyncio.Event()
 
 
@@ -36,29 +36,29 @@ async def client(heard: asyncio.Event) -> AsyncIterator[AsyncClient]:
             yield client
 
 
-async def test_who_is_cancelled_as_his_time_is_over_stays_cancelled(client: AsyncClient, heard: asyncio.Event) -> None:
-    """Otherwise he would ask again, and a program with a life sign to give would never end."""
+async def test_cancellation_that_coincides_with_timeout_is_not_lost(client: AsyncClient, heard: asyncio.Event) -> None:
+    """A swallowed cancellation would make the keepalive task retry forever and block shutdown."""
     loop = asyncio.get_running_loop()
-    asking = asyncio.create_task(
+    pending = asyncio.create_task(
         client._core.transport.send(ClientRequest("GET", "/never", Effect.READ, peer_timeout_s=PATIENCE_S))
     )
     await heard.wait()
-    loop.call_later(1.5 * PATIENCE_S, asking.cancel)
+    loop.call_later(1.5 * PATIENCE_S, pending.cancel)
     over_at = loop.time() + 2 * PATIENCE_S
     while loop.time() < over_at:
         """Nothing else runs: both fall due in the same turn of the loop."""
-    done, _ = await asyncio.wait([asking], timeout=5 * PATIENCE_S)
+    done, _ = await asyncio.wait([pending], timeout=5 * PATIENCE_S)
     assert done, "it asks again"
-    assert asking.cancelled()
+    assert pending.cancelled()
 
 
-async def test_many_who_wait_keep_nobody_from_asking(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_polls_do_not_starve_short_requests(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "MAX_CONNECTIONS", 2)
-    ask = client._core.transport.send
-    waits = [asyncio.create_task(ask(ClientRequest("GET", "/never", Effect.READ, wait_s=60))) for _ in range(5)]
+    send = client._core.transport.send
+    waits = [asyncio.create_task(send(ClientRequest("GET", "/never", Effect.READ, wait_s=60))) for _ in range(5)]
     await asyncio.sleep(0)
-    answer = await asyncio.wait_for(ask(ClientRequest("GET", "/now", Effect.READ)), 5)
-    assert answer.status == 200
+    response = await asyncio.wait_for(send(ClientRequest("GET", "/now", Effect.READ)), 5)
+    assert response.status == 200
     for wait in waits:
         wait.cancel()
     await asyncio.gather(*waits, return_exceptions=True)

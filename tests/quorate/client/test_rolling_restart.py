@@ -1,4 +1,4 @@
-"""A rolling restart touches one peer at a time, and stops at the first trouble."""
+"""Tests for rolling restarts."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
 
 
 class FakeRestartCluster:
-    """Three peers, `b` leads. `broken`: who does not come back; `deaf`: whose restart does nothing."""
+    """Three peers led by `b`. The `broken` peer never becomes ready again, and the `deaf` peer ignores restarts."""
 
     def __init__(self, broken: str = "", deaf: str = "") -> None:
         self.members: dict[str, dict[str, Any]] = {
@@ -30,8 +30,8 @@ class FakeRestartCluster:
         ready = peer != self._broken or self.members[peer]["incarnation"] == 1
         return {"peer": peer, "ready": ready, "role": role, "commit_index": 5_000, "applied_index": 4_990}
 
-    def drain(self, peer: str, within_s: float) -> None:
-        assert within_s == SHORT.drain_s
+    def drain(self, peer: str, timeout_s: float) -> None:
+        assert timeout_s == SHORT.drain_s
         self.done.append(f"drain {peer}")
         if peer == self.leader:
             self.leader = "a"
@@ -46,33 +46,33 @@ class FakeRestartCluster:
             self.members[peer]["incarnation"] += 1
 
 
-def test_each_is_drained_restarted_and_resumed_in_turn_and_the_leader_comes_last() -> None:
+def test_peers_restart_one_at_a_time_with_leader_last() -> None:
     site = FakeRestartCluster()
-    told = list(rolling_restart(site, [], site.restart, SHORT))
-    assert site.done == [f"{what} {peer}" for peer in "acb" for what in ("drain", "restart", "resume")]
-    assert told == [(peer, now) for peer in "acb" for now in ("drained", "restarting", "back")]
+    steps = list(rolling_restart(site, [], site.restart, SHORT))
+    assert site.done == [f"{action} {peer}" for peer in "acb" for action in ("drain", "restart", "resume")]
+    assert steps == [(peer, step) for peer in "acb" for step in ("drained", "restarting", "back")]
 
 
 @pytest.mark.parametrize(
-    ("site", "why"),
+    ("site", "message"),
     [(FakeRestartCluster(broken="a"), "a is not ready"), (FakeRestartCluster(deaf="a"), "a has not been restarted")],
 )
-def test_who_does_not_come_back_stays_drained_and_no_other_is_touched(site: FakeRestartCluster, why: str) -> None:
-    with pytest.raises(RollingRestartError, match=why) as halted:
+def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster, message: str) -> None:
+    with pytest.raises(RollingRestartError, match=message) as raised:
         list(rolling_restart(site, [], site.restart, SHORT))
-    assert halted.value.drained == "a"
+    assert raised.value.drained == "a"
     assert site.done == ["drain a", "restart a"]
 
 
-def test_nobody_is_touched_while_another_is_away() -> None:
+def test_restart_does_not_begin_while_a_peer_is_offline() -> None:
     site = FakeRestartCluster()
     site.members["c"]["http"] = None
-    with pytest.raises(RollingRestartError, match="c is away") as halted:
+    with pytest.raises(RollingRestartError, match="c is away") as raised:
         list(rolling_restart(site, ["a"], site.restart, SHORT))
-    assert (halted.value.drained, site.done) == ("", [])
+    assert (raised.value.drained, site.done) == ("", [])
 
 
-def test_only_the_peers_asked_for_are_restarted_and_each_has_to_exist() -> None:
+def test_only_named_peers_restart_and_unknown_names_are_rejected() -> None:
     site = FakeRestartCluster()
     list(rolling_restart(site, ["c"], site.restart, SHORT))
     assert site.done == ["drain c", "restart c", "resume c"]

@@ -1,4 +1,4 @@
-"""What a client asks a cluster about: tasks, pages of them, timelines, and the stream of all that happens."""
+"""Tests for submitting, listing and streaming through the blocking client."""
 
 from datetime import UTC, datetime
 from itertools import islice
@@ -17,16 +17,16 @@ def charge(order: str, cents: int = 100) -> dict[str, Any]:
     raise AssertionError(f"called here, and not in the cluster: {order} {cents}")
 
 
-def test_a_function_is_submitted_with_what_it_declares(cluster: FakeCluster, client: Client) -> None:
+def test_submit_sends_handler_defaults(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit(charge, "o-1", cents=999)
-    asked = cluster.tasks[handle.id]
-    assert asked["handler"] == "orders.charge"
-    assert asked["args"] == {"order": "o-1", "cents": 999}
-    assert (asked["queue"], asked["timeout"]) == ("payments", 30)
-    assert asked["retry"] == {"max": 5, "on": ["GatewayDown"]}
+    sent = cluster.tasks[handle.id]
+    assert sent["handler"] == "orders.charge"
+    assert sent["args"] == {"order": "o-1", "cents": 999}
+    assert (sent["queue"], sent["timeout"]) == ("payments", 30)
+    assert sent["retry"] == {"max": 5, "on": ["GatewayDown"]}
 
 
-def test_options_win_over_what_is_declared(cluster: FakeCluster, client: Client) -> None:
+def test_options_override_handler_defaults(cluster: FakeCluster, client: Client) -> None:
     first = client.submit("builtin.noop")
     handle = client.options(
         queue="urgent",
@@ -36,15 +36,15 @@ def test_options_win_over_what_is_declared(cluster: FakeCluster, client: Client)
         not_before=datetime(2026, 11, 20, 18, tzinfo=UTC),
         labels={"shop": "de"},
     ).submit(charge, "o-1")
-    asked = cluster.tasks[handle.id]
-    assert (asked["queue"], asked["priority"], asked["timeout"]) == ("urgent", 7, 30)
-    assert asked["after"] == [first.id, first.id]
-    assert asked["retry"] == {"max": 1}
-    assert asked["not_before"] == "2026-11-20T18:00:00Z"
-    assert asked["labels"] == {"shop": "de"}
+    sent = cluster.tasks[handle.id]
+    assert (sent["queue"], sent["priority"], sent["timeout"]) == ("urgent", 7, 30)
+    assert sent["after"] == [first.id, first.id]
+    assert sent["retry"] == {"max": 1}
+    assert sent["not_before"] == "2026-11-20T18:00:00Z"
+    assert sent["labels"] == {"shop": "de"}
 
 
-def test_arguments_that_do_not_fit_never_leave(cluster: FakeCluster, client: Client) -> None:
+def test_invalid_arguments_fail_before_any_request(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(TypeError, match=r"orders\.charge"):
         client.submit(charge, "o-1", 1, 2)  # type: ignore[call-overload]
     with pytest.raises(TypeError, match="positions or keywords"):
@@ -58,23 +58,23 @@ def test_arguments_that_do_not_fit_never_leave(cluster: FakeCluster, client: Cli
     assert not any(peer.requests for peer in cluster.peers)
 
 
-def test_a_name_reaches_the_peer_as_it_is(cluster: FakeCluster, client: Client) -> None:
+def test_names_are_escaped_in_paths(cluster: FakeCluster, client: Client) -> None:
     for name, path in (("..", ".."), ("50%20off", "50%2520off"), ("a/b?", "a%2Fb%3F")):
         with pytest.raises(quorate.NotFoundError):
             client.lock(name).info()
         assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default"
 
 
-def test_refs_hold_across_the_batches_of_a_stream(cluster: FakeCluster, client: Client) -> None:
-    """A ref means something within one request only; the client says the id in later ones."""
+def test_refs_resolve_across_stream_batches(cluster: FakeCluster, client: Client) -> None:
+    """A ref is valid only within one request, so the client substitutes the ID in later batches."""
     tasks: list[dict[str, Any]] = [{"handler": "builtin.noop", "ref": "first"}]
     tasks += [{"handler": "builtin.noop"}] * 1_500
     result = {"$result": "first", "path": "a"}
     tasks += [{"handler": "builtin.echo", "after": ["first"], "args": {"deep": [result], "first": "first"}}]
     handles = client.submit_stream(tasks)
-    asked = cluster.tasks[handles[-1].id]
-    assert asked["after"] == [handles[0].id]
-    assert asked["args"] == {"deep": [{"$result": handles[0].id, "path": "a"}], "first": "first"}
+    sent = cluster.tasks[handles[-1].id]
+    assert sent["after"] == [handles[0].id]
+    assert sent["args"] == {"deep": [{"$result": handles[0].id, "path": "a"}], "first": "first"}
 
 
 def test_tasks_are_listed_page_by_page(client: Client) -> None:
@@ -84,7 +84,7 @@ def test_tasks_are_listed_page_by_page(client: Client) -> None:
     assert [task.id for task in found] == [handle.id for handle in reversed(handles)]
 
 
-def test_a_held_task_is_let_go_and_a_failed_one_tried_again(client: Client) -> None:
+def test_ready_releases_held_task_and_retry_restarts_failed_task(client: Client) -> None:
     held = client.options(held=True).submit("builtin.sleep")
     assert client.task(held.id).state is State.HELD
     assert client.ready(held.id).state is State.RUNNING
@@ -94,14 +94,14 @@ def test_a_held_task_is_let_go_and_a_failed_one_tried_again(client: Client) -> N
     assert client.retry(failed.id).state is State.RUNNING
 
 
-def test_timeline_and_reasons_are_told(client: Client) -> None:
+def test_timeline_and_why_describe_task(client: Client) -> None:
     handle = client.submit("builtin.sleep")
-    assert [moment["kind"] for moment in client.timeline(handle.id)] == ["submitted"]
+    assert [event["kind"] for event in client.timeline(handle.id)] == ["submitted"]
     assert client.why(handle.id)["why"] == "it is running"
 
 
-def test_events_go_on_at_another_peer_where_they_broke_off(cluster: FakeCluster, client: Client) -> None:
-    """Each stream breaks after two events; nothing is missing and nothing comes twice."""
+def test_event_stream_resumes_after_disconnect(cluster: FakeCluster, client: Client) -> None:
+    """Each stream disconnects after two events. No event may be missing or duplicated."""
     cluster.cut_streams_after = 2
     cluster.events = [(f"{index}.0", {"n": index}) for index in range(1, 8)]
     seen = list(islice(client.events(), 7))
@@ -111,12 +111,12 @@ def test_events_go_on_at_another_peer_where_they_broke_off(cluster: FakeCluster,
     assert set(resumed) == {None, "2.0", "4.0", "6.0"}
 
 
-def test_events_begin_behind_a_known_one(cluster: FakeCluster, client: Client) -> None:
+def test_event_stream_starts_after_given_id(cluster: FakeCluster, client: Client) -> None:
     cluster.events = [(f"{index}.0", {"n": index}) for index in range(1, 4)]
     assert [event.data["n"] for event in islice(client.events(after="2.0"), 1)] == [3]
 
 
-def test_a_token_goes_with_every_request_and_into_no_text(cluster: FakeCluster) -> None:
+def test_bearer_token_is_sent_but_absent_from_repr(cluster: FakeCluster) -> None:
     with Client(cluster.endpoints, token="quorate_secret") as client:
         client.cluster()
         shown = repr(client) + repr(client._settings)

@@ -1,4 +1,4 @@
-"""What tooz gives as bytes and dicts comes back as it was, whatever it is."""
+"""Tests for the encoding of tooz names and capabilities."""
 
 from datetime import UTC, datetime
 
@@ -26,40 +26,40 @@ JSON = st.recursive(
 
 
 @given(st.binary(max_size=40) | st.text(max_size=20).map(lambda text: text.encode(errors="replace")))
-def test_every_name_comes_back(name: bytes) -> None:
+def test_name_round_trips(name: bytes) -> None:
     text = encode_name(name)
     assert text.isprintable()
     assert decode_name(text) == name
 
 
-def test_a_name_that_is_text_is_readable_in_the_cluster() -> None:
+def test_printable_name_is_not_escaped() -> None:
     assert encode_name(b"nova/conductor") == encode_name("nova/conductor") == "nova/conductor"
 
 
 @given(st.text(max_size=15).map(encode_name))
-def test_the_key_of_every_group_is_one_that_peers_take(group: str) -> None:
+def test_group_key_is_valid_and_round_trips(group: str) -> None:
     assert KEY_PATTERN.fullmatch(group_to_key(group))
     assert key_to_group(group_to_key(group)) == group
 
 
 @given(st.dictionaries(st.text(), JSON, max_size=4))
-def test_capabilities_come_back_and_can_be_read_by_everybody(capabilities: dict[str, object]) -> None:
+def test_json_capabilities_are_stored_as_plain_json(capabilities: dict[str, object]) -> None:
     assert encode_capabilities(capabilities) == {"capabilities": capabilities}
     assert decode_capabilities(encode_capabilities(capabilities)) == capabilities
 
 
-def test_capabilities_that_json_cannot_say_come_back_too() -> None:
+def test_non_json_capabilities_round_trip() -> None:
     capabilities = {"since": datetime(2026, 1, 2, tzinfo=UTC), "raw": b"\xff", "zones": {"a", "b"}}
     sent = msgspec.json.decode(msgspec.json.encode(encode_capabilities(capabilities)))
     assert decode_capabilities(sent) == capabilities
 
 
-def test_what_joined_without_tooz_says_what_it_says() -> None:
+def test_value_of_non_tooz_member_is_returned_unchanged() -> None:
     assert decode_capabilities({"host": "a"}) == {"host": "a"}
     assert decode_capabilities(None) is None
 
 
-@pytest.mark.parametrize(("url", "named"), [("?tmeout=3", "tmeout"), ("?timeout=soon", "timeout: got 'soon'")])
-def test_an_option_that_means_nothing_is_refused_by_name(url: str, named: str) -> None:
-    with pytest.raises(ToozError, match=named):
+@pytest.mark.parametrize(("url", "message"), [("?tmeout=3", "tmeout"), ("?timeout=soon", "timeout: got 'soon'")])
+def test_invalid_url_option_is_rejected(url: str, message: str) -> None:
+    with pytest.raises(ToozError, match=message):
         get_coordinator("quorate://127.0.0.1:1" + url, b"m1")

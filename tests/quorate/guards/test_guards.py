@@ -1,4 +1,4 @@
-"""Every guard refuses whoever comes late, and whoever comes with nothing."""
+"""Tests for the SQL and file fencing guards."""
 
 import sqlite3
 import subprocess
@@ -38,20 +38,20 @@ def last_row(database: sqlite3.Connection) -> str:
     return row[0] if row else ""
 
 
-def sql_resource(folder: Path) -> tuple[Write, Read]:
+def sql_resource(directory: Path) -> tuple[Write, Read]:
     def write(text: str, fence: int | None) -> None:
-        with closing(open_database(folder / "ledger.db")) as database:
+        with closing(open_database(directory / "ledger.db")) as database:
             write_row(database, text, fence)
 
     def read() -> str:
-        with closing(open_database(folder / "ledger.db")) as database:
+        with closing(open_database(directory / "ledger.db")) as database:
             return last_row(database)
 
     return write, read
 
 
-def file_resource(folder: Path) -> tuple[Write, Read]:
-    path = folder / "state"
+def file_resource(directory: Path) -> tuple[Write, Read]:
+    path = directory / "state"
 
     def write(text: str, fence: int | None) -> None:
         files.replace(path, text.encode(), fence)
@@ -65,7 +65,7 @@ Resource = Callable[[Path], tuple[Write, Read]]
 
 @RESOURCES
 @given(fences=st.lists(st.one_of(st.none(), st.integers(1, 5)), max_size=12))
-def test_a_resource_takes_what_is_not_older_than_all_before_and_is_unchanged_by_the_rest(
+def test_guard_accepts_only_non_decreasing_fences(
     tmp_path_factory: pytest.TempPathFactory, resource: Resource, fences: list[int | None]
 ) -> None:
     write, read = resource(tmp_path_factory.mktemp("guarded"))
@@ -81,26 +81,26 @@ def test_a_resource_takes_what_is_not_older_than_all_before_and_is_unchanged_by_
 
 
 @RESOURCES
-def test_who_is_refused_learns_that_it_was_lost_and_to_whom(tmp_path: Path, resource: Resource) -> None:
+def test_rejection_reports_presented_and_highest_fence(tmp_path: Path, resource: Resource) -> None:
     write, _ = resource(tmp_path)
     write("new", 7)
-    with pytest.raises(LeaseLostError, match="came with fence 3; 7 was here already") as refused:
+    with pytest.raises(LeaseLostError, match="came with fence 3; 7 was here already") as raised:
         write("old", 3)
-    assert isinstance(refused.value, FenceRejectedError)
-    assert (refused.value.fence, refused.value.highest) == (3, 7)
+    assert isinstance(raised.value, FenceRejectedError)
+    assert (raised.value.fence, raised.value.highest) == (3, 7)
 
 
 @RESOURCES
 @pytest.mark.parametrize("fence", ["9", 9.0, True, 0])
-def test_what_would_be_compared_as_something_else_is_no_fence(tmp_path: Path, resource: Resource, fence: int) -> None:
-    """SQLite holds any text for greater than any number."""
+def test_fence_must_be_positive_integer(tmp_path: Path, resource: Resource, fence: int) -> None:
+    """SQLite orders any text after any number, so a string token would always be accepted."""
     write, read = resource(tmp_path)
     with pytest.raises(TypeError, match="expected a whole number"):
         write("text", fence)
     assert read() == ""
 
 
-def test_of_many_writers_at_once_none_with_a_smaller_fence_comes_after_a_greater(tmp_path: Path) -> None:
+def test_concurrent_writes_commit_in_fence_order(tmp_path: Path) -> None:
     def work(fence: int) -> None:
         database = open_database(tmp_path / "ledger.db")
         for _ in range(20):
@@ -119,7 +119,7 @@ def test_of_many_writers_at_once_none_with_a_smaller_fence_comes_after_a_greater
     assert written.count(8) == 20
 
 
-def test_a_connection_that_commits_each_statement_by_itself_is_not_guarded_and_says_so() -> None:
+def test_autocommit_connection_is_rejected() -> None:
     database = sqlite3.connect(":memory:", isolation_level=None)
     database.execute(sql.TABLE)
     with pytest.raises(RuntimeError, match="BEGIN a transaction"):
@@ -130,7 +130,7 @@ def test_a_connection_that_commits_each_statement_by_itself_is_not_guarded_and_s
     database.close()
 
 
-def test_drivers_of_postgresql_get_the_same_words_with_their_own_marks() -> None:
+def test_pyformat_style_changes_only_placeholders() -> None:
     class Recorder:
         rowcount = 1
 
@@ -144,7 +144,7 @@ def test_drivers_of_postgresql_get_the_same_words_with_their_own_marks() -> None
             self.asked.append((statement, parameters))
 
         def close(self) -> None:
-            """As a cursor has it."""
+            """Do nothing."""
 
     recorder = Recorder()
     sql.check_fence(recorder, "ledger", 5, "pyformat")
@@ -153,14 +153,14 @@ def test_drivers_of_postgresql_get_the_same_words_with_their_own_marks() -> None
     assert parameters == {"resource": "ledger", "fence": 5}
 
 
-def test_who_is_frozen_at_its_work_on_a_file_is_told_of_and_not_waited_for_without_end(tmp_path: Path) -> None:
+def test_file_guard_times_out_while_another_writer_holds_it(tmp_path: Path) -> None:
     path = tmp_path / "state"
     with files.fenced(path, 1), pytest.raises(TimeoutError, match="is it frozen"):
         files.replace(path, b"", 2, wait=0.02)
     files.replace(path, b"", 2, wait=0)
 
 
-def test_a_replaced_file_keeps_its_mode_and_leaves_nothing_beside_it_but_the_fence(tmp_path: Path) -> None:
+def test_replace_preserves_mode_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "state"
     path.write_text("old")
     path.chmod(0o640)
@@ -169,7 +169,7 @@ def test_a_replaced_file_keeps_its_mode_and_leaves_nothing_beside_it_but_the_fen
     assert sorted(file.name for file in tmp_path.iterdir()) == ["state", "state.fence"]
 
 
-def test_a_fence_file_with_something_else_in_it_guards_nothing_and_is_named(tmp_path: Path) -> None:
+def test_corrupt_fence_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "state.fence").write_text("hello")
     with pytest.raises(ValueError, match=r"state\.fence: got b'hello'"):
         files.replace(tmp_path / "state", b"", 3)
@@ -177,14 +177,12 @@ def test_a_fence_file_with_something_else_in_it_guards_nothing_and_is_named(tmp_
 
 
 @pytest.mark.parametrize(("given", "fence"), [("17", 17), ("", None), ("-1", None), ("²", None), ("1" * 19, None)])
-def test_a_command_finds_its_fence_where_the_supervisor_put_it(
-    monkeypatch: pytest.MonkeyPatch, given: str, fence: int | None
-) -> None:
+def test_fence_is_read_from_environment(monkeypatch: pytest.MonkeyPatch, given: str, fence: int | None) -> None:
     monkeypatch.setenv("QUORATE_FENCE", given)
     assert fence_from_env() == fence
 
 
-def test_a_resource_needs_no_client_to_guard_itself() -> None:
+def test_guards_do_not_import_client() -> None:
     program = "import quorate.guards.sql, quorate.guards.files, quorate.guards.http, sys; print(*sys.modules)"
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert not {"aiohttp", "asyncio", "quorate.client.sync"} & set(told.stdout.split())
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert not {"aiohttp", "asyncio", "quorate.client.sync"} & set(result.stdout.split())

@@ -1,4 +1,4 @@
-"""A server of any kind that answers as the guard of its resource says."""
+"""Tests for the HTTP fencing helpers."""
 
 import json
 import sqlite3
@@ -27,8 +27,8 @@ def make_wsgi_app(database: sqlite3.Connection) -> Callable[[dict[str, Any], Cal
             with database:
                 sql.check_fence(database, "ledger", fence)
                 database.execute("INSERT INTO ledger VALUES (?)", (fence,))
-        except FenceRejectedError as stale:
-            status, problem = http.error_response(stale)
+        except FenceRejectedError as error:
+            status, problem = http.error_response(error)
             start_response(f"{status} Refused", [("Content-Type", "application/problem+json")])
             return [json.dumps(problem).encode()]
         start_response("204 No Content", [])
@@ -37,25 +37,25 @@ def make_wsgi_app(database: sqlite3.Connection) -> Callable[[dict[str, Any], Cal
     return serve
 
 
-def test_a_stale_request_is_answered_412_one_without_a_fence_428_and_neither_changes_anything(
+def test_stale_fence_returns_412_and_missing_fence_returns_428(
     database: sqlite3.Connection,
 ) -> None:
     serve = make_wsgi_app(database)
-    answers = []
+    statuses = []
     for value in ("5", "6", "5", None, "six", "6"):
         environ: dict[str, Any] = {} if value is None else {"HTTP_QUORATE_FENCE": value}
         setup_testing_defaults(environ)
-        serve(environ, lambda status, _: answers.append(int(status[:3])))
-    assert answers == [204, 204, 412, 428, 428, 204]
+        serve(environ, lambda status, _: statuses.append(int(status[:3])))
+    assert statuses == [204, 204, 412, 428, 428, 204]
     assert database.execute("SELECT fence FROM ledger").fetchall() == [(5,), (6,), (6,)]
 
 
-def test_an_asgi_server_has_bytes_and_reads_the_same() -> None:
+def test_parse_header_accepts_asgi_bytes() -> None:
     scope = {"headers": [(b"host", b"ledger"), (b"quorate-fence", b"12")]}
     assert http.parse_header(dict(scope["headers"]).get(http.HEADER.lower().encode())) == 12
 
 
-def test_the_problem_says_what_to_send() -> None:
+def test_missing_fence_response_names_required_header() -> None:
     status, problem = http.error_response(FenceRejectedError("ledger", None))
     assert (status, problem["status"]) == (428, 428)
     assert "Quorate-Fence: NUMBER" in str(problem["title"])

@@ -1,8 +1,8 @@
-"""A candidate as a process of its own: `python -m tests.quorate.supervise.candidate FOLDER once|standby -- COMMAND`.
+"""A supervisor process for tests: `python -m tests.quorate.supervise.candidate DIR once|standby -- COMMAND`.
 
-Its cluster is a folder. `cut` there: no renewal arrives. `lost`: the cluster said that it is over. `taken`: somebody
-else holds the token. It writes down `trust`, the furthest end of trust it ever had, before anybody is told of it, and
-`given_up`, the fences it gave up.
+Files in DIR stand in for the cluster: `cut` blocks renewals, `lost` revokes the lease, and `taken` means that another
+process holds it. The candidate writes each lease deadline to `trust` before using it, and appends released fencing
+tokens to `given_up`.
 """
 
 import sys
@@ -30,8 +30,8 @@ def boottime_s() -> float:
 
 
 class FileLease:
-    def __init__(self, folder: Path, fence: int) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path, fence: int) -> None:
+        self._directory = directory
         self._fence = fence
         self._until = 0.0
         self._is_over = threading.Event()
@@ -66,26 +66,26 @@ class FileLease:
         self._until = until
 
 
-def main(folder: Path, kind: str, command: list[str]) -> int:
+def main(directory: Path, kind: str, command: list[str]) -> int:
     fences = iter(range(7, 1000))
 
     def campaign() -> HeldLease:
-        while any((folder / obstacle).exists() for obstacle in ("cut", "lost", "taken")):
-            (folder / "waiting").touch()
+        while any((directory / marker).exists() for marker in ("cut", "lost", "taken")):
+            (directory / "waiting").touch()
             threading.Event().wait(0.01)
-        return FileLease(folder, next(fences))
+        return FileLease(directory, next(fences))
 
-    def tell(sentence: str) -> None:
-        sys.stderr.write(f"{sentence}\n")
+    def report(message: str) -> None:
+        sys.stderr.write(f"{message}\n")
 
     run = {"once": run_once, "standby": run_standby}[kind]
     try:
-        ending = run(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, tell)
+        outcome = run(campaign, command, STOP_POLICY, {"QUORATE_LOCK": "door"}, report)
     except Interrupted as interrupted:
         return interrupted.exit_code
-    if isinstance(ending, CommandStopped | CommandNotStarted):
-        tell(ending.reason)
-    return ending.exit_code
+    if isinstance(outcome, CommandStopped | CommandNotStarted):
+        report(outcome.reason)
+    return outcome.exit_code
 
 
 if __name__ == "__main__":

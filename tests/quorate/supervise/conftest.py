@@ -1,4 +1,4 @@
-"""Candidates that leave nothing behind."""
+"""A fixture that starts supervisor processes and cleans them up."""
 
 import subprocess
 from collections.abc import Callable, Iterator
@@ -19,5 +19,5 @@ def candidate(tmp_path: Path) -> Iterator[Callable[..., Candidate]]:
         return started[-1]
 
     yield start
-    for one in started:
-        one.close()
+    for process in started:
+        process.close()

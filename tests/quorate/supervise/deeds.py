@@ -1,7 +1,7 @@
-"""A command that does something every millisecond, and leaves the time of its last deed in a file.
+"""A command that writes the CLOCK_BOOTTIME time to `DIR/PID.stamp` every millisecond.
 
-`python deeds.py FOLDER [deaf] [stray]`. deaf: SIGTERM does not end it. stray: it also starts one that leaves its group
-and session and loses its parent. Each writes `FOLDER/PID.deed`: seconds of CLOCK_BOOTTIME.
+Usage: `python writer.py DIR [ignore-term] [daemon]`. `ignore-term` ignores SIGTERM, and `daemon` also starts a second
+writer as a detached daemon.
 """
 
 import os
@@ -10,14 +10,14 @@ import sys
 import time
 
 
-def write_forever(folder: str) -> None:
-    new = f"{folder}/{os.getpid()}.new"
+def write_forever(directory: str) -> None:
+    new = f"{directory}/{os.getpid()}.new"
     file = os.open(new, os.O_CREAT | os.O_WRONLY)
     first = True
     while True:
         os.pwrite(file, f"{time.clock_gettime(time.CLOCK_BOOTTIME):020.6f}".encode(), 0)
         if first:
-            os.rename(new, f"{folder}/{os.getpid()}.deed")
+            os.rename(new, f"{directory}/{os.getpid()}.deed")
             first = False
         signal.sigtimedwait([], 0.001)
 

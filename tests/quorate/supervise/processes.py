@@ -1,4 +1,4 @@
-"""A candidate and its command as tests see them: real processes, and the files they leave."""
+"""Helpers for starting and inspecting real supervisor processes."""
 
 import os
 import signal
@@ -13,18 +13,18 @@ from tests.polling import eventually
 ROOT = Path(__file__).resolve().parents[3]
 WRITER = str(Path(__file__).with_name("deeds.py"))
 TIMEOUT_S = 20.0
-"""For what takes milliseconds on a machine that is not busy."""
+"""A generous timeout for operations that take milliseconds on an idle host."""
 
 
 class Candidate:
-    """Its supervisor runs in a session of its own, so no signal of a test strikes anything else."""
+    """A supervisor process in its own session, so that test signals reach no other process."""
 
     def __init__(
-        self, folder: Path, *command: str, kind: str = "once", stdin: int | IO[bytes] = subprocess.DEVNULL
+        self, directory: Path, *command: str, kind: str = "once", stdin: int | IO[bytes] = subprocess.DEVNULL
     ) -> None:
-        self.directory = folder
+        self.directory = directory
         self.supervisor = subprocess.Popen(
-            [sys.executable, "-m", "tests.quorate.supervise.candidate", str(folder), kind, "--", *command],
+            [sys.executable, "-m", "tests.quorate.supervise.candidate", str(directory), kind, "--", *command],
             cwd=ROOT,
             stdin=stdin,
             stdout=subprocess.PIPE,
@@ -33,35 +33,31 @@ class Candidate:
         )
         self.writer_pids: set[int] = set()
 
-    # --- what there is -----------------------------------------------------------------------------------------------
-
     def wait_for_writers(self, count: int) -> None:
-        """Until so many processes do deeds; `seen_doing` has their pids."""
+        """Wait until `count` writers are running, and record their PIDs."""
 
-        def doing() -> list[int]:
+        def live_writers() -> list[int]:
             pids = [int(path.stem) for path in self.directory.glob("*.deed")]
             return [pid for pid in pids if is_alive(pid)]
 
-        eventually(lambda: len(doing()) == count, TIMEOUT_S, f"{count} processes of the command")
-        self.writer_pids.update(doing())
+        eventually(lambda: len(live_writers()) == count, TIMEOUT_S, f"{count} processes of the command")
+        self.writer_pids.update(live_writers())
 
     def watchdog(self) -> int:
         (pid,) = [pid for pid in descendants(self.supervisor.pid) if _parent(pid) == self.supervisor.pid]
         return pid
 
     def last_write(self) -> float:
-        """s of CLOCK_BOOTTIME."""
+        """Return the time of the command's last write, in CLOCK_BOOTTIME seconds."""
         return max(float(path.read_text()) for path in self.directory.glob("*.deed"))
 
     def lease_deadline(self) -> float:
-        """The furthest this candidate was ever given, s of CLOCK_BOOTTIME."""
+        """Return the latest lease deadline, in CLOCK_BOOTTIME seconds."""
         return float((self.directory / "trust").read_text())
 
     def released_fences(self) -> list[int]:
         path = self.directory / "given_up"
         return [int(line) for line in path.read_text().split()] if path.exists() else []
-
-    # --- how it ends -------------------------------------------------------------------------------------------------
 
     def exit_code(self) -> int:
         return self.supervisor.wait(TIMEOUT_S)
@@ -71,7 +67,7 @@ class Candidate:
         return out.decode(), err.decode()
 
     def close(self) -> None:
-        """Whatever a failed test left."""
+        """Kill any processes that the test left behind."""
         left = {*self.writer_pids, *descendants(self.supervisor.pid)}
         self.supervisor.kill()
         self.supervisor.wait()

@@ -1,7 +1,7 @@
-"""What a shell with job control does for one job: `python shell.py COMMAND...` in a new session, its input a terminal.
+"""A minimal job-control shell: run `python shell.py COMMAND...` in a new session with a terminal as stdin.
 
-It says `suspended` when the job is, brings it back at the next line that it reads, and says with which code the job
-ended, and whether it had the terminal back by then.
+It prints `suspended` when the job stops, and resumes the job at the next input line. Finally, it prints the exit code
+and whether the job owned the terminal.
 """
 
 import os
@@ -10,7 +10,7 @@ import sys
 
 
 def main(command: list[str]) -> None:
-    # The first terminal that the leader of a session opens becomes the session's.
+    # The first terminal that a session leader opens becomes the controlling terminal.
     os.close(os.open(os.ttyname(0), os.O_RDWR))
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     job = os.fork()
@@ -25,8 +25,8 @@ def main(command: list[str]) -> None:
         os.read(0, 100)
         os.tcsetpgrp(0, job)
         os.killpg(job, signal.SIGCONT)
-    in_front = os.tcgetpgrp(0)
-    os.write(1, f"ended {os.waitstatus_to_exitcode(status)} {in_front == job}\n".encode())
+    foreground = os.tcgetpgrp(0)
+    os.write(1, f"ended {os.waitstatus_to_exitcode(status)} {foreground == job}\n".encode())
 
 
 if __name__ == "__main__":

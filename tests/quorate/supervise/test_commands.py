@@ -1,4 +1,4 @@
-"""A supervised command notices nothing of being supervised."""
+"""Tests that supervision is transparent to the command."""
 
 import os
 import signal
@@ -36,17 +36,17 @@ while True:
     ],
     ids=["done", "failed", "killed", "not found", "not a program"],
 )
-def test_the_exit_code_is_that_of_the_command(candidate: Start, command: list[str], code: int) -> None:
-    one = candidate(*command)
-    assert one.exit_code() == code
-    assert one.released_fences() == [7]
+def test_supervisor_returns_exit_code_of_command(candidate: Start, command: list[str], code: int) -> None:
+    process = candidate(*command)
+    assert process.exit_code() == code
+    assert process.released_fences() == [7]
 
 
-def test_a_command_knows_its_fence_and_has_the_callers_input_and_outputs(candidate: Start, tmp_path: Path) -> None:
+def test_command_receives_fence_and_standard_streams(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "input").write_text("from the caller")
     with (tmp_path / "input").open("rb") as given:
-        one = candidate("sh", "-c", "cat; echo $QUORATE_FENCE $QUORATE_LOCK >&2", stdin=given)
-        assert one.outputs() == ("from the caller", "7 door\n")
+        process = candidate("sh", "-c", "cat; echo $QUORATE_FENCE $QUORATE_LOCK >&2", stdin=given)
+        assert process.outputs() == ("from the caller", "7 door\n")
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_a_command_knows_its_fence_and_has_the_callers_input_and_outputs(candida
     [("exec 3>&1", "echo there >&3"), ("trap '' HUP", "kill -HUP $$; echo there")],
     ids=["open descriptors", "ignored signals"],
 )
-def test_a_command_inherits_what_exec_would_hand_on(tmp_path: Path, before: str, command: str) -> None:
+def test_command_inherits_descriptors_and_ignored_signals(tmp_path: Path, before: str, command: str) -> None:
     program = (
         f"{before}; exec {sys.executable} -m tests.quorate.supervise.candidate {tmp_path} once -- sh -c '{command}'"
     )
@@ -62,32 +62,31 @@ def test_a_command_inherits_what_exec_would_hand_on(tmp_path: Path, before: str,
     assert ran.stdout == b"there\n"
 
 
-def test_signals_go_to_the_command(candidate: Start) -> None:
-    asked = ["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH"]
-    # What is ignored here (`nohup`) is ignored there, too.
-    names = [name for name in asked if signal.getsignal(getattr(signal, name)) != signal.SIG_IGN]
-    one = candidate(sys.executable, "-S", "-c", PRINT_SIGNALS, *names)
-    assert one.supervisor.stdout is not None
-    assert one.supervisor.stdout.readline() == b"ready\n"
+def test_signals_are_forwarded_to_command(candidate: Start) -> None:
+    forwarded = ["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH"]
+    # The command inherits ignored signals (`nohup`).
+    names = [name for name in forwarded if signal.getsignal(getattr(signal, name)) != signal.SIG_IGN]
+    process = candidate(sys.executable, "-S", "-c", PRINT_SIGNALS, *names)
+    assert process.supervisor.stdout is not None
+    assert process.supervisor.stdout.readline() == b"ready\n"
     for name in names:
-        one.supervisor.send_signal(getattr(signal, name))
-        assert one.supervisor.stdout.readline().decode() == f"{name}\n"
+        process.supervisor.send_signal(getattr(signal, name))
+        assert process.supervisor.stdout.readline().decode() == f"{name}\n"
 
 
-def test_what_a_command_leaves_behind_is_stopped_before_the_token_is_given_up(candidate: Start, tmp_path: Path) -> None:
-    """A program that puts itself into the background has to be told not to."""
+def test_background_processes_are_stopped_before_lease_release(candidate: Start, tmp_path: Path) -> None:
     script = (
         f'{sys.executable} -S {WRITER} {tmp_path} stray & while [ "$(ls {tmp_path} | grep -c deed)" != 2 ]; do :; done'
     )
-    one = candidate("sh", "-c", f"{script}; exit 3")
-    assert one.exit_code() == 3
+    process = candidate("sh", "-c", f"{script}; exit 3")
+    assert process.exit_code() == 3
     left = [int(path.stem) for path in tmp_path.glob("*.deed")]
     assert len(left) == 2
     assert not any(map(is_alive, left))
 
 
-def test_children_the_supervisor_had_before_are_left_alone(tmp_path: Path) -> None:
-    """As after `exec` in a script that has something in the background, and also when the watchdog dies."""
+def test_existing_children_of_supervisor_are_not_killed(tmp_path: Path) -> None:
+    """A script may start a background job before it execs the supervisor. That job must survive the cleanup."""
     program = f"sleep 1000 & echo $! > {tmp_path}/before; exec {sys.executable} -m tests.quorate.supervise.candidate"
     supervisor = subprocess.Popen(
         ["sh", "-c", f"{program} {tmp_path} once -- sh -c 'kill -KILL $PPID; sleep 1000'"], start_new_session=True
@@ -98,24 +97,24 @@ def test_children_the_supervisor_had_before_are_left_alone(tmp_path: Path) -> No
     os.kill(before, signal.SIGKILL)
 
 
-def test_a_standby_runs_its_command_again_with_every_token_regained(candidate: Start, tmp_path: Path) -> None:
-    one = candidate("sh", "-c", "echo $QUORATE_FENCE; exec sleep 1000", kind="standby")
-    assert one.supervisor.stdout is not None
-    assert one.supervisor.stdout.readline() == b"7\n"
+def test_standby_restarts_command_after_regaining_lease(candidate: Start, tmp_path: Path) -> None:
+    process = candidate("sh", "-c", "echo $QUORATE_FENCE; exec sleep 1000", kind="standby")
+    assert process.supervisor.stdout is not None
+    assert process.supervisor.stdout.readline() == b"7\n"
     (tmp_path / "lost").touch()
     eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
-    assert one.released_fences() == [7]
+    assert process.released_fences() == [7]
     (tmp_path / "lost").unlink()
-    assert one.supervisor.stdout.readline() == b"8\n"
-    one.supervisor.terminate()
-    assert one.exit_code() == 128 + signal.SIGTERM
-    assert one.released_fences() == [7, 8]
+    assert process.supervisor.stdout.readline() == b"8\n"
+    process.supervisor.terminate()
+    assert process.exit_code() == 128 + signal.SIGTERM
+    assert process.released_fences() == [7, 8]
 
 
-def test_a_candidate_that_waits_ends_when_it_is_asked_to(candidate: Start, tmp_path: Path) -> None:
+def test_sigterm_ends_waiting_candidate(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "taken").touch()
-    one = candidate("touch", str(tmp_path / "ran"), kind="standby")
+    process = candidate("touch", str(tmp_path / "ran"), kind="standby")
     eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
-    one.supervisor.terminate()
-    assert one.exit_code() == 128 + signal.SIGTERM
+    process.supervisor.terminate()
+    assert process.exit_code() == 128 + signal.SIGTERM
     assert not (tmp_path / "ran").exists()

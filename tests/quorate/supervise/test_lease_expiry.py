@@ -1,7 +1,7 @@
-"""When the token may move, nothing of the command lives any more: whatever became of its supervisor or its watchdog.
+"""Tests that a command is dead before its lease expires, even if the supervisor or the watchdog fails.
 
-The command does something every millisecond and writes down when. What counts is its last deed, not when a test saw it
-dead. It is deaf to SIGTERM, and started one more that left its group, its session and its parent.
+The command ignores SIGTERM, starts a detached daemon, and writes a timestamp every millisecond. The tests compare its
+last write with the lease deadline.
 """
 
 import os
@@ -34,27 +34,27 @@ def assert_all_dead_in_time(candidate: Candidate) -> None:
     assert candidate.last_write() < candidate.lease_deadline()
 
 
-def test_a_command_is_dead_before_a_token_that_is_not_renewed_may_move(stubborn: Candidate) -> None:
+def test_command_is_killed_before_unrenewed_lease_expires(stubborn: Candidate) -> None:
     (stubborn.directory / "cut").touch()
     assert stubborn.exit_code() == 75
     assert not any(map(is_alive, stubborn.writer_pids)), "the supervisor came back before its command was dead"
     assert_all_dead_in_time(stubborn)
 
 
-def test_a_command_is_stopped_at_once_when_the_token_is_lost(stubborn: Candidate) -> None:
+def test_command_is_stopped_when_lease_is_revoked(stubborn: Candidate) -> None:
     (stubborn.directory / "lost").touch()
     _, err = stubborn.outputs()
     assert (stubborn.exit_code(), err) == (75, "the token was lost\n")
     assert_all_dead_in_time(stubborn)
 
 
-def test_a_command_does_not_outlive_a_killed_supervisor(stubborn: Candidate) -> None:
+def test_command_is_killed_when_supervisor_dies(stubborn: Candidate) -> None:
     stubborn.supervisor.kill()
     assert_all_dead_in_time(stubborn)
     assert stubborn.released_fences() == []
 
 
-def test_a_command_does_not_outrun_a_frozen_supervisor(stubborn: Candidate) -> None:
+def test_command_is_killed_in_time_when_supervisor_freezes(stubborn: Candidate) -> None:
     stubborn.supervisor.send_signal(signal.SIGSTOP)
     assert_all_dead_in_time(stubborn)
     stubborn.supervisor.send_signal(signal.SIGCONT)
@@ -62,15 +62,15 @@ def test_a_command_does_not_outrun_a_frozen_supervisor(stubborn: Candidate) -> N
     assert (stubborn.exit_code(), err) == (75, "the token was not renewed in time\n")
 
 
-def test_a_command_does_not_outlive_a_killed_watchdog(stubborn: Candidate) -> None:
+def test_command_is_killed_when_watchdog_dies(stubborn: Candidate) -> None:
     os.kill(stubborn.watchdog(), signal.SIGKILL)
     _, err = stubborn.outputs()
     assert (stubborn.exit_code(), err) == (75, "its watchdog died\n")
     assert not any(map(is_alive, stubborn.writer_pids)), "the token was given up before the command was dead"
 
 
-def test_the_kernel_ends_a_command_whose_supervisor_and_watchdog_are_killed_together(stubborn: Candidate) -> None:
-    """Only its first process: a kernel has no such bond to what that started."""
+def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: Candidate) -> None:
+    """The parent-death signal reaches only the command's main process."""
     (first,) = [pid for pid in stubborn.writer_pids if os.getpgid(pid) == pid]
     watchdog = stubborn.watchdog()
     stubborn.supervisor.send_signal(signal.SIGSTOP)
@@ -79,8 +79,8 @@ def test_the_kernel_ends_a_command_whose_supervisor_and_watchdog_are_killed_toge
     assert boottime_s() < stubborn.lease_deadline()
 
 
-def test_a_frozen_watchdog_is_killed_with_all_it_watched(stubborn: Candidate) -> None:
-    """Although the token is renewed all the time: nobody would be left to act if the supervisor died now."""
+def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> None:
+    """The lease is still being renewed, but nothing would stop the command if the supervisor died next."""
     known_until = stubborn.lease_deadline()
     os.kill(stubborn.watchdog(), signal.SIGSTOP)
     _, err = stubborn.outputs()
@@ -89,8 +89,8 @@ def test_a_frozen_watchdog_is_killed_with_all_it_watched(stubborn: Candidate) ->
     assert stubborn.last_write() < known_until + 1
 
 
-def test_what_nobody_watches_outruns_the_token_and_the_fence_is_for_that(stubborn: Candidate) -> None:
-    """With supervisor and watchdog frozen at once. It also shows that the tests above can fail."""
+def test_command_outlives_lease_when_supervisor_and_watchdog_both_freeze(stubborn: Candidate) -> None:
+    """Only the fencing token covers this case. It also proves that the other tests can fail."""
     watchdog = stubborn.watchdog()
     os.kill(watchdog, signal.SIGSTOP)
     stubborn.supervisor.send_signal(signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""What a supervisor does when the machine does not let it do its work."""
+"""Tests for supervisor startup failures."""
 
 import sys
 
@@ -22,9 +22,9 @@ class FakeLease:
         self.is_released = True
 
 
-def test_without_a_watchdog_nothing_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watchdog_start_failure_raises_and_releases_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/bin/false")
-    token = FakeLease()
+    lease = FakeLease()
     with pytest.raises(ChildProcessError, match="did not start"):
-        run_once(lambda: token, ["true"], StopPolicy(1, 1), {}, print)
-    assert token.is_released
+        run_once(lambda: lease, ["true"], StopPolicy(1, 1), {}, print)
+    assert lease.is_released

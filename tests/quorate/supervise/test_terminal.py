@@ -1,4 +1,4 @@
-"""At a terminal, a supervised command is the job in the foreground."""
+"""Tests for job control of a supervised command on a terminal."""
 
 import os
 import select
@@ -16,14 +16,14 @@ ECHOES = ["sh", "-c", 'while read line; do echo "heard $line"; done']
 
 
 class Screen:
-    """The other end of a terminal: types, and reads until it has seen what it waits for."""
+    """The controlling side of a pseudo-terminal, for typing input and waiting for output."""
 
-    def __init__(self, folder: Path, before: list[str], command: list[str]) -> None:
+    def __init__(self, directory: Path, wrapper: list[str], command: list[str]) -> None:
         self._keyboard, terminal = os.openpty()
         self._shown = ""
-        candidate = [sys.executable, "-m", "tests.quorate.supervise.candidate", str(folder), "once", "--", *command]
+        candidate = [sys.executable, "-m", "tests.quorate.supervise.candidate", str(directory), "once", "--", *command]
         self.process = subprocess.Popen(
-            [*before, *candidate], cwd=ROOT, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True
+            [*wrapper, *candidate], cwd=ROOT, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True
         )
         os.close(terminal)
 
@@ -37,7 +37,7 @@ class Screen:
         self._shown = self._shown.partition(text)[2]
 
     def close(self) -> None:
-        # Hangs up: whoever is left in the foreground is told, and the supervisor's end ends the rest.
+        # The hangup signals the foreground job, and the supervisor's exit stops the remaining processes.
         self.process.kill()
         self.process.wait()
         os.close(self._keyboard)
@@ -51,7 +51,7 @@ def screens() -> Iterator[list[Screen]]:
         screen.close()
 
 
-def test_the_command_reads_from_the_terminal_and_is_ended_by_ctrl_c(tmp_path: Path, screens: list[Screen]) -> None:
+def test_command_reads_terminal_and_exits_on_ctrl_c(tmp_path: Path, screens: list[Screen]) -> None:
     screens.append(screen := Screen(tmp_path, SHELL, ECHOES))
     screen.type("one\n")
     screen.wait_for("heard one")
@@ -59,7 +59,7 @@ def test_the_command_reads_from_the_terminal_and_is_ended_by_ctrl_c(tmp_path: Pa
     screen.wait_for("ended 130 True")
 
 
-def test_ctrl_z_suspends_the_job_and_the_shell_brings_it_back(tmp_path: Path, screens: list[Screen]) -> None:
+def test_ctrl_z_suspends_job_and_fg_resumes_it(tmp_path: Path, screens: list[Screen]) -> None:
     screens.append(screen := Screen(tmp_path, SHELL, ECHOES))
     screen.type("one\n")
     screen.wait_for("heard one")
@@ -72,8 +72,8 @@ def test_ctrl_z_suspends_the_job_and_the_shell_brings_it_back(tmp_path: Path, sc
     screen.wait_for("ended 0 True")
 
 
-def test_ctrl_z_does_nothing_where_no_shell_could_bring_the_job_back(tmp_path: Path, screens: list[Screen]) -> None:
-    """As in a container whose first process is the supervisor."""
+def test_ctrl_z_is_ignored_without_job_control_shell(tmp_path: Path, screens: list[Screen]) -> None:
+    """This happens when the supervisor is the first process in a container."""
     takes_terminal = ["sh", "-c", 'exec 3<>"$(tty)" 3>&-; exec "$@"', "sh"]
     screens.append(screen := Screen(tmp_path, takes_terminal, ECHOES))
     screen.type("one\n")

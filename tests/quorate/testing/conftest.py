@@ -1,4 +1,4 @@
-"""Here `cluster` is the simulated one again, as a user's tests see it."""
+"""Restore the plugin's simulated `cluster` fixture, which the parent conftest overrides."""
 
 from quorate.testing.plugin import cluster
 

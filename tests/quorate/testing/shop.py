@@ -1,4 +1,4 @@
-"""Handlers for tests of simulated clusters, in a module of their own."""
+"""Sample handlers for tests that register a whole module."""
 
 import quorate
 

@@ -1,4 +1,4 @@
-"""The user's own handlers on simulated peers."""
+"""Tests for running user handlers on a simulated cluster."""
 
 import asyncio
 import time
@@ -13,22 +13,22 @@ from quorate.testing import Cluster, Handle
 from tests.quorate.testing import shop
 
 
-def test_handlers_run_for_real_and_give_their_result(cluster: Cluster) -> None:
+def test_handler_runs_and_returns_result(cluster: Cluster) -> None:
     cluster.register(shop)
     assert cluster.submit(shop.double, 21).result() == 42
     typed: Handle[int] = cluster.submit(shop.double, n=2)
     assert typed.result() == 4
 
 
-def test_virtual_time_costs_no_real_time(cluster: Cluster) -> None:
+def test_virtual_time_runs_faster_than_real_time(cluster: Cluster) -> None:
     cluster.register(shop.wait)
-    began, virtual = time.monotonic(), cluster.now
+    started, virtual = time.monotonic(), cluster.now
     assert cluster.options(timeout=0).submit(shop.wait, 300.0).result(timeout=400) == 300.0
     assert cluster.now - virtual >= 300
-    assert time.monotonic() - began < 60
+    assert time.monotonic() - started < 60
 
 
-def test_the_context_is_the_production_class_and_tells_the_attempt(cluster: Cluster) -> None:
+def test_handler_gets_production_context(cluster: Cluster) -> None:
     seen: list[Any] = []
 
     @quorate.task("t.look", timeout=30)
@@ -46,7 +46,7 @@ def test_the_context_is_the_production_class_and_tells_the_attempt(cluster: Clus
     assert seen == ["t.look", 1, handle.info().fence, {"n": 1}, {"color": "red"}, "default", "test", 30]
 
 
-def test_what_an_attempt_stages_comes_about_with_its_success_and_results_reach_dependants(cluster: Cluster) -> None:
+def test_staged_tasks_commit_on_success_and_pass_results_to_dependents(cluster: Cluster) -> None:
     @quorate.task("t.sum")
     def total(parts: list[int]) -> int:
         cluster.effect("total", result=sum(quorate.current().results.values()))
@@ -74,7 +74,7 @@ def test_what_an_attempt_stages_comes_about_with_its_success_and_results_reach_d
     assert "in broken" in failed.traceback
 
 
-def test_a_failed_attempt_is_tried_again_as_its_decorator_says(cluster: Cluster) -> None:
+def test_failed_attempt_follows_declared_retry_policy(cluster: Cluster) -> None:
     attempts: list[int] = []
 
     @quorate.task("t.flaky", retry=quorate.Retry(max=3, schedule=(2.0,), on=("ConnectionError",)))
@@ -85,13 +85,13 @@ def test_a_failed_attempt_is_tried_again_as_its_decorator_says(cluster: Cluster)
         return len(attempts)
 
     cluster.register(flaky)
-    began = cluster.now
+    started = cluster.now
     assert cluster.submit(flaky).result() == 3
     assert attempts == [1, 2, 3]
-    assert cluster.now - began >= 4
+    assert cluster.now - started >= 4
 
 
-def test_a_cancelled_attempt_is_told_and_its_result_refused(cluster: Cluster) -> None:
+def test_running_task_can_be_cancelled(cluster: Cluster) -> None:
     cluster.register(shop)
     handle = cluster.submit(shop.wait, 100.0)
     cluster.run(1)
@@ -102,7 +102,7 @@ def test_a_cancelled_attempt_is_told_and_its_result_refused(cluster: Cluster) ->
         handle.result()
 
 
-def test_out_of_time_is_a_failure_at_once_though_the_handler_goes_on(cluster: Cluster) -> None:
+def test_timeout_fails_task_and_signals_handler(cluster: Cluster) -> None:
     @quorate.task("t.slow", timeout=2)
     def slow() -> None:
         quorate.current().sleep(0.5)
@@ -119,7 +119,7 @@ def test_out_of_time_is_a_failure_at_once_though_the_handler_goes_on(cluster: Cl
     assert [effect.data for effect in cluster.effects("told")] == [{"reason": "timeout"}]
 
 
-def test_a_handler_that_only_looks_whether_it_should_stop_lets_time_pass(cluster: Cluster) -> None:
+def test_polling_for_cancellation_advances_time(cluster: Cluster) -> None:
     @quorate.task("t.spin")
     def spin() -> None:
         while not quorate.current().cancelled:
@@ -133,21 +133,21 @@ def test_a_handler_that_only_looks_whether_it_should_stop_lets_time_pass(cluster
     assert handle.done()
 
 
-def test_a_repeated_key_is_the_first_task_and_other_contents_are_refused(cluster: Cluster) -> None:
+def test_idempotency_key_deduplicates_and_rejects_different_body(cluster: Cluster) -> None:
     cluster.register(shop)
     first = cluster.options(key="k").submit(shop.double, 1)
     again = cluster.options(key="k").submit(shop.double, 1)
     assert (again.id, again.result()) == (first.id, 2)
-    with pytest.raises(quorate.RequestRejectedError) as refused:
+    with pytest.raises(quorate.RequestRejectedError) as raised:
         cluster.options(key="k").submit(shop.double, 2)
-    assert refused.value.status == 422
+    assert raised.value.status == 422
 
 
-def test_what_http_would_refuse_is_refused_with_the_same_words(cluster: Cluster) -> None:
+def test_validation_matches_http_api(cluster: Cluster) -> None:
     cluster.register(shop)
-    with pytest.raises(quorate.RequestRejectedError, match=r"priority") as refused:
+    with pytest.raises(quorate.RequestRejectedError, match=r"priority") as raised:
         cluster.options(priority=1_000).submit(shop.double, 1)
-    assert (refused.value.status, refused.value.field) == (400, "priority")
+    assert (raised.value.status, raised.value.field) == (400, "priority")
     with pytest.raises(quorate.RequestRejectedError, match=r"cluster\.register"):
         cluster.submit("shop.nobody")
     with pytest.raises(TypeError):
@@ -157,7 +157,7 @@ def test_what_http_would_refuse_is_refused_with_the_same_words(cluster: Cluster)
     assert "shop.nobody" not in cluster.transcript()
 
 
-def test_waiting_ends_by_a_timeout_that_says_where_the_task_is(cluster: Cluster) -> None:
+def test_wait_timeout_reports_task_state(cluster: Cluster) -> None:
     cluster.register(shop)
     handle = cluster.submit(shop.wait, 100.0)
     with pytest.raises(TimeoutError, match=r"running, attempt 1 on [abc]"):
@@ -166,7 +166,7 @@ def test_waiting_ends_by_a_timeout_that_says_where_the_task_is(cluster: Cluster)
         cluster.run_until(lambda: False, timeout=1)
 
 
-def test_async_handlers_live_in_virtual_time(cluster: Cluster) -> None:
+def test_async_handlers_use_virtual_time(cluster: Cluster) -> None:
     @quorate.task("t.async")
     async def fan_out(n: int) -> list[int]:
         async def part(k: int) -> int:
@@ -179,14 +179,14 @@ def test_async_handlers_live_in_virtual_time(cluster: Cluster) -> None:
         return await asyncio.gather(*(part(k) for k in range(n)))
 
     cluster.register(fan_out)
-    began = cluster.now
+    started = cluster.now
     handle: Handle[list[int]] = cluster.submit(fan_out, 4)
     assert handle.result() == [0, 1, 4, 9]
-    assert 4 <= cluster.now - began < 5
+    assert 4 <= cluster.now - started < 5
     assert [effect.data["k"] for effect in cluster.effects("part")] == [0, 1, 2, 3]
 
 
-def test_a_cancelled_async_handler_is_cancelled_as_asyncio_code_expects(cluster: Cluster) -> None:
+def test_cancelled_async_handler_gets_cancelled_error(cluster: Cluster) -> None:
     ends: list[str] = []
 
     @quorate.task("t.forever")
@@ -205,7 +205,7 @@ def test_a_cancelled_async_handler_is_cancelled_as_asyncio_code_expects(cluster:
     assert ends == ["cancelled"]
 
 
-def test_builtin_handlers_that_touch_nothing_outside_are_there(cluster: Cluster) -> None:
+def test_builtin_handlers_without_io_are_registered(cluster: Cluster) -> None:
     assert cluster.submit("builtin.echo", a=1).result() == {"a": 1}
     assert cluster.submit("builtin.sleep", seconds=2).result() is None
     assert cluster.options(retry={"max": 1, "schedule": [0.1]}).submit("builtin.fail", times=1).result() == {
@@ -214,13 +214,13 @@ def test_builtin_handlers_that_touch_nothing_outside_are_there(cluster: Cluster)
 
 
 @pytest.mark.quorate(peers=5)
-def test_a_mark_says_how_many_peers_there_are(cluster: Cluster) -> None:
+def test_marker_sets_peer_count(cluster: Cluster) -> None:
     assert cluster.peers == ("a", "b", "c", "d", "e")
     cluster.run(0)
     assert cluster.leader in cluster.peers
 
 
-def test_values_that_make_no_sense_are_refused_by_name(cluster: Cluster) -> None:
+def test_invalid_arguments_raise_value_error(cluster: Cluster) -> None:
     with pytest.raises(ValueError, match="expected 1 to 9"):
         Cluster(peers=MAX_PEERS + 1)
     with pytest.raises(ValueError, match="expected some of a, b, c"):

@@ -1,4 +1,4 @@
-"""The same test on the same seed is the same run."""
+"""Tests that a simulated run depends only on its seed."""
 
 import os
 import subprocess
@@ -39,24 +39,24 @@ with Cluster({seed}) as cluster:
 
 
 def run_program(seed: int, hash_seed: str) -> str:
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-W", "error", "-c", PROGRAM.format(seed=seed)],
         capture_output=True,
         text=True,
         check=False,
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
     )
-    assert ran.returncode == 0, ran.stderr
-    return ran.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_same_seed_same_run_whatever_the_hash_order(seed: int) -> None:
-    """Handlers that draw from the global generator and from `cluster.random` are part of it."""
+def test_same_seed_gives_same_run_for_any_hash_seed(seed: int) -> None:
+    """The handlers use both the global random generator and `cluster.random`."""
     first = run_program(seed, "0")
     assert first == run_program(seed, "4711")
     assert "fault:" in first
 
 
-def test_another_seed_is_another_run() -> None:
+def test_different_seed_gives_different_run() -> None:
     assert run_program(1, "0") != run_program(3, "0")

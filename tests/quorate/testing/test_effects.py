@@ -1,4 +1,4 @@
-"""What handlers do outside the cluster: recorded, fenced, and safe from misuse."""
+"""Tests for external calls, ledgers and thread checks in a simulated cluster."""
 
 import asyncio
 import threading
@@ -9,7 +9,7 @@ import quorate
 from quorate.testing import Cluster, HandlerStuckError, LedgerFenceError, WrongThreadError, lockstep
 
 
-def test_a_ledger_refuses_a_fence_lower_than_one_it_was_shown_for_good(cluster: Cluster) -> None:
+def test_ledger_rejects_stale_fence_per_key(cluster: Cluster) -> None:
     bank = cluster.ledger("bank")
     assert bank.read("o-1", fence=2) == []
     with pytest.raises(LedgerFenceError, match="fence 1 is stale, 2 was shown"):
@@ -23,7 +23,7 @@ def test_a_ledger_refuses_a_fence_lower_than_one_it_was_shown_for_good(cluster: 
     assert [effect.name for effect in cluster.effects()][:3] == ["bank.look", "bank.refused", "bank.refused"]
 
 
-def test_a_call_outside_takes_time_happens_once_and_raises_what_it_raises(cluster: Cluster) -> None:
+def test_external_call_has_latency_runs_once_and_propagates_errors(cluster: Cluster) -> None:
     calls: list[float] = []
 
     def decline(cents: int) -> None:
@@ -36,15 +36,15 @@ def test_a_call_outside_takes_time_happens_once_and_raises_what_it_raises(cluste
 
     cluster.register(pay)
     cluster.latency = (2.0, 2.0)
-    began = cluster.now
+    started = cluster.now
     failed = cluster.submit(pay).exception()
     assert isinstance(failed, quorate.TaskFailedError)
     assert (failed.type, failed.message) == ("LookupError", "no such card for 5")
     assert len(calls) == 1
-    assert began + 2 <= calls[0] <= cluster.now - 2
+    assert started + 2 <= calls[0] <= cluster.now - 2
 
 
-def test_an_effect_within_a_call_outside_is_told_of_the_attempt_that_called(cluster: Cluster) -> None:
+def test_effect_in_external_call_is_attributed_to_calling_attempt(cluster: Cluster) -> None:
     @quorate.task("t.pay")
     def pay() -> None:
         cluster.call_external(lambda: cluster.effect("paid", cents=5))
@@ -58,8 +58,8 @@ def test_an_effect_within_a_call_outside_is_told_of_the_attempt_that_called(clus
     assert cluster.effects("seen")[0].task == ""
 
 
-def test_a_handler_cannot_let_time_pass_but_may_reach_the_cluster_from_outside(cluster: Cluster) -> None:
-    refused: list[str] = []
+def test_handler_can_control_cluster_only_through_call_external(cluster: Cluster) -> None:
+    errors: list[str] = []
 
     @quorate.task("t.meddle")
     def meddle() -> None:
@@ -67,18 +67,18 @@ def test_a_handler_cannot_let_time_pass_but_may_reach_the_cluster_from_outside(c
             try:
                 misuse()
             except WrongThreadError as error:
-                refused.append(str(error))
+                errors.append(str(error))
         cluster.call_external(cluster.freeze, "a", for_s=0.5)
 
     cluster.register(meddle)
     cluster.submit(meddle).result()
-    assert len(refused) == 3
-    assert "inside a handler" in refused[0]
+    assert len(errors) == 3
+    assert "inside a handler" in errors[0]
     assert "fault: a stopped" in cluster.transcript()
 
 
-def test_a_thread_that_a_handler_starts_is_told_that_it_has_no_part_in_virtual_time(cluster: Cluster) -> None:
-    refused: list[BaseException] = []
+def test_thread_started_by_handler_cannot_use_simulation(cluster: Cluster) -> None:
+    errors: list[BaseException] = []
 
     @quorate.task("t.thread")
     def threaded() -> None:
@@ -89,7 +89,7 @@ def test_a_thread_that_a_handler_starts_is_told_that_it_has_no_part_in_virtual_t
                 try:
                     misuse()
                 except WrongThreadError as error:
-                    refused.append(error)
+                    errors.append(error)
 
         thread = threading.Thread(target=use)
         thread.start()
@@ -97,11 +97,11 @@ def test_a_thread_that_a_handler_starts_is_told_that_it_has_no_part_in_virtual_t
 
     cluster.register(threaded)
     cluster.submit(threaded).result()
-    assert len(refused) == 2
+    assert len(errors) == 2
     assert cluster.effects() == []
 
 
-def test_a_handler_that_never_touches_its_context_is_stopped_and_the_test_told_where_it_stood(
+def test_busy_handler_is_stopped_and_reported_with_stack(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lockstep, "STUCK_TIMEOUT_S", 0.3)
@@ -120,7 +120,7 @@ def test_a_handler_that_never_touches_its_context_is_stopped_and_the_test_told_w
     assert set(threading.enumerate()) <= before
 
 
-def test_a_handler_that_waits_for_something_real_is_told_once_and_left_to_itself(
+def test_blocked_handler_is_reported_once_and_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lockstep, "STUCK_TIMEOUT_S", 0.3)
@@ -142,7 +142,7 @@ def test_a_handler_that_waits_for_something_real_is_told_once_and_left_to_itself
     assert over.wait(30)
 
 
-def test_no_thread_outlives_its_cluster() -> None:
+def test_closing_cluster_stops_all_handler_threads() -> None:
     before = set(threading.enumerate())
 
     @quorate.task("t.wait")

@@ -1,4 +1,4 @@
-"""What goes wrong in a simulated cluster, and what handlers and tests see of it."""
+"""Tests for fault injection in a simulated cluster."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from quorate.testing import Cluster, Effect, Handle, PeerDied
 from tests.quorate.testing import shop
 
 
-def test_a_killed_peers_attempt_is_unwound_and_run_again_elsewhere_under_a_higher_fence(cluster: Cluster) -> None:
+def test_attempt_on_killed_peer_reruns_elsewhere_with_higher_fence(cluster: Cluster) -> None:
     unwound: list[str] = []
 
     @quorate.task("t.charge")
@@ -30,7 +30,7 @@ def test_a_killed_peers_attempt_is_unwound_and_run_again_elsewhere_under_a_highe
     assert unwound == ["died"]
 
 
-def test_nothing_a_dead_handler_does_while_it_is_unwound_reaches_the_outside(cluster: Cluster) -> None:
+def test_killed_handler_records_no_effects_while_unwinding(cluster: Cluster) -> None:
     @quorate.task("t.stubborn")
     def stubborn() -> None:
         try:
@@ -45,7 +45,7 @@ def test_nothing_a_dead_handler_does_while_it_is_unwound_reaches_the_outside(clu
     assert [effect.attempt for effect in cluster.effects("ended")] == [2]
 
 
-def test_what_a_handler_sent_before_it_died_still_happens(cluster: Cluster) -> None:
+def test_in_flight_external_call_completes_after_crash(cluster: Cluster) -> None:
     cluster.latency = (1.0, 1.0)
 
     @quorate.task("t.send")
@@ -63,7 +63,7 @@ def test_what_a_handler_sent_before_it_died_still_happens(cluster: Cluster) -> N
     assert cluster.now < 4, "nobody else has run it yet"
 
 
-def test_a_frozen_peers_handlers_stand_still_and_learn_afterwards_that_they_were_given_up(cluster: Cluster) -> None:
+def test_frozen_handler_is_replaced_and_sees_loss_on_resume(cluster: Cluster) -> None:
     seen: list[tuple[int, str]] = []
 
     @quorate.task("t.hold")
@@ -85,30 +85,30 @@ def test_a_frozen_peers_handlers_stand_still_and_learn_afterwards_that_they_were
     assert handle.result() == 2
 
 
-def test_a_peer_cut_from_the_majority_tells_its_handlers_and_the_others_take_over(cluster: Cluster) -> None:
-    told: list[str] = []
+def test_partition_signals_handler_and_majority_takes_over(cluster: Cluster) -> None:
+    reasons: list[str] = []
 
     @quorate.task("t.watch")
     def watch() -> int:
         context = quorate.current()
         cluster.effect("begun")
         if context.attempt == 1 and context.lost.wait(60):
-            told.append(context.lost.reason)
+            reasons.append(context.lost.reason)
         return context.attempt
 
     cluster.register(watch)
     cluster.when("begun", lambda effect: cluster.partition(effect.peer, for_s=20))
     assert cluster.submit(watch).result() == 2
-    assert told == ["lost"]
+    assert reasons == ["lost"]
 
 
-def test_faults_end_with_their_block_by_themselves_and_when_everything_heals(cluster: Cluster) -> None:
+def test_fault_ends_on_block_exit_duration_or_heal(cluster: Cluster) -> None:
     cluster.run(0)
     leader = cluster.leader
-    with cluster.partition(leader) as cut:
+    with cluster.partition(leader) as partition:
         cluster.run(3)
         assert cluster.leader != leader
-    assert cut.is_over
+    assert partition.is_over
     frozen = cluster.freeze("a", for_s=2)
     over = [frozen.is_over]
     cluster.run(2.5)
@@ -121,7 +121,7 @@ def test_faults_end_with_their_block_by_themselves_and_when_everything_heals(clu
     assert cluster.leader
 
 
-def test_every_peer_may_lose_power_at_once_and_what_was_accepted_is_done(cluster: Cluster) -> None:
+def test_accepted_tasks_survive_power_loss_on_all_peers(cluster: Cluster) -> None:
     cluster.register(shop)
     handles = [cluster.submit(shop.wait, 1.0 + n / 10) for n in range(5)]
     cluster.lose_power(*cluster.peers)
@@ -130,7 +130,7 @@ def test_every_peer_may_lose_power_at_once_and_what_was_accepted_is_done(cluster
     assert [handle.result() for handle in handles] == [1.0, 1.1, 1.2, 1.3, 1.4]
 
 
-def test_without_a_majority_a_submission_ends_as_refused_or_unknown_and_never_hangs(cluster: Cluster) -> None:
+def test_submit_without_quorum_raises_instead_of_hanging(cluster: Cluster) -> None:
     cluster.register(shop)
     cluster.run(0)
     with (
@@ -143,7 +143,7 @@ def test_without_a_majority_a_submission_ends_as_refused_or_unknown_and_never_ha
         cluster.via("c").submit(shop.double, 1)
 
 
-def test_one_may_ask_one_peer_and_no_other(cluster: Cluster) -> None:
+def test_via_submits_through_given_peer(cluster: Cluster) -> None:
     cluster.register(shop)
     for peer in cluster.peers:
         handle: Handle[int] = cluster.via(peer).submit(shop.double, 4)
@@ -152,7 +152,7 @@ def test_one_may_ask_one_peer_and_no_other(cluster: Cluster) -> None:
 
 
 @pytest.mark.quorate(seeds=5)
-def test_chaos_is_drawn_from_the_seed_ends_and_everything_accepted_is_done(cluster: Cluster) -> None:
+def test_heal_stops_chaos_and_all_tasks_finish(cluster: Cluster) -> None:
     cluster.register(shop)
     handles = [cluster.submit(shop.wait, 2.0) for _ in range(6)]
     cluster.chaos(15)
@@ -165,7 +165,7 @@ def test_chaos_is_drawn_from_the_seed_ends_and_everything_accepted_is_done(clust
     assert not late
 
 
-def test_an_action_sees_the_effect_once_at_its_moment(cluster: Cluster) -> None:
+def test_when_action_runs_once_for_first_matching_effect(cluster: Cluster) -> None:
     seen: list[Effect] = []
 
     @quorate.task("t.twice")
@@ -181,7 +181,7 @@ def test_an_action_sees_the_effect_once_at_its_moment(cluster: Cluster) -> None:
     assert len(cluster.effects("deed")) == len(cluster.effects()) == 2
 
 
-def test_the_story_tells_that_what_comes_too_late_is_refused(cluster: Cluster) -> None:
+def test_transcript_marks_stale_result_as_rejected(cluster: Cluster) -> None:
     @quorate.task("t.slow")
     def slow() -> None:
         cluster.effect("begun")

@@ -1,4 +1,4 @@
-"""Groups in a simulated cluster: the same words, checks and outcomes as of a real one, in virtual time."""
+"""Tests for task groups in a simulated cluster."""
 
 import pytest
 
@@ -24,11 +24,11 @@ def undo(word: str | None) -> None:
 
 @quorate.task("groups.work", timeout=20)
 def work_through() -> list[int]:
-    mine = []
+    processed = []
     for item in quorate.current().work_items():
         quorate.current().sleep(0.2)
-        mine.append(item)
-    return mine
+        processed.append(item)
+    return processed
 
 
 @pytest.fixture
@@ -37,23 +37,23 @@ def ready(cluster: Cluster) -> Cluster:
     return cluster
 
 
-def test_steps_run_in_turn_and_the_group_is_done(ready: Cluster) -> None:
+def test_sequential_group_runs_all_steps(ready: Cluster) -> None:
     handle = ready.groups.sequential([note.request("one"), note.request("two")], name="both")
     info = handle.wait()
     assert (info.outcome, info.name, info.members) == ("done", "both", 2)
     assert [member.state for member in handle.members()] == ["succeeded", "succeeded"]
 
 
-def test_a_saga_that_fails_is_undone_with_what_its_steps_returned(ready: Cluster) -> None:
-    undone_by = {"handler": "groups.undo", "args": [{"$result": "first"}]}
+def test_failed_saga_passes_step_results_to_compensations(ready: Cluster) -> None:
+    compensation = {"handler": "groups.undo", "args": [{"$result": "first"}]}
     handle = ready.groups.saga(
-        [quorate.step(note.request("done"), compensate=undone_by, ref="first"), refuse.request()]
+        [quorate.step(note.request("done"), compensate=compensation, ref="first"), refuse.request()]
     )
     assert handle.wait().outcome == "undone"
     assert [member.undo for member in handle.members() if member.ref == "first"] == ["undone"]
 
 
-def test_the_same_key_is_the_same_group_and_with_other_contents_refused(ready: Cluster) -> None:
+def test_group_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:
     first = ready.groups.parallel([note.request("one")], key="k")
     assert ready.groups.parallel([note.request("one")], key="k").id == first.id
     with pytest.raises(RequestRejectedError, match="other contents"):
@@ -61,7 +61,7 @@ def test_the_same_key_is_the_same_group_and_with_other_contents_refused(ready: C
 
 
 @pytest.mark.parametrize(
-    ("group", "named"),
+    ("group", "field"),
     [
         ({"mode": "sequential"}, "steps"),
         ({"mode": "saga", "steps": [{"handler": "nobody.has.it"}]}, r"steps\[0\].handler"),
@@ -69,27 +69,27 @@ def test_the_same_key_is_the_same_group_and_with_other_contents_refused(ready: C
         ({"mode": "parallel", "tasks": [{"handler": "groups.refuse"}], "colour": "red"}, "colour"),
     ],
 )
-def test_what_is_refused_names_the_field_as_over_http(ready: Cluster, group: dict[str, object], named: str) -> None:
-    with pytest.raises(RequestRejectedError) as refused:
+def test_rejection_names_invalid_field(ready: Cluster, group: dict[str, object], field: str) -> None:
+    with pytest.raises(RequestRejectedError) as raised:
         ready.groups.submit(group)
-    assert refused.match(named)
+    assert raised.match(field)
 
 
-def test_waiting_ends_with_its_time(ready: Cluster) -> None:
+def test_wait_times_out_in_virtual_time(ready: Cluster) -> None:
     handle = ready.groups.parallel([{"handler": "groups.note", "args": ["x"], "held": True}])
-    began = ready.now
+    started = ready.now
     with pytest.raises(TimeoutError, match="it is running"):
         handle.wait(timeout=5)
-    assert ready.now - began == pytest.approx(5, abs=0.5)
+    assert ready.now - started == pytest.approx(5, abs=0.5)
 
 
-def test_a_group_that_nobody_knows_is_not_found(ready: Cluster) -> None:
+def test_missing_group_raises_not_found(ready: Cluster) -> None:
     ready.run(1)
     with pytest.raises(NotFoundError, match="no running peer knows"):
         ready.groups.get("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 
-def test_workers_share_the_items_of_a_bag_and_a_killed_peers_item_goes_to_another(ready: Cluster) -> None:
+def test_worker_pool_finishes_all_items_after_peer_crash(ready: Cluster) -> None:
     handle = ready.groups.worker_pool(work_through.request(), range(40), workers=3)
     ready.run(2.0)
     ready.kill("b")

@@ -1,4 +1,4 @@
-"""Handlers that fail on three peers that fail too."""
+"""Tests that combine handler failures with peer failures."""
 
 import quorate
 from quorate.testing import Cluster
@@ -10,8 +10,7 @@ def tidy() -> str:
     return str(quorate.current().phase)
 
 
-def test_a_failure_handler_outlives_the_peer_that_ran_it(cluster: Cluster) -> None:
-    """Its attempts are given to others like any other, under higher fences; the task ends failed once."""
+def test_failure_handler_is_reassigned_after_peer_crash(cluster: Cluster) -> None:
 
     @quorate.task("t.fails")
     def fails() -> None:
@@ -36,8 +35,7 @@ def test_a_failure_handler_outlives_the_peer_that_ran_it(cluster: Cluster) -> No
     assert [plan["failure"] for plan in info.recovery] == ["handler_error", "peer_lost"]
 
 
-def test_a_failing_handler_uses_up_its_retries_whoever_runs_it_and_leads(cluster: Cluster) -> None:
-    """A peer's death costs no retry: four attempts of three that count."""
+def test_peer_crash_does_not_consume_a_retry(cluster: Cluster) -> None:
 
     @quorate.task("t.flaky", retry=quorate.Retry(max=2, schedule=(0.1,)))
     def flaky() -> None:
@@ -55,7 +53,7 @@ def test_a_failing_handler_uses_up_its_retries_whoever_runs_it_and_leads(cluster
     cluster.check()
 
 
-def test_an_open_breaker_is_the_same_on_every_peer_and_survives_the_leader(cluster: Cluster) -> None:
+def test_open_breaker_survives_leader_crash(cluster: Cluster) -> None:
     @quorate.task("t.breaks", breaker=quorate.Breaker(failures=2, open_ms=8_000))
     def breaks() -> None:
         cluster.effect("ran", at=cluster.now)

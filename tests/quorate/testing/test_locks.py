@@ -1,4 +1,4 @@
-"""Locks inside handlers, on simulated peers that are killed at the worst moment."""
+"""Tests for locks inside handlers on a simulated cluster."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from quorate.context import OperationFailedError
 from quorate.testing import Cluster, Effect
 
 
-def test_handlers_on_all_peers_take_turns_at_a_lock(cluster: Cluster) -> None:
+def test_lock_excludes_handlers_across_peers(cluster: Cluster) -> None:
     @quorate.task("t.turn")
     def turn() -> int:
         context = quorate.current()
@@ -36,7 +36,7 @@ def test_handlers_on_all_peers_take_turns_at_a_lock(cluster: Cluster) -> None:
     assert len(set(fences)) == 5
 
 
-def test_a_lock_of_a_killed_peer_goes_to_the_next_attempt(cluster: Cluster) -> None:
+def test_lock_held_on_killed_peer_passes_to_next_attempt(cluster: Cluster) -> None:
     @quorate.task("t.hold")
     def hold() -> int:
         context = quorate.current()
@@ -56,8 +56,7 @@ def test_a_lock_of_a_killed_peer_goes_to_the_next_attempt(cluster: Cluster) -> N
     assert second.data["fence"] > first.data["fence"]
 
 
-def test_two_handlers_that_wait_for_each_other_are_not_left_so(cluster: Cluster) -> None:
-    """One is told, lets go, and the other goes on."""
+def test_deadlock_fails_one_handler_and_unblocks_the_other(cluster: Cluster) -> None:
 
     @quorate.task("t.cross", retry=quorate.Retry(max=5, schedule=(0.1,)))
     def cross(mine: str, other: str) -> str:
@@ -67,8 +66,8 @@ def test_two_handlers_that_wait_for_each_other_are_not_left_so(cluster: Cluster)
             try:
                 with context.lock(other):
                     return "both"
-            except OperationFailedError as refused:
-                return refused.reason
+            except OperationFailedError as error:
+                return error.reason
 
     cluster.register(cross)
     handles = [cluster.submit(cross, "a", "b"), cluster.submit(cross, "b", "a")]
@@ -76,7 +75,7 @@ def test_two_handlers_that_wait_for_each_other_are_not_left_so(cluster: Cluster)
 
 
 @pytest.mark.parametrize("wait", [0, 0.2])
-def test_a_handler_that_does_not_want_to_wait_is_told(cluster: Cluster, wait: float) -> None:
+def test_lock_wait_timeout_raises_in_handler(cluster: Cluster, wait: float) -> None:
     @quorate.task("t.long")
     def long() -> None:
         with quorate.current().lock("door"):
@@ -88,8 +87,8 @@ def test_a_handler_that_does_not_want_to_wait_is_told(cluster: Cluster, wait: fl
         try:
             with quorate.current().lock("door", wait=wait):
                 return "held"
-        except OperationFailedError as refused:
-            return refused.reason
+        except OperationFailedError as error:
+            return error.reason
 
     cluster.register(long, attempt)
     cluster.submit(long)

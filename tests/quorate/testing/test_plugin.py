@@ -1,4 +1,4 @@
-"""The pytest plugin, as a user's test suite meets it."""
+"""Tests for the pytest plugin, run against sample user test suites."""
 
 import pytest
 
@@ -39,7 +39,7 @@ FAILS = """
 
 @pytest.fixture
 def suite(pytester: pytest.Pytester) -> pytest.Pytester:
-    """A suite of its own, in a process of its own, where the plugin is found by its entry point or by name."""
+    """Provide an isolated test suite that loads the plugin through its entry point."""
     pytester.makeini("[pytest]\nfilterwarnings = error\naddopts = --strict-markers -p no:cacheprovider")
     return pytester
 
@@ -48,7 +48,7 @@ def run_pytest(suite: pytest.Pytester, *args: str) -> pytest.RunResult:
     return suite.runpytest_subprocess("-p", "no:asyncio", *args)
 
 
-def test_a_test_runs_once_unless_more_seeds_are_asked_for(suite: pytest.Pytester) -> None:
+def test_seeds_option_runs_test_once_per_seed(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
     run_pytest(suite).assert_outcomes(passed=2)
     result = run_pytest(suite, "-v", "--quorate-seeds", "5")
@@ -56,7 +56,7 @@ def test_a_test_runs_once_unless_more_seeds_are_asked_for(suite: pytest.Pytester
     result.stdout.fnmatch_lines(["*test_draws[[]seed=0[]] PASSED*", "*test_draws[[]seed=4[]] PASSED*"])
 
 
-def test_a_failing_seed_is_told_with_its_story_and_with_what_repeats_it(suite: pytest.Pytester) -> None:
+def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester) -> None:
     path = suite.makepyfile(FAILS)
     result = run_pytest(suite, "--quorate-seeds", "5")
     result.assert_outcomes(passed=4, failed=1)
@@ -70,12 +70,12 @@ def test_a_failing_seed_is_told_with_its_story_and_with_what_repeats_it(suite: p
     )
     again = run_pytest(suite, f"{path.name}::test_charges[seed=3]", "--quorate-seed", "3")
     again.assert_outcomes(failed=1)
-    story = [line for line in result.outlines if " (by t.charge " in line or "digest" in line]
-    assert story
-    assert story == [line for line in again.outlines if " (by t.charge " in line or "digest" in line]
+    transcript = [line for line in result.outlines if " (by t.charge " in line or "digest" in line]
+    assert transcript
+    assert transcript == [line for line in again.outlines if " (by t.charge " in line or "digest" in line]
 
 
-def test_a_mark_gives_peers_and_seeds_and_the_option_wins(suite: pytest.Pytester) -> None:
+def test_marker_sets_peers_and_seeds_and_options_override_it(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         """
         import pytest
@@ -91,30 +91,30 @@ def test_a_mark_gives_peers_and_seeds_and_the_option_wins(suite: pytest.Pytester
 
 
 @pytest.mark.parametrize(
-    ("mark", "words"),
+    ("mark", "message"),
     [("peer=5", "takes check, peers, seeds; got peer"), ("peers=0", "expected 1 to 9"), ("check=1", "True or False")],
 )
-def test_a_mark_that_makes_no_sense_is_refused_by_name(suite: pytest.Pytester, mark: str, words: str) -> None:
+def test_invalid_marker_is_rejected(suite: pytest.Pytester, mark: str, message: str) -> None:
     suite.makepyfile(f"import pytest\n@pytest.mark.quorate({mark})\ndef test_it(cluster): cluster.run(0)")
     result = run_pytest(suite)
     assert result.ret != 0
-    assert words in result.stdout.str() + result.stderr.str()
+    assert message in result.stdout.str() + result.stderr.str()
 
 
-def test_options_that_make_no_sense_are_refused(suite: pytest.Pytester) -> None:
+def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
-    for option, value, words in (
+    for option, value, message in (
         ("--quorate-seeds", "0", "got '0', expected how many seeds: 1 to 1,000,000"),
         ("--quorate-seed", "-1", "got '-1', expected one seed: a whole number from 0 on"),
         ("--quorate-seed", "ten", "got 'ten', expected one seed"),
     ):
         result = run_pytest(suite, f"{option}={value}")
         assert result.ret == pytest.ExitCode.USAGE_ERROR
-        assert words in result.stderr.str()
+        assert message in result.stderr.str()
 
 
-def test_the_name_of_a_failure_is_enough_to_repeat_it(suite: pytest.Pytester) -> None:
-    """As it stands in pytest's summary; other tests of the same call keep their seeds."""
+def test_node_id_of_failure_selects_its_seed(suite: pytest.Pytester) -> None:
+    """Other tests in the same run keep their default seeds."""
     path = suite.makepyfile(FAILS)
     other = suite.makepyfile(test_other=PASSES)
     result = run_pytest(suite, "-v", f"{path.name}::test_charges[seed=3]", other.name)
@@ -122,8 +122,8 @@ def test_the_name_of_a_failure_is_enough_to_repeat_it(suite: pytest.Pytester) ->
     result.stdout.fnmatch_lines(["*test_charges[[]seed=3[]] FAILED*", "*test_draws[[]seed=0[]] PASSED*"])
 
 
-def test_the_clusters_own_promises_are_checked_within_the_test_unless_told_otherwise(suite: pytest.Pytester) -> None:
-    """A broken promise is a failure of that test, not an error beside it."""
+def test_guarantees_are_checked_unless_marker_disables_them(suite: pytest.Pytester) -> None:
+    """A violation must be reported as a test failure, not as a teardown error."""
     suite.makepyfile(
         """
         import pytest
@@ -184,10 +184,10 @@ WAITS = """
 """
 
 
-def test_an_action_that_waits_for_a_misspelt_effect_fails_its_test_and_one_for_no_effect_is_warned_of(
+def test_misspelled_effect_fails_test_and_missing_effect_warns(
     suite: pytest.Pytester,
 ) -> None:
-    """An action that never came to be done would otherwise be a test of nothing, in silence."""
+    """Otherwise a test whose fault is never injected would pass silently."""
     suite.makeini("[pytest]\naddopts = --strict-markers -p no:cacheprovider")
     suite.makepyfile(WAITS)
     result = run_pytest(suite)
@@ -201,7 +201,7 @@ def test_an_action_that_waits_for_a_misspelt_effect_fails_its_test_and_one_for_n
     )
 
 
-def test_without_pytest_a_misspelt_effect_is_refused_where_the_cluster_ends() -> None:
+def test_misspelled_effect_raises_on_exit_without_pytest() -> None:
     from quorate.testing import Cluster, UnknownEffectError
 
     def misspell() -> None:
@@ -213,7 +213,7 @@ def test_without_pytest_a_misspelt_effect_is_refused_where_the_cluster_ends() ->
         misspell()
 
 
-def test_a_suite_that_asks_for_no_cluster_pays_nothing_for_the_plugin(suite: pytest.Pytester) -> None:
+def test_plugin_does_not_import_simulator_until_needed(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         """
         import sys
@@ -226,7 +226,7 @@ def test_a_suite_that_asks_for_no_cluster_pays_nothing_for_the_plugin(suite: pyt
     run_pytest(suite).assert_outcomes(passed=1)
 
 
-def test_importing_the_plugin_without_pytest_says_what_to_do() -> None:
+def test_importing_plugin_without_pytest_suggests_installing_it() -> None:
     import subprocess
     import sys
 
@@ -237,5 +237,5 @@ def test_importing_the_plugin_without_pytest_says_what_to_do() -> None:
         "try: import quorate.testing.plugin\n"
         "except ModuleNotFoundError as error: print(error)"
     )
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert "pip install pytest" in ran.stdout
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "pip install pytest" in result.stdout

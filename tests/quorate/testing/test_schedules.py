@@ -1,4 +1,4 @@
-"""A recurring task's handler knows which occasion it runs for, whoever runs it and however late."""
+"""Tests for the scheduled time that the handler of a recurring task sees."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -10,7 +10,7 @@ from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.testing import Cluster
 
 
-def test_every_attempt_of_an_occasion_is_told_the_same_time_though_its_peer_dies(cluster: Cluster) -> None:
+def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> None:
     @quorate.task("t.report")
     def report() -> None:
         context = quorate.current()
@@ -23,10 +23,10 @@ def test_every_attempt_of_an_occasion_is_told_the_same_time_though_its_peer_dies
     assert peer is not None
     every_ms = 60_000
     first_ms = (cluster._world.hosts[cluster.leader].clock.wall_ms() // every_ms + 1) * every_ms
-    asked = ScheduleSpec("every 60s", "UTC", NewTask(TaskId(""), "t.report", b"{}"), 0, "allow", "all", 3_600_000)
+    schedule = ScheduleSpec("every 60s", "UTC", NewTask(TaskId(""), "t.report", b"{}"), 0, "allow", "all", 3_600_000)
     outcomes: list[Any] = []
     peer.propose(
-        SetSchedule("default", "beat", asked, first_ms), peer.now() + 10.0, lambda *told: outcomes.append(told)
+        SetSchedule("default", "beat", schedule, first_ms), peer.now() + 10.0, lambda *reply: outcomes.append(reply)
     )
     cluster._world.wake(cluster.leader)
     cluster.when("begun", lambda effect: cluster.kill(effect.peer))

@@ -1,4 +1,4 @@
-"""What handlers stage, keep and save, with real handlers on simulated peers that are killed at the worst moment."""
+"""Tests for staged effects and checkpoints under peer failures."""
 
 import asyncio
 from typing import Any
@@ -12,7 +12,7 @@ from quorate.testing import Cluster, Effect
 
 @quorate.task("s.transfer")
 def transfer(cents: int) -> int:
-    """Reads a balance, changes it and tells of it, all with its result."""
+    """Stage a balance update, an event and a new task together with the result."""
     context = quorate.current()
     balance, version = context.get("balance")
     context.put("balance", (balance or 0) + cents, expect=version)
@@ -31,7 +31,7 @@ async def async_transfer(cents: int) -> int:
 
 
 @pytest.mark.parametrize("handler", [transfer, async_transfer])
-def test_what_a_handler_puts_is_there_with_its_result(cluster: Cluster, handler: Any) -> None:
+def test_staged_write_commits_with_result(cluster: Cluster, handler: Any) -> None:
     cluster.register(handler)
     assert cluster.value("balance") is None if cluster.submit("builtin.noop").result() is None else False
     for cents in (5, 7):
@@ -39,8 +39,8 @@ def test_what_a_handler_puts_is_there_with_its_result(cluster: Cluster, handler:
     assert cluster.value("balance") == 12
 
 
-def test_two_attempts_that_saw_the_same_version_do_not_both_succeed(cluster: Cluster) -> None:
-    """Optimistic locking: the second fails whole, and a retry sees the new state."""
+def test_version_check_prevents_lost_update(cluster: Cluster) -> None:
+    """The second commit fails as a whole, and its retry reads the new version."""
 
     @quorate.task("t.slow", retry=quorate.Retry(max=5, schedule=(0.1,), on=("StagedRefused",)))
     def slow() -> None:
@@ -57,7 +57,7 @@ def test_two_attempts_that_saw_the_same_version_do_not_both_succeed(cluster: Clu
     assert max(handle.info().attempt for handle in handles) > 1
 
 
-def test_a_failed_attempt_leaves_nothing_of_what_it_staged(cluster: Cluster) -> None:
+def test_failed_attempt_discards_staged_effects(cluster: Cluster) -> None:
     @quorate.task("t.fail")
     def fail() -> None:
         context = quorate.current()
@@ -75,7 +75,6 @@ def test_a_failed_attempt_leaves_nothing_of_what_it_staged(cluster: Cluster) -> 
 
 
 def test_staged_effects_are_all_or_nothing_when_the_peer_is_killed(cluster: Cluster) -> None:
-    """Killed before the result is committed, nothing of the attempt is there; the next attempt brings all of it."""
 
     @quorate.task("t.pay")
     def pay() -> int:
@@ -100,13 +99,13 @@ def test_staged_effects_are_all_or_nothing_when_the_peer_is_killed(cluster: Clus
 
 
 def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluster) -> None:
-    begun: list[tuple[Any, str]] = []
+    starts: list[tuple[Any, str]] = []
 
     @quorate.task("t.count")
     def count(upto: int) -> int:
         context = quorate.current()
         n = context.restored or 0
-        begun.append((n, getattr(context, "peer", "")))
+        starts.append((n, getattr(context, "peer", "")))
         while n < upto:
             n += 1
             context.sleep(0.05)
@@ -125,14 +124,13 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
     cluster.when("step", kill)
     handle = cluster.submit(count, 9)
     assert handle.result() == 9
-    (first, at), (second, then) = begun
+    (first, at), (second, then) = starts
     assert (first, second) == (0, 5)
     assert at != then
     assert sorted(effect.data["n"] for effect in cluster.effects("step")) == list(range(1, 10))
 
 
-def test_a_lost_attempt_saves_nothing_more(cluster: Cluster) -> None:
-    """Its fence is stale: the handler is told by an exception, and the newer attempt's checkpoints stay."""
+def test_lost_attempt_cannot_save_checkpoint(cluster: Cluster) -> None:
     raised: list[str] = []
 
     @quorate.task("t.hold", timeout=0)
@@ -154,15 +152,15 @@ def test_a_lost_attempt_saves_nothing_more(cluster: Cluster) -> None:
     cluster.run_until(lambda: cluster.checkpoints(handle.id) != [])
     runs_on = handle.info().peer
     assert runs_on is not None
-    cut = cluster.partition(runs_on, for_s=30.0)
+    partition = cluster.partition(runs_on, for_s=30.0)
     assert handle.result(timeout=60) == "second"
-    cut.end()
+    partition.end()
     cluster.run_until(lambda: raised != [])
     assert raised[0] in ("stale_fence", "no_quorum", "unknown")
 
 
-def test_a_check_that_says_no_falls_back_to_the_one_before(cluster: Cluster) -> None:
-    begun: list[Any] = []
+def test_rejected_checkpoint_falls_back_to_previous_one(cluster: Cluster) -> None:
+    starts: list[Any] = []
 
     def is_even(state: int) -> bool:
         return state % 2 == 0
@@ -170,7 +168,7 @@ def test_a_check_that_says_no_falls_back_to_the_one_before(cluster: Cluster) -> 
     @quorate.task("t.even", retry=quorate.Retry(max=1, schedule=(0.1,)), check=is_even)
     def even() -> None:
         context = quorate.current()
-        begun.append(context.restored)
+        starts.append(context.restored)
         if context.attempt == 1:
             context.checkpoint(2)
             context.checkpoint(3)
@@ -179,12 +177,12 @@ def test_a_check_that_says_no_falls_back_to_the_one_before(cluster: Cluster) -> 
     cluster.register(even)
     handle = cluster.submit(even)
     handle.result()
-    assert begun == [None, 2]
+    assert starts == [None, 2]
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_under_chaos_every_transfer_counts_once(seed: int) -> None:
-    """Peers die, freeze and are cut off: the balance is the sum of what succeeded, and every event came once."""
+    """Despite crashes, freezes and partitions, the balance equals the sum of the successful transfers."""
     with Cluster(seed=seed) as cluster:
 
         @quorate.task("t.add", retry=quorate.Retry(max=50, schedule=(0.2,)), timeout=10)

@@ -1,4 +1,4 @@
-"""Barriers and latches through both clients, in front of real state machines."""
+"""Tests for barriers and latches through both clients, against a real state machine."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,50 +21,50 @@ async def client(site: Site) -> AsyncIterator[AsyncClient]:
         yield connected
 
 
-async def test_threads_and_tasks_go_on_together_round_after_round(site: Site, client: AsyncClient) -> None:
+async def test_barrier_releases_threads_and_tasks_in_every_generation(site: Site, client: AsyncClient) -> None:
     barrier = client.barrier("gate", 3)
     with Client(f"127.0.0.1:{site.port}", timeout=5) as blocking:
-        same = blocking.barrier("gate", 3)
+        sync_primitive = blocking.barrier("gate", 3)
         for _ in range(3):
-            told = await asyncio.gather(asyncio.to_thread(same.wait), barrier.wait(), barrier.wait())
-            assert len({one.round for one in told}) == 1
-            assert (told[0].state, told[0].present) == ("passed", 3)
-        assert (await asyncio.to_thread(same.info)).state == "idle"
+            results = await asyncio.gather(asyncio.to_thread(sync_primitive.wait), barrier.wait(), barrier.wait())
+            assert len({result.round for result in results}) == 1
+            assert (results[0].state, results[0].present) == ("passed", 3)
+        assert (await asyncio.to_thread(sync_primitive.info)).state == "idle"
 
 
-async def test_a_wait_longer_than_a_peer_holds_an_answer_back_is_one_arrival(
+async def test_wait_across_several_long_polls_counts_as_one_arrival(
     site: Site, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(arrivals, "LONG_POLL_S", 0.01)
-    waits = asyncio.create_task(client.barrier("gate", 2).wait())
+    waiter = asyncio.create_task(client.barrier("gate", 2).wait())
     await wait_until(lambda: len(site.peer.called) > 4)
     assert (await client.barrier("gate", 2).info()).present == 1
-    assert (await client.barrier("gate", 2).wait()).round == (await waits).round
+    assert (await client.barrier("gate", 2).wait()).round == (await waiter).round
 
 
-async def test_who_gives_up_waiting_breaks_the_round(site: Site, client: AsyncClient) -> None:
-    gives_up = asyncio.create_task(client.barrier("gate", 3).wait())
+async def test_cancelled_wait_breaks_barrier(site: Site, client: AsyncClient) -> None:
+    cancelled = asyncio.create_task(client.barrier("gate", 3).wait())
     await wait_for_arrivals(site, 1)
-    waits = asyncio.create_task(client.barrier("gate", 3).wait())
+    waiter = asyncio.create_task(client.barrier("gate", 3).wait())
     await wait_for_arrivals(site, 2)
-    gives_up.cancel()
+    cancelled.cancel()
     with pytest.raises(ConflictError, match="has left") as raised:
-        await waits
+        await waiter
     assert raised.value.kind == "broken"
 
 
-async def test_the_party_of_a_program_that_ends_is_dead(site: Site, client: AsyncClient) -> None:
+async def test_closing_client_of_waiting_party_breaks_barrier(site: Site, client: AsyncClient) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as other:
-        dies = asyncio.create_task(other.barrier("gate", 3, party="p").wait())
+        doomed = asyncio.create_task(other.barrier("gate", 3, party="p").wait())
         await wait_for_arrivals(site, 1)
-        waits = asyncio.create_task(client.barrier("gate", 3).wait())
+        waiter = asyncio.create_task(client.barrier("gate", 3).wait())
         await wait_for_arrivals(site, 2)
     with pytest.raises(ConflictError, match="p has died"):
-        await waits
-    dies.cancel()
+        await waiter
+    doomed.cancel()
 
 
-async def test_those_who_enter_together_leave_together(client: AsyncClient) -> None:
+async def test_double_barrier_synchronizes_entry_and_exit(client: AsyncClient) -> None:
     inside: list[str] = []
 
     async def work(name: str) -> None:
@@ -76,7 +76,7 @@ async def test_those_who_enter_together_leave_together(client: AsyncClient) -> N
     await asyncio.gather(work("a"), work("b"))
 
 
-async def test_who_fails_inside_does_not_keep_the_others(site: Site, client: AsyncClient) -> None:
+async def test_error_inside_double_barrier_does_not_block_other_parties(site: Site, client: AsyncClient) -> None:
     async def fail() -> None:
         async with client.barrier("gate", 2, style="double"):
             raise ValueError("inside")
@@ -90,45 +90,45 @@ async def test_who_fails_inside_does_not_keep_the_others(site: Site, client: Asy
     assert worked is None
 
 
-async def test_a_latch_opens_when_it_has_been_counted_down(site: Site, client: AsyncClient) -> None:
+async def test_latch_opens_after_countdown(site: Site, client: AsyncClient) -> None:
     latch = client.latch("ready", 3)
     assert not await latch.wait(0)
-    waits = asyncio.create_task(latch.wait())
+    waiter = asyncio.create_task(latch.wait())
     with Client(f"127.0.0.1:{site.port}", timeout=5) as blocking:
-        same = blocking.latch("ready", 3)
+        sync_primitive = blocking.latch("ready", 3)
         for party in ("", "b", "b"):
-            await asyncio.to_thread(same.count_down, party)
+            await asyncio.to_thread(sync_primitive.count_down, party)
         assert (await latch.info()).present == 2
         await latch.count_down()
-        assert await waits
-        assert await asyncio.to_thread(same.wait, 0)
+        assert await waiter
+        assert await asyncio.to_thread(sync_primitive.wait, 0)
 
 
-async def test_an_operator_lets_those_pass_who_are_there(site: Site, client: AsyncClient) -> None:
+async def test_forced_release_lets_waiting_parties_pass(site: Site, client: AsyncClient) -> None:
     barrier = client.barrier("gate", 2)
-    waits = asyncio.create_task(barrier.wait())
+    waiter = asyncio.create_task(barrier.wait())
     await wait_for_arrivals(site, 1)
     await client.barrier("gate", 2).release(reason="the other is ill")
-    assert (await waits).present == 1
+    assert (await waiter).present == 1
     with pytest.raises(NotFoundError):
         await barrier.release()
 
 
-async def test_the_command_line_waits_shows_and_releases(
+async def test_cli_waits_for_shows_and_releases_barriers_and_latches(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
 
-    async def run(*words: str) -> tuple[int, str]:
-        code = await asyncio.to_thread(main, [*words, "-o", "json"])
+    async def run(*args: str) -> tuple[int, str]:
+        code = await asyncio.to_thread(main, [*args, "-o", "json"])
         return code, capsys.readouterr().out
 
-    waits = asyncio.create_task(asyncio.to_thread(main, ["barriers", "wait", "gate", "2", "--party", "a"]))
+    waiter = asyncio.create_task(asyncio.to_thread(main, ["barriers", "wait", "gate", "2", "--party", "a"]))
     await wait_for_arrivals(site, 1)
     assert '"present":1' in (await run("barriers", "list"))[1]
     assert '"party":"a"' in (await run("barriers", "show", "gate"))[1]
     assert (await run("barriers", "release", "gate", "--broken", "--why", "enough"))[0] == 0
-    assert await waits == 4
+    assert await waiter == 4
     assert (await run("barriers", "release", "gate"))[0] == 3
     assert (await run("barriers", "wait", "gate", "1"))[0] == 0
     assert (await run("latches", "wait", "ready", "1", "--within", "0.01"))[0] == 4

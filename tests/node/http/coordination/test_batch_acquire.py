@@ -1,4 +1,4 @@
-"""Many places asked for at once: by hand, and by a client of many tasks."""
+"""Tests for acquiring many locks in one request."""
 
 import asyncio
 from typing import Any
@@ -22,21 +22,22 @@ async def open_session(site: Site) -> str:
 
 
 async def acquire_batch(site: Site, session: str, *requests: dict[str, Any], wait: float = 0) -> list[tuple[str, int]]:
-    """(key, status) line by line."""
+    """Send a batch, and return the key and status of each response line."""
     body = {"requests": requests, "wait": wait}
-    async with site.http.post(f"/v1/sessions/{session}/acquire", json=body) as answer:
-        assert answer.status == 200, await answer.text()
-        return [(line["key"], line["status"]) for line in map(msgspec.json.decode, (await answer.read()).splitlines())]
+    async with site.http.post(f"/v1/sessions/{session}/acquire", json=body) as response:
+        assert response.status == 200, await response.text()
+        return [
+            (line["key"], line["status"]) for line in map(msgspec.json.decode, (await response.read()).splitlines())
+        ]
 
 
 def proposal_count(site: Site) -> int:
-    """Operations so far that cost the log a place."""
     return sum(isinstance(command, Acquire) for command in site.peer.called)
 
 
-async def test_each_has_a_line_at_once_and_who_waits_another_when_its_turn_comes(site: Site) -> None:
+async def test_batch_streams_initial_status_and_later_grants(site: Site) -> None:
     session = await open_session(site)
-    turns = asyncio.create_task(
+    batch = asyncio.create_task(
         acquire_batch(
             site,
             session,
@@ -48,17 +49,17 @@ async def test_each_has_a_line_at_once_and_who_waits_another_when_its_turn_comes
         )
     )
 
-    async def all_were_carried_out() -> bool:
+    async def all_proposed() -> bool:
         return proposal_count(site) == 4
 
-    await eventually_async(all_were_carried_out, 5)
+    await eventually_async(all_proposed, 5)
     assert (await site.post("/v1/locks/door/release", {"session": session, "owner": "a"}))[0] == 204
-    lines = await turns
+    lines = await batch
     assert sorted(lines[:4]) == [("a", 200), ("b", 202), ("c", 409), ("d", 200)]
     assert lines[4:] == [("b", 200)]
 
 
-async def test_who_asks_again_in_line_has_the_same_place_and_costs_the_log_nothing(site: Site) -> None:
+async def test_resent_batch_keeps_queue_positions_without_new_proposals(site: Site) -> None:
     session = await open_session(site)
     line = [lock_request("door", str(number), wait=9) for number in range(4)]
     first = await acquire_batch(site, session, *line)
@@ -69,14 +70,14 @@ async def test_who_asks_again_in_line_has_the_same_place_and_costs_the_log_nothi
     assert (await site.get("/v1/locks/door"))[1]["waiting"] == 3
 
 
-async def test_what_is_wrong_with_one_is_told_to_it_alone(site: Site) -> None:
+async def test_invalid_item_does_not_fail_rest_of_batch(site: Site) -> None:
     session = await open_session(site)
-    wrong = (
+    invalid = (
         lock_request("door", "b", wait=-1),
         lock_request("door", "c", ttl=5),
         {**lock_request("pool", "d"), "kind": "semaphore"},
     )
-    assert await acquire_batch(site, session, *wrong, lock_request("door", "a")) == [
+    assert await acquire_batch(site, session, *invalid, lock_request("door", "a")) == [
         ("b", 400),
         ("c", 400),
         ("d", 400),
@@ -89,9 +90,7 @@ async def test_what_is_wrong_with_one_is_told_to_it_alone(site: Site) -> None:
     assert (status, problem["field"]) == (400, "requests")
 
 
-async def test_a_peer_that_cannot_say_refuses_all_so_that_another_is_asked(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_peer_without_quorum_rejects_whole_batch(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     session = await open_session(site)
     monkeypatch.setattr(site.peer, "propose", lambda _command, _deadline, reply: reply(Refused("no_quorum"), 0))
     body = {"requests": [lock_request("door", "a"), lock_request("gate", "b")]}
@@ -99,9 +98,8 @@ async def test_a_peer_that_cannot_say_refuses_all_so_that_another_is_asked(
     assert (status, problem["outcome"]) == (503, "refused")
 
 
-async def test_however_many_come_and_wait_few_requests_carry_them(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One operation each, and one request for each release: the rest does not depend on how many they are."""
-    many = 100
+async def test_client_batches_many_waiters_into_few_requests(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    waiter_count = 100
     requests: list[str] = []
     served: list[int] = []
     async with AsyncClient(f"127.0.0.1:{site.port}") as client:
@@ -111,54 +109,52 @@ async def test_however_many_come_and_wait_few_requests_carry_them(site: Site, mo
             requests.append(call.path)
             return request(call, *more)
 
-        async def stand(number: int) -> None:
+        async def acquire(number: int) -> None:
             async with client.lock("door"):
                 served.append(number)
 
-        async def all_stand() -> bool:
-            return (await client.lock("door").info()).waiting == many
+        async def all_queued() -> bool:
+            return (await client.lock("door").info()).waiting == waiter_count
 
         grant = await client.lock("door").acquire()
         before = proposal_count(site)
         monkeypatch.setattr(client._core.transport, "_request", counted)
-        waits = [asyncio.create_task(stand(number)) for number in range(many)]
-        await eventually_async(all_stand, 10)
+        waits = [asyncio.create_task(acquire(number)) for number in range(waiter_count)]
+        await eventually_async(all_queued, 10)
         await grant.release()
         await asyncio.gather(*waits)
-    assert served == list(range(many))
-    assert proposal_count(site) - before == many
+    assert served == list(range(waiter_count))
+    assert proposal_count(site) - before == waiter_count
     assert sum(path.endswith("/acquire") for path in requests) <= 5
 
 
-async def test_who_goes_before_he_is_answered_leaves_nobody_waiting_here(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A peer that is slow is asked again and again, and would keep more of those with each time."""
+async def test_disconnect_before_response_leaks_no_listener(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients retry against a slow peer, so each retry would otherwise leak a listener."""
     session = await open_session(site)
     await acquire_batch(site, session, lock_request("door", "a"))
     late: list[tuple[Any, ...]] = []
     with monkeypatch.context() as slow:
-        slow.setattr(site.peer, "propose", lambda *asked: late.append(asked))
-        asking = asyncio.create_task(acquire_batch(site, session, lock_request("door", "b", wait=9), wait=5))
+        slow.setattr(site.peer, "propose", lambda *args: late.append(args))
+        pending = asyncio.create_task(acquire_batch(site, session, lock_request("door", "b", wait=9), wait=5))
 
-        async def is_asked() -> bool:
+        async def is_proposed() -> bool:
             return bool(late)
 
-        await eventually_async(is_asked, 5)
-        asking.cancel()
+        await eventually_async(is_proposed, 5)
+        pending.cancel()
 
         async def is_gone() -> bool:
             return site.server._service.waiters.waiting == 0
 
         await eventually_async(is_gone, 5)
     command, deadline, reply = late[0]
-    told = asyncio.Event()
+    replied = asyncio.Event()
 
-    def answer(outcome: Outcome, index: int) -> None:
+    def on_outcome(outcome: Outcome, index: int) -> None:
         reply(outcome, index)
-        told.set()
+        replied.set()
 
-    site.peer.propose(command, deadline, answer)
+    site.peer.propose(command, deadline, on_outcome)
 
-    await asyncio.wait_for(told.wait(), 5)
+    await asyncio.wait_for(replied.wait(), 5)
     assert site.peer.waiters.waiting == 0

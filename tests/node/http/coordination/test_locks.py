@@ -18,53 +18,51 @@ from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
 
-async def post(site: Site, path: str, under: str = "", /, **body: Any) -> tuple[int, Any]:
-    """under: an Idempotency-Key."""
-    headers = {"Idempotency_Key": under} if under else {}
+async def post(site: Site, path: str, idempotency_key: str = "", /, **body: Any) -> tuple[int, Any]:
+    headers = {"Idempotency_Key": idempotency_key} if idempotency_key else {}
     return await site.post(f"/v1/{path}", body, **headers)
 
 
 async def open_session(site: Site, ttl: float = 10) -> str:
-    status, told = await post(site, "sessions", ttl=ttl)
+    status, response = await post(site, "sessions", ttl=ttl)
     assert status == 201
-    return str(told["id"])
+    return str(response["id"])
 
 
 async def wait_for_waiters(site: Site, path: str, count: int) -> None:
-    """Until so many wait."""
 
-    async def so_many() -> bool:
+    async def count_reached() -> bool:
         return bool((await site.get(f"/v1/{path}"))[1]["waiting"] == count)
 
-    await eventually_async(so_many, 5)
+    await eventually_async(count_reached, 5)
 
 
-async def wait_until(fact: Callable[[], bool]) -> None:
-    async def look() -> bool:
-        return fact()
+async def wait_until(condition: Callable[[], bool]) -> None:
+    async def check() -> bool:
+        return condition()
 
-    await eventually_async(look, 5)
+    await eventually_async(check, 5)
 
 
-async def test_an_owner_takes_and_releases_a_lock_with_two_requests(site: Site) -> None:
+async def test_owner_acquires_and_releases_without_explicit_session(site: Site) -> None:
     status, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
     assert (status, grant["name"], grant["owner"]) == (200, "door", "me")
     assert 0 < grant["expires_in"] <= 10
-    _, told = await site.get("/v1/locks/door")
-    assert [(one["owner"], one["fence"]) for one in told["holders"]] == [("me", grant["fence"])]
+    _, response = await site.get("/v1/locks/door")
+    assert [(item["owner"], item["fence"]) for item in response["holders"]] == [("me", grant["fence"])]
     assert (await post(site, "locks/door/release", owner="me", fence=grant["fence"]))[0] == 204
     assert (await site.get("/v1/locks/door"))[1]["holders"] == []
     await wait_until(lambda: not site.peer.machine.coordination.sessions)
 
 
-async def test_a_lock_that_is_held_is_refused_and_the_refusal_says_by_whom(site: Site) -> None:
+async def test_acquire_of_held_lock_returns_conflict_naming_holder(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     status, problem = await post(site, "locks/door/acquire", owner="you", ttl=10)
     assert (status, problem["type"], problem["outcome"]) == (409, "urn:quorate:problem:held", "refused")
     assert "held by me" in problem["detail"]
 
 
-async def test_the_answer_comes_when_the_turn_comes(site: Site) -> None:
+async def test_waiting_acquire_responds_when_lock_is_released(site: Site) -> None:
     _, first = await post(site, "locks/door/acquire", owner="me", ttl=10)
     second = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=10, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
@@ -74,7 +72,7 @@ async def test_the_answer_comes_when_the_turn_comes(site: Site) -> None:
     assert grant["fence"] > first["fence"]
 
 
-async def test_who_asks_again_under_the_same_key_keeps_the_place_of_the_request_he_lost(site: Site) -> None:
+async def test_retry_with_same_key_keeps_queue_position(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     lost = asyncio.create_task(post(site, "locks/door/acquire", "k", owner="you", ttl=10, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
@@ -88,17 +86,17 @@ async def test_who_asks_again_under_the_same_key_keeps_the_place_of_the_request_
     late.cancel()
 
 
-async def test_a_request_that_prefers_a_shorter_wait_is_told_its_place(site: Site) -> None:
+async def test_short_long_poll_returns_queue_position(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     body = {"owner": "you", "ttl": 10, "wait": 60}
     for _ in range(2):
-        status, told = await site.post("/v1/locks/door/acquire", body, Prefer="wait=0.01")
-        assert (status, told["fence"], told["ahead"]) == (202, None, 0)
-    status, told = await site.post("/v1/locks/door/acquire", {**body, "owner": "third"}, Prefer="wait=0.01")
-    assert (status, told["ahead"]) == (202, 1)
+        status, response = await site.post("/v1/locks/door/acquire", body, Prefer="wait=0.01")
+        assert (status, response["fence"], response["ahead"]) == (202, None, 0)
+    status, response = await site.post("/v1/locks/door/acquire", {**body, "owner": "third"}, Prefer="wait=0.01")
+    assert (status, response["ahead"]) == (202, 1)
 
 
-async def test_a_wait_that_is_over_by_the_clusters_time_ends_with_a_refusal(site: Site) -> None:
+async def test_expired_wait_returns_conflict(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=100, wait=20))
     await wait_for_waiters(site, "locks/door", 1)
@@ -108,41 +106,41 @@ async def test_a_wait_that_is_over_by_the_clusters_time_ends_with_a_refusal(site
     assert "before the wait was over" in problem["detail"]
 
 
-async def test_that_a_wait_is_over_is_for_the_log_to_say(site: Site) -> None:
-    """By the clock of this peer it is over long before: whoever had been told so might be granted it all the same."""
+async def test_wait_times_out_by_cluster_time_not_peer_clock(site: Site) -> None:
+    """If the peer used its own clock, it could report a timeout for a request that is later granted."""
     await post(site, "locks/door/acquire", owner="me", ttl=100)
-    begun = site.peer.now()
+    started = site.peer.now()
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=100, wait=0.01))
     await wait_for_waiters(site, "locks/door", 1)
-    await wait_until(lambda: site.peer.now() > begun + 0.05)
+    await wait_until(lambda: site.peer.now() > started + 0.05)
     assert not late.done()
     site.peer.advance_time(1)
     assert (await late)[0] == 409
 
 
-async def test_who_asks_again_in_line_costs_the_log_nothing(site: Site) -> None:
+async def test_polling_while_queued_appends_no_log_entries(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     body = {"session": await open_session(site), "wait": 60}
     for _ in range(3):
         assert (await site.post("/v1/locks/door/acquire", body, Prefer="wait=0"))[0] == 202
-    assert len([one for one in site.peer.called if isinstance(one, Acquire)]) == 2
+    assert len([item for item in site.peer.called if isinstance(item, Acquire)]) == 2
     site.peer.quorum = False
     status, _ = await site.post("/v1/locks/door/acquire", body, Prefer="wait=0", Quorate_Timeout="0.05")
     assert status == 503, "who waits at a peer that is cut off is to go on to another"
 
 
-async def test_the_open_request_is_the_life_sign_of_an_owner_who_waits(site: Site) -> None:
+async def test_open_request_keeps_waiter_session_alive(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=1, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
-    (place,) = site.peer.machine.coordination.waiting(("lock", "default", "door"), 1)
-    first = site.peer.machine.coordination.sessions[place.lease].expires_elapsed
-    await wait_until(lambda: site.peer.machine.coordination.sessions[place.lease].expires_elapsed > first)
+    (waiter,) = site.peer.machine.coordination.waiting(("lock", "default", "door"), 1)
+    first = site.peer.machine.coordination.sessions[waiter.lease].expires_elapsed
+    await wait_until(lambda: site.peer.machine.coordination.sessions[waiter.lease].expires_elapsed > first)
     await post(site, "locks/door/release", owner="me")
     assert (await late)[0] == 200
 
 
-async def test_a_repeated_request_is_the_same_grant_and_another_key_holds_it_once_more(site: Site) -> None:
+async def test_same_key_is_idempotent_and_new_key_reenters_lock(site: Site) -> None:
     mine = {"session": await open_session(site), "owner": "thread 1"}
     grants = [(await post(site, "locks/door/acquire", key, **mine))[1] for key in ("a", "a", "b")]
     assert len({grant["fence"] for grant in grants}) == 1
@@ -155,13 +153,13 @@ async def test_a_repeated_request_is_the_same_grant_and_another_key_holds_it_onc
     assert (status, problem["field"]) == (409, "fence")
 
 
-async def test_several_are_taken_together_or_not_at_all(site: Site) -> None:
+async def test_multiple_locks_are_acquired_atomically(site: Site) -> None:
     mine = {"session": await open_session(site)}
     status, grant = await post(site, "locks/a/acquire", **mine, also=["b", "c"])
     assert (status, list(grant["fences"])) == (200, ["a", "b", "c"])
     assert (await post(site, "locks/c/acquire", owner="you", ttl=10, also=["d"]))[0] == 409
     assert (await site.get("/v1/locks/d"))[1]["holders"] == []
-    assert [one["name"] for one in (await site.get("/v1/locks"))[1]["found"]] == ["a", "b", "c"]
+    assert [item["name"] for item in (await site.get("/v1/locks"))[1]["found"]] == ["a", "b", "c"]
 
 
 async def test_readers_share_a_lock(site: Site) -> None:
@@ -170,48 +168,48 @@ async def test_readers_share_a_lock(site: Site) -> None:
     assert (await post(site, "locks/book/acquire", owner="writer", ttl=10))[0] == 409
 
 
-async def test_a_waiter_whose_place_would_close_a_circle_is_told_so(site: Site) -> None:
+async def test_acquire_that_would_deadlock_is_rejected(site: Site) -> None:
     mine, yours = {"session": await open_session(site)}, {"session": await open_session(site)}
     await post(site, "locks/a/acquire", **mine)
     await post(site, "locks/b/acquire", **yours)
-    patient = asyncio.create_task(post(site, "locks/b/acquire", "2", **mine, wait=60))
+    waiter = asyncio.create_task(post(site, "locks/b/acquire", "2", **mine, wait=60))
     await wait_for_waiters(site, "locks/b", 1)
     status, problem = await post(site, "locks/a/acquire", "2", **yours, wait=60)
     assert (status, problem["type"]) == (409, "urn:quorate:problem:deadlock")
     await site.http.delete(f"/v1/sessions/{yours['session']}")
-    assert (await patient)[0] == 200
+    assert (await waiter)[0] == 200
 
 
-async def test_an_operator_breaks_a_lock_and_it_is_remembered(site: Site) -> None:
+async def test_forced_release_is_recorded(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
-    status, told = await post(site, "locks/door/break", why="the machine burns")
-    assert (status, told) == (200, {"fences": [grant["fence"]]})
+    status, response = await post(site, "locks/door/break", why="the machine burns")
+    assert (status, response) == (200, {"fences": [grant["fence"]]})
     _, door = await site.get("/v1/locks/door")
     assert (door["holders"], door["broken"]["why"], door["broken"]["owner"]) == ([], "the machine burns", "me")
     assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 409
 
 
-async def test_renewing_a_lock_says_whether_it_is_still_held(site: Site) -> None:
+async def test_renew_fails_after_lock_expires(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
     site.peer.advance_time(6)
-    status, told = await post(site, "locks/door/renew", owner="me", fence=grant["fence"])
-    assert (status, told["fence"]) == (200, grant["fence"])
+    status, response = await post(site, "locks/door/renew", owner="me", fence=grant["fence"])
+    assert (status, response["fence"]) == (200, grant["fence"])
     site.peer.advance_time(6)
     assert (await site.get("/v1/locks/door"))[1]["holders"] != []
     site.peer.advance_time(6)
     assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 404
 
 
-async def test_a_semaphore_gives_out_its_permits(site: Site) -> None:
+async def test_semaphore_grants_permits_up_to_limit(site: Site) -> None:
     pool = {"limit": 3, "ttl": 10}
     assert (await post(site, "semaphores/pool/acquire", owner="x", permits=2, **pool))[0] == 200
     assert (await post(site, "semaphores/pool/acquire", owner="y", permits=2, **pool))[0] == 409
     assert (await post(site, "semaphores/pool/acquire", owner="y", **pool))[0] == 200
-    _, told = await site.get("/v1/semaphores/pool")
-    assert (told["limit"], [one["share"] for one in told["holders"]]) == (3, [2, 1])
+    _, response = await site.get("/v1/semaphores/pool")
+    assert (response["limit"], [item["share"] for item in response["holders"]]) == (3, [2, 1])
 
 
-async def test_a_leader_proclaims_and_resigns(site: Site) -> None:
+async def test_leader_updates_value_and_resigns(site: Site) -> None:
     _, grant = await post(site, "elections/head/campaign", owner="x", ttl=10, value={"at": "host:1"})
     mine = {"owner": "x", "fence": grant["fence"]}
     assert (await site.get("/v1/elections/head"))[1]["holders"][0]["value"] == {"at": "host:1"}
@@ -221,27 +219,27 @@ async def test_a_leader_proclaims_and_resigns(site: Site) -> None:
     assert (await site.get("/v1/elections/head"))[1]["holders"] == []
 
 
-async def test_a_session_is_renewed_shown_and_ended_with_all_it_holds(site: Site) -> None:
-    status, told = await post(site, "sessions", "k", ttl=10, label="billing")
-    assert (status, told["ttl"], told["label"], told["places"]) == (201, 10, "billing", 0)
-    assert (await post(site, "sessions", "k", ttl=10, label="billing"))[1]["id"] == told["id"]
-    mine = told["id"]
+async def test_session_can_be_renewed_inspected_and_closed(site: Site) -> None:
+    status, response = await post(site, "sessions", "k", ttl=10, label="billing")
+    assert (status, response["ttl"], response["label"], response["places"]) == (201, 10, "billing", 0)
+    assert (await post(site, "sessions", "k", ttl=10, label="billing"))[1]["id"] == response["id"]
+    mine = response["id"]
     await post(site, "locks/door/acquire", session=mine)
     assert (await post(site, f"sessions/{mine}/renew"))[1]["places"] == 1
-    _, whole = await site.get(f"/v1/sessions/{mine}")
-    assert [(one["kind"], one["name"]) for one in whole["holds"]] == [("lock", "door")]
-    async with site.http.delete(f"/v1/sessions/{mine}") as answer:
-        assert answer.status == 204
+    _, details = await site.get(f"/v1/sessions/{mine}")
+    assert [(item["kind"], item["name"]) for item in details["holds"]] == [("lock", "door")]
+    async with site.http.delete(f"/v1/sessions/{mine}") as raw_response:
+        assert raw_response.status == 204
     await wait_until(lambda: site.peer.machine.coordination.count == 0)
     status, problem = await post(site, f"sessions/{mine}/renew")
     assert (status, problem["field"]) == (404, "session")
 
 
 @pytest.mark.parametrize("name", ["дверь", "a/b c?", "扉" * 256, "%", "50%20off", "ø.release"])
-async def test_a_lock_has_a_name_of_any_alphabet(site: Site, name: str) -> None:
+async def test_lock_name_may_contain_unicode_and_reserved_characters(site: Site, name: str) -> None:
     url = URL(f"http://127.0.0.1:{site.port}/v1/locks/{quote(name, safe='')}/acquire", encoded=True)
-    async with site.http.post(url, json={"owner": "me", "ttl": 10}) as answer:
-        assert (answer.status, (await answer.json())["name"]) == (200, name)
+    async with site.http.post(url, json={"owner": "me", "ttl": 10}) as raw_response:
+        assert (raw_response.status, (await raw_response.json())["name"]) == (200, name)
 
 
 ACQUIRE = "locks/a/acquire"
@@ -276,28 +274,28 @@ ACQUIRE = "locks/a/acquire"
         ("sessions/a.b/renew", {}, "session"),
     ],
 )
-async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
+async def test_invalid_field_is_rejected_before_proposal(
     site: Site, path: str, body: dict[str, Any], field: str
 ) -> None:
     url = URL(f"http://127.0.0.1:{site.port}/v1/{path}", encoded=True)
-    async with site.http.post(url, json=body) as answer:
-        problem = await answer.json(content_type=None)
-    assert (answer.status in (400, 413), problem["field"]) == (True, field), problem
+    async with site.http.post(url, json=body) as raw_response:
+        problem = await raw_response.json(content_type=None)
+    assert (raw_response.status in (400, 413), problem["field"]) == (True, field), problem
     assert site.peer.called == []
 
 
-async def test_the_session_of_somebody_else_is_of_no_use(open_site: OpenSite) -> None:
+async def test_session_of_other_principal_returns_403(open_site: OpenSite) -> None:
     tokens = {sha256(token).hexdigest(): name for token, name in ((b"x", "anna"), (b"y", "bert"))}
     site = await open_site(HttpSettings(request_timeout_s=2.0, tokens=tokens))
-    status, told = await site.post("/v1/sessions", {"ttl": 10}, Authorization="Bearer x")
+    status, response = await site.post("/v1/sessions", {"ttl": 10}, Authorization="Bearer x")
     assert status == 201
-    body = {"session": told["id"]}
+    body = {"session": response["id"]}
     status, problem = await site.post("/v1/locks/a/acquire", body, Authorization="Bearer y")
     assert (status, problem["field"]) == (403, "session")
     assert not any(isinstance(command, Acquire) for command in site.peer.called)
 
 
-async def test_a_lock_of_a_foreign_namespace_is_out_of_reach(open_site: OpenSite) -> None:
+async def test_lock_in_forbidden_namespace_returns_403(open_site: OpenSite) -> None:
     principals = {"anonymous": Permissions(frozenset({"shop"}))}
     site = await open_site(HttpSettings(request_timeout_s=2.0, principals=principals))
     body = {"owner": "me", "ttl": 10}
@@ -306,7 +304,7 @@ async def test_a_lock_of_a_foreign_namespace_is_out_of_reach(open_site: OpenSite
     assert (await site.get("/v1/locks/a"))[0] == 403
 
 
-async def test_more_waits_than_a_peer_may_hold_open_are_sent_elsewhere(open_site: OpenSite) -> None:
+async def test_exceeding_waiter_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(request_timeout_s=2.0, limits=HttpLimits(waiters=1)))
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     first = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=100, wait=60))
@@ -316,12 +314,14 @@ async def test_more_waits_than_a_peer_may_hold_open_are_sent_elsewhere(open_site
     first.cancel()
 
 
-async def test_one_lock_is_watched_on_the_event_stream(site: Site) -> None:
-    async with site.http.get("/v1/events?primitive=lock&name=door", headers={"Accept": "application/x-ndjson"}) as told:
+async def test_event_stream_filters_by_lock_name(site: Site) -> None:
+    async with site.http.get(
+        "/v1/events?primitive=lock&name=door", headers={"Accept": "application/x-ndjson"}
+    ) as response:
         await post(site, "locks/other/acquire", owner="me", ttl=10)
         await post(site, "locks/door/acquire", owner="me", ttl=10)
         await post(site, "locks/door/release", owner="me")
-        lines = [await told.content.readline() for _ in range(2)]
+        lines = [await response.content.readline() for _ in range(2)]
     assert [json.loads(line)["kind"] for line in lines] == ["granted", "released"]
     status, problem = await site.get("/v1/events?name=door")
     assert (status, problem["field"]) == (400, "primitive")
@@ -329,11 +329,11 @@ async def test_one_lock_is_watched_on_the_event_stream(site: Site) -> None:
     assert (status, problem["field"]) == (400, "queue")
 
 
-async def test_metrics_count_sessions_and_places(site: Site) -> None:
+async def test_metrics_count_sessions_holders_and_waiters(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     await site.post("/v1/locks/door/acquire", {"owner": "you", "ttl": 10, "wait": 9}, Prefer="wait=0")
-    async with site.http.get("/metrics") as answer:
-        text = await answer.text()
+    async with site.http.get("/metrics") as raw_response:
+        text = await raw_response.text()
     assert "quorate_client_sessions 2.0" in text
     assert 'quorate_places{kind="lock",state="held"} 1.0' in text
     assert 'quorate_places{kind="lock",state="waiting"} 1.0' in text

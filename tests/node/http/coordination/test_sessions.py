@@ -1,4 +1,4 @@
-"""A session that is opened under a key is opened once."""
+"""Tests for idempotent session creation."""
 
 from quorate.consensus.protocol.commands import RenewClientSessions
 from tests.node.http.conftest import Site
@@ -6,8 +6,8 @@ from tests.node.http.conftest import Site
 KEYED = {"Idempotency-Key": "mine"}
 
 
-async def test_the_same_key_is_the_same_session_renewed(site: Site) -> None:
-    """Its client counts its trust from before the repetition."""
+async def test_open_with_same_key_renews_existing_session(site: Site) -> None:
+    """The client counts its lease from the retry, so the retry must renew the session."""
     _, first = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
     site.peer.called.clear()
     status, again = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
@@ -15,10 +15,10 @@ async def test_the_same_key_is_the_same_session_renewed(site: Site) -> None:
     assert RenewClientSessions((first["id"],)) in site.peer.called
 
 
-async def test_a_late_copy_of_its_opening_does_not_bring_back_a_session_that_has_ended(site: Site) -> None:
-    _, told = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
-    async with site.http.delete(f"/v1/sessions/{told['id']}") as ended:
+async def test_delayed_open_request_does_not_revive_closed_session(site: Site) -> None:
+    _, response = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
+    async with site.http.delete(f"/v1/sessions/{response['id']}") as ended:
         assert ended.status == 204
     late, _ = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
-    renewed, _ = await site.post(f"/v1/sessions/{told['id']}/renew", {})
+    renewed, _ = await site.post(f"/v1/sessions/{response['id']}/renew", {})
     assert (late, renewed) == (404, 404)

@@ -1,4 +1,4 @@
-"""`quorate.standby` in front of real state machines."""
+"""Tests for `quorate.standby` against a real state machine."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -43,7 +43,7 @@ async def election_info(client: AsyncClient) -> PrimitiveInfo:
 
 
 async def depose_leader(client: AsyncClient) -> None:
-    """By an operator: the token is lost, and its bearer learns it with the next renewal."""
+    """Force the leader to resign. It notices at its next renewal."""
 
     async def broken() -> bool:
         return bool(await client.election(NAME).force_release("drill"))
@@ -51,13 +51,13 @@ async def depose_leader(client: AsyncClient) -> None:
     await eventually_async(broken, 5)
 
 
-async def test_one_candidate_works_and_the_next_takes_over_when_it_ends(client: AsyncClient) -> None:
+async def test_standby_takes_over_when_active_instance_finishes(client: AsyncClient) -> None:
     worked: list[int] = []
     may_end = asyncio.Event()
 
     @make_standby()
-    async def serve(token: quorate.AsyncLeadership, by: str) -> str:
-        worked.append(token.fence)
+    async def serve(leadership: quorate.AsyncLeadership, by: str) -> str:
+        worked.append(leadership.fence)
         await may_end.wait()
         return by
 
@@ -74,18 +74,16 @@ async def test_one_candidate_works_and_the_next_takes_over_when_it_ends(client: 
     assert len(worked) == 3
 
 
-async def test_the_session_lives_by_the_liveness_check_interval_and_the_bearer_says_who_it_is(
-    site: Site, client: AsyncClient
-) -> None:
-    async with make_standby(client) as token:
+async def test_standby_derives_ttl_from_interval_and_publishes_process_label(site: Site, client: AsyncClient) -> None:
+    async with make_standby(client) as leadership:
         (holder,) = (await election_info(client)).holders
-        assert holder.fence == token.fence
+        assert holder.fence == leadership.fence
         assert ":" in str(holder.value)
         status, session = await site.get(f"/v1/sessions/{holder.session}")
         assert (status, 1 < session["ttl"] < 2) == (200, True)
 
 
-async def test_a_block_whose_token_is_lost_is_cancelled_and_ends_with_lost(client: AsyncClient) -> None:
+async def test_lost_leadership_cancels_async_block(client: AsyncClient) -> None:
     cleaned_up: list[str] = []
 
     async def work() -> None:
@@ -94,7 +92,7 @@ async def test_a_block_whose_token_is_lost_is_cancelled_and_ends_with_lost(clien
             try:
                 await asyncio.Event().wait()
             finally:
-                await election_info(client)  # there is still time to ask
+                await election_info(client)  # cleanup code can still send requests
                 cleaned_up.append("yes")
 
     with pytest.raises(quorate.LeaseLostError, match="not renewed"):
@@ -102,12 +100,12 @@ async def test_a_block_whose_token_is_lost_is_cancelled_and_ends_with_lost(clien
     assert cleaned_up == ["yes"]
 
 
-async def test_a_coroutine_is_run_again_with_the_token_regained(client: AsyncClient) -> None:
+async def test_coroutine_restarts_after_leadership_is_regained(client: AsyncClient) -> None:
     fences: list[int] = []
 
     @make_standby()
-    async def serve(token: quorate.AsyncLeadership) -> str:
-        fences.append(token.fence)
+    async def serve(leadership: quorate.AsyncLeadership) -> str:
+        fences.append(leadership.fence)
         if len(fences) == 1:
             await depose_leader(client)
             await asyncio.Event().wait()
@@ -117,27 +115,27 @@ async def test_a_coroutine_is_run_again_with_the_token_regained(client: AsyncCli
     assert fences[0] < fences[1]
 
 
-async def test_a_candidate_outlasts_an_outage_that_costs_it_the_token(
+async def test_candidate_regains_leadership_after_cluster_outage(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fences: list[int] = []
-    calls = client._core.transport
-    ask, follow = calls.send, calls.long_poll
+    transport = client._core.transport
+    send, long_poll = transport.send, transport.long_poll
     unanswered: list[ClientRequest] = []
 
-    async def no_answer(call: ClientRequest, *_: object) -> ClientResponse:
-        if call.path.endswith("/acquire"):  # the outage ends while it asks for the token again
-            monkeypatch.setattr(calls, "send", ask)
-            monkeypatch.setattr(calls, "long_poll", follow)
-        unanswered.append(call)
+    async def fail_request(request: ClientRequest, *_: object) -> ClientResponse:
+        if request.path.endswith("/acquire"):  # end the outage when the candidate campaigns again
+            monkeypatch.setattr(transport, "send", send)
+            monkeypatch.setattr(transport, "long_poll", long_poll)
+        unanswered.append(request)
         raise quorate.ConnectError("no peer can be reached")
 
     @make_standby(client)
-    async def serve(token: quorate.AsyncLeadership) -> None:
-        fences.append(token.fence)
+    async def serve(leadership: quorate.AsyncLeadership) -> None:
+        fences.append(leadership.fence)
         if len(fences) == 1:
-            monkeypatch.setattr(calls, "send", no_answer)
-            monkeypatch.setattr(calls, "long_poll", no_answer)
+            monkeypatch.setattr(transport, "send", fail_request)
+            monkeypatch.setattr(transport, "long_poll", fail_request)
             await asyncio.Event().wait()
 
     await serve()
@@ -145,34 +143,34 @@ async def test_a_candidate_outlasts_an_outage_that_costs_it_the_token(
     assert unanswered[-1].path.endswith("/acquire")
 
 
-async def test_who_waits_at_a_peer_that_fell_silent_leaves_it_before_a_dead_bearer_is_replaced(
+async def test_long_poll_timeout_is_shorter_than_liveness_interval(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    calls = client._core.transport
-    follow = calls.long_poll
-    asked: list[ClientRequest] = []
+    transport = client._core.transport
+    long_poll = transport.long_poll
+    requests: list[ClientRequest] = []
 
-    async def listen(call: ClientRequest, take: Callable[[list[bytes]], None]) -> None:
-        asked.append(call)
-        await follow(call, take)
+    async def listen(request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+        requests.append(request)
+        await long_poll(request, on_lines)
 
-    monkeypatch.setattr(calls, "long_poll", listen)
+    monkeypatch.setattr(transport, "long_poll", listen)
     async with make_standby(client):
         pass
-    assert asked
-    assert all(call.wait_s + call.peer_timeout_s < 2 for call in asked)
+    assert requests
+    assert all(request.wait_s + request.peer_timeout_s < 2 for request in requests)
 
 
-async def test_a_block_within_the_same_block_is_refused_and_would_wait_for_ever(client: AsyncClient) -> None:
+async def test_nested_standby_block_is_rejected(client: AsyncClient) -> None:
     standby = make_standby(client)
     async with standby:
         with pytest.raises(RuntimeError, match="would wait for itself"):
             await standby.__aenter__()
-    async with standby as token:
-        assert not token.lost
+    async with standby as leadership:
+        assert not leadership.lost
 
 
-async def test_who_is_cancelled_by_somebody_else_is_cancelled(client: AsyncClient) -> None:
+async def test_external_cancellation_propagates_and_resigns(client: AsyncClient) -> None:
     async with asyncio.timeout(10):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), make_standby():
@@ -180,29 +178,25 @@ async def test_who_is_cancelled_by_somebody_else_is_cancelled(client: AsyncClien
     assert not (await election_info(client)).holders
 
 
-async def test_a_thread_sees_the_loss_and_works_again_with_the_token_regained(
-    client: AsyncClient, threads_client: Client
-) -> None:
+async def test_function_restarts_after_leadership_is_regained(client: AsyncClient, threads_client: Client) -> None:
     fences: list[int] = []
     loop = asyncio.get_running_loop()
 
     @make_standby(threads_client)
-    def serve(token: quorate.Leadership, result: str) -> str:
-        fences.append(token.fence)
+    def serve(leadership: quorate.Leadership, result: str) -> str:
+        fences.append(leadership.fence)
         if len(fences) == 1:
             asyncio.run_coroutine_threadsafe(depose_leader(client), loop).result(10)
-            eventually(lambda: token.lost, 10)
+            eventually(lambda: leadership.lost, 10)
         return result
 
     assert await asyncio.to_thread(serve, "done") == "done"
     assert fences[0] < fences[1]
 
 
-async def test_what_goes_wrong_in_the_work_is_the_workers_to_see_and_frees_the_token(
-    client: AsyncClient, threads_client: Client
-) -> None:
+async def test_unrelated_error_propagates_and_resigns(client: AsyncClient, threads_client: Client) -> None:
     @make_standby(threads_client)
-    def serve(token: quorate.Leadership) -> None:
+    def serve(leadership: quorate.Leadership) -> None:
         raise quorate.LeaseLostError("another lock")
 
     with pytest.raises(quorate.LeaseLostError, match="another lock"):
@@ -211,7 +205,7 @@ async def test_what_goes_wrong_in_the_work_is_the_workers_to_see_and_frees_the_t
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("overrides", "message"),
     [
         ({"group": ""}, "group_id: got ''"),
         ({"group": "a/b"}, "group_id: got 'a/b', expected a name without `/`"),
@@ -220,6 +214,6 @@ async def test_what_goes_wrong_in_the_work_is_the_workers_to_see_and_frees_the_t
         ({"heartbeat_frequency": 29}, "heartbeat_frequency"),
     ],
 )
-def test_bad_settings_are_refused_by_name_before_anything_is_asked(given: dict[str, object], said: str) -> None:
-    with pytest.raises(ValueError, match=said):
-        quorate.standby(**{"group": "billing", "task": "invoices", **given})  # type: ignore[arg-type]
+def test_invalid_settings_raise_value_error(overrides: dict[str, object], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        quorate.standby(**{"group": "billing", "task": "invoices", **overrides})  # type: ignore[arg-type]

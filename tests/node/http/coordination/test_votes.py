@@ -15,19 +15,23 @@ from tests.node.http.coordination.test_locks import post
 VOTERS = {"a": 1, "b": 1, "c": 1}
 
 
-async def test_the_result_comes_to_all_who_wait_and_to_who_asks_late(site: Site) -> None:
-    status, told = await post(site, "votes/plan/propose", value={"go": True}, voters=VOTERS)
-    assert (status, told["state"], told["quorum"]) == (200, "open", 2)
-    waits = asyncio.create_task(site.get("/v1/votes/plan?wait=60"))
+async def test_vote_result_reaches_waiting_and_later_readers(site: Site) -> None:
+    status, response = await post(site, "votes/plan/propose", value={"go": True}, voters=VOTERS)
+    assert (status, response["state"], response["quorum"]) == (200, "open", 2)
+    waiter = asyncio.create_task(site.get("/v1/votes/plan?wait=60"))
     await post(site, "votes/plan/cast", voter="a", choice="yes")
-    _, told = await post(site, "votes/plan/cast", voter="b", choice="yes")
-    assert (told["state"], told["cast"], told["value"]) == ("accepted", {"a": "yes", "b": "yes"}, {"go": True})
-    assert (await waits)[1]["state"] == "accepted"
-    assert (await site.get("/v1/votes/plan"))[1]["detail"] == told["detail"]
-    assert [one["name"] for one in (await site.get("/v1/votes"))[1]["found"]] == ["plan"]
+    _, response = await post(site, "votes/plan/cast", voter="b", choice="yes")
+    assert (response["state"], response["cast"], response["value"]) == (
+        "accepted",
+        {"a": "yes", "b": "yes"},
+        {"go": True},
+    )
+    assert (await waiter)[1]["state"] == "accepted"
+    assert (await site.get("/v1/votes/plan"))[1]["detail"] == response["detail"]
+    assert [item["name"] for item in (await site.get("/v1/votes"))[1]["found"]] == ["plan"]
 
 
-async def test_an_operator_does_not_wait_for_the_missing_votes(site: Site) -> None:
+async def test_close_decides_vote_from_ballots_cast(site: Site) -> None:
     await post(site, "votes/plan/propose", value=1, voters=VOTERS, quorum=1, veto=["c"])
     await post(site, "votes/plan/cast", voter="a", choice="yes")
     assert (await post(site, "votes/plan/close"))[1]["state"] == "accepted"
@@ -46,7 +50,7 @@ async def test_an_operator_does_not_wait_for_the_missing_votes(site: Site) -> No
         ("cast", {"voter": "a", "choice": "maybe"}, 400, "choice"),
     ],
 )
-async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
+async def test_invalid_field_is_rejected_before_proposal(
     site: Site, verb: str, body: dict[str, Any], status: int, field: str
 ) -> None:
     got, problem = await site.post(f"/v1/votes/plan/{verb}", body)
@@ -55,17 +59,17 @@ async def test_bad_input_is_refused_by_name_and_never_reaches_the_log(
 
 
 @pytest.mark.parametrize("value", [b"[" * 65 + b"]" * 65, b"1e999", b'"\xff"'], ids=["deep", "huge", "no UTF-8"])
-async def test_a_value_that_a_reader_might_choke_on_is_refused(site: Site, value: bytes) -> None:
+async def test_value_that_json_parsers_may_not_accept_is_rejected(site: Site, value: bytes) -> None:
     body = b'{"voters":{"a":1},"value":%s}' % value
     async with site.http.post(
         "/v1/votes/plan/propose", data=body, headers={"Content-Type": "application/json"}
-    ) as answer:
-        assert answer.status == 400
-        assert (await answer.json(content_type=None))["field"] == "value"
+    ) as response:
+        assert response.status == 400
+        assert (await response.json(content_type=None))["field"] == "value"
     assert site.peer.called == []
 
 
-async def test_both_clients_propose_vote_and_hear_the_result(site: Site) -> None:
+async def test_both_clients_propose_cast_and_read_result(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
         await vote.propose({"go": True}, {"a": 3, "b": 1}, rule="weighted")
@@ -76,23 +80,23 @@ async def test_both_clients_propose_vote_and_hear_the_result(site: Site) -> None
 
         def blocking() -> None:
             with Client(f"127.0.0.1:{site.port}", timeout=5) as other:
-                same = other.vote("plan")
-                assert same.cast("a", "yes").is_accepted
-                assert same.result().value == {"go": True}
-                assert [one.name for one in other.votes("pl")] == ["plan"]
+                sync_vote = other.vote("plan")
+                assert sync_vote.cast("a", "yes").is_accepted
+                assert sync_vote.result().value == {"go": True}
+                assert [item.name for item in other.votes("pl")] == ["plan"]
 
-        waits = asyncio.create_task(vote.result())
+        waiter = asyncio.create_task(vote.result())
         await asyncio.to_thread(blocking)
-        assert (await waits).is_accepted
+        assert (await waiter).is_accepted
 
 
-async def test_the_command_line_votes(
+async def test_cli_proposes_casts_and_closes_vote(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
 
-    async def run(*words: str) -> tuple[int, str]:
-        code = await asyncio.to_thread(main, ["votes", *words, "-o", "json"])
+    async def run(*args: str) -> tuple[int, str]:
+        code = await asyncio.to_thread(main, ["votes", *args, "-o", "json"])
         return code, capsys.readouterr().out
 
     assert (await run("propose", "plan", "go", "--voter", "a=2", "--voter", "b", "--rule", "unanimous"))[0] == 0

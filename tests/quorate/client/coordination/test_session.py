@@ -1,4 +1,4 @@
-"""Until when a client trusts its session: reckoned by its own clock, from before anything was sent."""
+"""Tests for the client's lease deadline and session recovery."""
 
 import asyncio
 from collections.abc import Callable
@@ -18,12 +18,12 @@ TTL_S = 10.0
 
 
 class SlowPeer:
-    """Carries out what it is asked at once, and takes `answers_in_s` to say so."""
+    """A fake transport that applies each request immediately but delays its response."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
         self.latencies_s = [0.0]
-        """One after the other, and the last from then on."""
+        """The latency of each successive response. The last value repeats."""
         self.requests: list[ClientRequest] = []
         self.has_session = True
         self.first_has_ended = False
@@ -36,12 +36,12 @@ class SlowPeer:
             raise NotFoundError(404, {"type": "urn:quorate:problem:no_session"})
         return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 0}))
 
-    async def long_poll(self, call: ClientRequest, take: Callable[[list[bytes]], None]) -> None:
-        """It grants whatever is asked for, and says so when the session may have ended."""
+    async def long_poll(self, call: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+        """Grant the request, but respond only after the lease has expired."""
         self.requests.append(call)
         self.now += TTL_S
         (request,) = msgspec.json.decode(call.body)["requests"]
-        take([msgspec.json.encode({"key": request["key"], "status": 200, "fences": {"door": 7}})])
+        on_lines([msgspec.json.encode({"key": request["key"], "status": 200, "fences": {"door": 7}})])
 
 
 @pytest.fixture
@@ -53,22 +53,18 @@ def peer(monkeypatch: pytest.MonkeyPatch) -> SlowPeer:
 
 @pytest.fixture
 def sign(peer: SlowPeer) -> KeepaliveSession:
-    return KeepaliveSession(peer, TTL_S, 2.0)  # type: ignore[arg-type]  # of all calls it needs one
+    return KeepaliveSession(peer, TTL_S, 2.0)  # type: ignore[arg-type]  # a partial fake of the transport
 
 
-async def test_trust_counts_from_before_it_was_sent_however_long_the_answer_took(
-    peer: SlowPeer, sign: KeepaliveSession
-) -> None:
-    """Counted from the answer, it would last 3 s longer than the cluster may wait."""
+async def test_lease_is_counted_from_send_time(peer: SlowPeer, sign: KeepaliveSession) -> None:
+    """Counting from the response would make the lease outlast the cluster's by 3 s."""
     peer.latencies_s = [3.0]
     await sign.ensure_trusted()
     assert sign.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
     await sign.close()
 
 
-async def test_an_answer_that_comes_too_late_gives_no_trust_and_another_is_asked_for(
-    peer: SlowPeer, sign: KeepaliveSession
-) -> None:
+async def test_response_after_lease_deadline_triggers_renewal(peer: SlowPeer, sign: KeepaliveSession) -> None:
     peer.latencies_s = [9.6, 0.1]
     await sign.ensure_trusted()
     assert sign.is_trusted
@@ -76,18 +72,18 @@ async def test_an_answer_that_comes_too_late_gives_no_trust_and_another_is_asked
     await sign.close()
 
 
-async def test_who_gives_up_between_the_grant_and_its_first_use_holds_nothing(
+async def test_grant_is_withdrawn_if_session_cannot_be_confirmed(
     peer: SlowPeer, sign: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Frozen when it was granted, then cut off: the session would keep the lock as long as the program lives."""
+    """Otherwise the session would hold the lock for as long as the process lives."""
     await sign.ensure_trusted()
     request = Acquisition(sign, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
 
-    async def cut_off(call: ClientRequest) -> ClientResponse:
+    async def unreachable(call: ClientRequest) -> ClientResponse:
         peer.requests.append(call)
         raise ConnectError("nobody answers")
 
-    monkeypatch.setattr(peer, "send", cut_off)
+    monkeypatch.setattr(peer, "send", unreachable)
     with pytest.raises(ConnectError):
         await request.acquire(peer.now + 60)
     assert request.has_ended
@@ -96,10 +92,10 @@ async def test_who_gives_up_between_the_grant_and_its_first_use_holds_nothing(
     await sign.close()
 
 
-async def test_what_is_granted_while_a_client_compares_is_not_taken_for_lost(
+async def test_grant_during_reconciliation_is_not_marked_lost(
     peer: SlowPeer, sign: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was told was true when it was asked. The holder would stop working, and nobody has taken the lock."""
+    """The session listing predates the grant, so the grant's absence from it proves nothing."""
     await sign.ensure_trusted()
     request = Acquisition(sign, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
     sign.attach(request)
@@ -110,9 +106,7 @@ async def test_what_is_granted_while_a_client_compares_is_not_taken_for_lost(
             request.fences = {"door": 7}
             sign.mark_held(request)
             return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 0}))
-        return ClientResponse(
-            200, {}, msgspec.json.encode({"id": "s", "places": 5})
-        )  # as after a request that was given up
+        return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 5}))  # forces reconciliation
 
     monkeypatch.setattr(peer, "send", grants_meanwhile)
     await sign.renew()
@@ -120,23 +114,23 @@ async def test_what_is_granted_while_a_client_compares_is_not_taken_for_lost(
     await sign.close()
 
 
-async def test_a_session_that_the_cluster_has_ended_is_followed_by_another(peer: SlowPeer) -> None:
-    signs = SessionPool(peer)  # type: ignore[arg-type]
-    first = await signs.get(TTL_S)
-    assert await signs.get(TTL_S) is first
+async def test_ended_session_is_replaced(peer: SlowPeer) -> None:
+    sessions = SessionPool(peer)  # type: ignore[arg-type]
+    first = await sessions.get(TTL_S)
+    assert await sessions.get(TTL_S) is first
     peer.now += TTL_S
     peer.has_session = False
-    second = await signs.get(TTL_S)
+    second = await sessions.get(TTL_S)
     assert second is not first
     assert (first.has_ended, first.is_trusted, second.is_trusted) == (True, False, True)
     keys = {call.headers["Idempotency-Key"] for call in peer.requests if call.path == "/v1/sessions"}
     assert len(keys) == 2
-    await signs.close()
+    await sessions.close()
 
 
-async def test_so_is_one_that_ended_before_its_opening_was_answered(peer: SlowPeer) -> None:
+async def test_session_that_ends_while_opening_is_replaced(peer: SlowPeer) -> None:
     peer.first_has_ended = True
-    signs = SessionPool(peer)  # type: ignore[arg-type]
-    assert (await signs.get(TTL_S)).is_trusted
+    sessions = SessionPool(peer)  # type: ignore[arg-type]
+    assert (await sessions.get(TTL_S)).is_trusted
     assert len({call.headers["Idempotency-Key"] for call in peer.requests}) == 2
-    await signs.close()
+    await sessions.close()

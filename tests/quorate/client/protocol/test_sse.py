@@ -1,4 +1,4 @@
-"""Events are cut out of a stream wherever the network happened to cut it."""
+"""Tests for the server-sent events parser."""
 
 from itertools import pairwise
 
@@ -16,15 +16,15 @@ EVENTS = [Event("", "gap", {"after": "1.0"}), Event("7.1", "task", {"kind": "rea
 
 
 @given(st.lists(st.integers(0, len(STREAM))))
-def test_the_events_do_not_depend_on_the_cuts(cuts: list[int]) -> None:
+def test_parsing_is_independent_of_chunk_boundaries(cuts: list[int]) -> None:
     reader = EventReader()
-    places = [0, *sorted(cuts), len(STREAM)]
-    pieces = [STREAM[start:end] for start, end in pairwise(places)]
-    assert [event for piece in pieces for event in reader.feed(piece)] == EVENTS
+    offsets = [0, *sorted(cuts), len(STREAM)]
+    chunks = [STREAM[start:end] for start, end in pairwise(offsets)]
+    assert [event for chunk in chunks for event in reader.feed(chunk)] == EVENTS
     assert reader.last_id == "7.2"
 
 
-def test_an_unfinished_event_does_not_count() -> None:
+def test_incomplete_event_is_not_returned() -> None:
     reader = EventReader()
     assert reader.feed(STREAM + b"id: 8.0\nevent: task\ndata: {}\n") == EVENTS
     assert reader.last_id == "7.2"
