@@ -174,7 +174,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         ValueError: The name or an option is invalid.
     """
     if name.startswith(RESERVED_PREFIX):
-        raise ValueError(f"handler name {name!r}: names beginning with {RESERVED_PREFIX!r} are Quorate's own")
+        raise ValueError(f"handler name {name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
 
     def declare(function: Callable[P, R_co]) -> TaskFunction[P, R_co]:
         declared = Handler(
@@ -244,6 +244,6 @@ def _positional_args(handler: Handler, bound: inspect.BoundArguments) -> list[An
     if bound.kwargs:
         names = ", ".join(bound.kwargs)
         raise BadArguments(
-            f"{handler.name}{handler.signature}: a task carries positions or keywords, this call needs both ({names})"
+            f"{handler.name}{handler.signature}: a task cannot mix positional and keyword arguments ({names})"
         )
     return list(bound.args)

@@ -41,7 +41,7 @@ def test_every_order_is_charged_reserved_and_shipped_once(cluster: Cluster, orde
 
 
 def test_a_frozen_peer_does_not_charge_twice(cluster: Cluster, orders: ModuleType) -> None:
-    cluster.when("bank.look", lambda effect: cluster.freeze(effect.peer, for_s=20))
+    cluster.when("bank.read", lambda effect: cluster.freeze(effect.peer, for_s=20))
     cluster.options(key="o-1").submit(orders.place, "o-1", 999)
     cluster.run(30)
     assert len(cluster.effects("bank.add", key="o-1")) == 1

@@ -56,7 +56,7 @@ def test_a_peer_that_stops_within_a_refund_does_not_pay_twice(cluster: Cluster, 
     """It has asked what was paid, and stops before it pays back."""
 
     def stop_at_the_refund(_: object) -> None:
-        cluster.when("bank.look", lambda effect: cluster.freeze(effect.peer, for_s=20))
+        cluster.when("bank.read", lambda effect: cluster.freeze(effect.peer, for_s=20))
 
     cluster.when("bank.add", stop_at_the_refund)
     saga = cluster.groups.saga(sagas.steps("o-3", 3, CENTS, manner), key="o-3")

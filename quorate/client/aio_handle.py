@@ -96,7 +96,7 @@ class AsyncHandle(Generic[R]):
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise TimeoutError(f"task {self.id} has not ended within {timeout} s") from None
+            raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
     def __repr__(self) -> str:
         return f"<handle of task {self.id}>"
@@ -147,7 +147,7 @@ async def as_completed(
                 handle = await done.get()
         except TimeoutError:
             raise TimeoutError(
-                f"{len(pending) - seen} of {len(pending)} tasks have not ended within {timeout} s"
+                f"{len(pending) - seen} of {len(pending)} tasks did not finish within {timeout} s"
             ) from None
         handle.future().result()
         yield handle

@@ -138,9 +138,9 @@ class Executor(BaseExecutor):
 
     def _check(self, fn: object) -> None:
         if not isinstance(fn, str) and not hasattr(fn, "request"):
-            raise TypeError(f"got {fn!r}, expected the name of a handler or a function under @quorate.task")
+            raise TypeError(f"got {fn!r}, expected a function decorated with @quorate.task or a handler name")
         if not self._open:
-            raise RuntimeError("this executor was shut down; make another")
+            raise RuntimeError("the executor has been shut down; create a new one")
 
     def _make_futures(self, handles: list[Handle[Any]]) -> list[TaskFuture[Any]]:
         futures = [TaskFuture(handle) for handle in handles]

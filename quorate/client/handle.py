@@ -129,7 +129,7 @@ class Handle(Generic[R]):
         try:
             return self.future().result(timeout)
         except TimeoutError:
-            raise TimeoutError(f"task {self.id} has not ended within {timeout} s") from None
+            raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
     def _cached_info(self) -> TaskInfo | None:
         future = self._future

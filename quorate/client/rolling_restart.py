@@ -63,7 +63,7 @@ def rolling_restart(
     """
     known = {member["id"]: member for member in cluster.view()["peers"]}
     if unknown := [peer for peer in peers if peer not in known]:
-        raise RollingRestartError(f"there is no peer {unknown[0]!r}; there are {', '.join(known)}")
+        raise RollingRestartError(f"unknown peer {unknown[0]!r}; the members are {', '.join(known)}")
     remaining = list(peers or known)
     while remaining:
         _wait_for(lambda: _check_health(cluster), timeouts.ready_s, "")
@@ -85,14 +85,14 @@ def _check_health(cluster: RestartableCluster) -> str:
     views = []
     for member in cluster.view()["peers"]:
         if not member["http"]:
-            return f"{member['id']} is away"
+            return f"{member['id']} is offline"
         view = cluster.view_of(member["http"])
         if not view["ready"]:
             return f"{member['id']} is not ready"
         views.append(view)
     committed = max((view["commit_index"] for view in views if view["role"] == "leader"), default=None)
     if committed is None:
-        return "nobody leads"
+        return "the cluster has no leader"
     lagging = [view["peer"] for view in views if view["applied_index"] + MAX_LAG_ENTRIES < committed]
     return f"{lagging[0]} has not caught up" if lagging else ""
 
@@ -116,5 +116,5 @@ def _wait_for(check: Callable[[], str], timeout_s: float, drained: str) -> None:
         if not problem:
             return
         if time.monotonic() > deadline:
-            raise RollingRestartError(f"not within {timeout_s:g} s: {problem}", drained)
+            raise RollingRestartError(f"timed out after {timeout_s:g} s: {problem}", drained)
         time.sleep(POLL_S)

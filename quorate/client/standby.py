@@ -54,7 +54,7 @@ def retry_during_outage(
         try:
             return campaign()
         except TRANSIENT_ERRORS as error:
-            report(f"{error}; asking again")
+            report(f"{error}; retrying")
             time.sleep(pause_s)
 
 
@@ -100,7 +100,7 @@ class Standby:
         with ExitStack() as stack:
             client = stack.enter_context(Client()) if self._client is None else self._client
             if not isinstance(client, Client):
-                raise TypeError("an AsyncClient goes with `async with` and coroutine functions")
+                raise TypeError("got an AsyncClient, but `with` and plain functions need a Client")
             election = client.election(self._settings.election, **self._options)
             election.info()  # fail fast on a wrong address; only later outages are retried
             yield election
@@ -129,14 +129,14 @@ class Standby:
         async with AsyncExitStack() as stack:
             client = await stack.enter_async_context(AsyncClient()) if self._client is None else self._client
             if not isinstance(client, AsyncClient):
-                raise TypeError("a Client goes with `with` and plain functions")
+                raise TypeError("got a Client, but `async with` and coroutine functions need an AsyncClient")
             election = client.election(self._settings.election, **self._options)
             await election.info()
             yield election
 
     def _check_not_entered(self, owner: str) -> str:
         if owner in self._entered:
-            raise RuntimeError(f"{owner} is within such a block already, and would wait for itself")
+            raise RuntimeError(f"{owner} has already entered this standby block, which cannot be nested")
         return owner
 
     @overload
@@ -227,7 +227,7 @@ class _CancelBeforeExpiry:
 
     def __enter__(self) -> None:
         body = asyncio.current_task()
-        assert body is not None, "called from a coroutine"
+        assert body is not None, "must be called from an asyncio task"
         self._body = body
         self._cancelling = body.cancelling()
         self._watcher = asyncio.get_running_loop().create_task(self._watch())
@@ -246,7 +246,7 @@ class _CancelBeforeExpiry:
         was_ours = self._has_cancelled and self._body.uncancel() <= self._cancelling
         if was_ours and isinstance(error, asyncio.CancelledError):
             raise LeadershipLostError(
-                f"{self._leadership!r} was not renewed in time, and what was done under it was cancelled"
+                f"{self._leadership!r} was not renewed in time, so the standby block was cancelled"
             )
 
 
@@ -255,7 +255,7 @@ async def _retry_during_outage_async(campaign: Callable[[], Coroutine[Any, Any, 
         try:
             return await campaign()
         except TRANSIENT_ERRORS as error:
-            _log.warning("%s; asking again", error)
+            _log.warning("%s; retrying", error)
             await asyncio.sleep(RETRY_DELAY_S)
 
 

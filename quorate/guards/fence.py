@@ -19,9 +19,9 @@ class FenceRejectedError(LeaseLostError):
     def __init__(self, resource: str, fence: int | None, highest: int | None = None) -> None:
         self.fence = fence
         self.highest = highest
-        came_with = "no fence" if fence is None else f"fence {fence}"
-        seen = "" if highest is None else f"; {highest} was here already"
-        super().__init__(f"{resource}: refused, it came with {came_with}{seen}")
+        problem = "missing fencing token" if fence is None else f"stale fencing token {fence}"
+        seen = "" if highest is None else f"; the highest seen is {highest}"
+        super().__init__(f"{resource}: {problem}{seen}")
 
 
 def require_fence(resource: str, fence: object) -> int:
@@ -29,7 +29,7 @@ def require_fence(resource: str, fence: object) -> int:
     if fence is None:
         raise FenceRejectedError(resource, None)
     if not isinstance(fence, int) or isinstance(fence, bool) or fence < 1:
-        raise TypeError(f"fence: got {fence!r}, expected a whole number above 0, as `grant.fence` is")
+        raise TypeError(f"fence: got {fence!r}, expected a positive integer such as `grant.fence`")
     return fence
 
 

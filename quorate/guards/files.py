@@ -83,7 +83,9 @@ def _lock(descriptor: int, path: Path, wait_s: float) -> None:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             if time.monotonic() >= deadline:
-                raise TimeoutError(f"{path}: locked by another process for {wait_s:g} s; is it frozen?") from None
+                raise TimeoutError(
+                    f"{path}: locked by another process for {wait_s:g} s; that process may be frozen"
+                ) from None
             time.sleep(POLL_INTERVAL_S)
         else:
             return
@@ -94,7 +96,9 @@ def _read_highest(descriptor: int, path: Path) -> int:
     try:
         return int(content or b"0")
     except ValueError:
-        raise ValueError(f"{path}: got {content!r}, expected the highest fence so far; who else writes it?") from None
+        raise ValueError(
+            f"{path}: got {content!r}, expected a fencing token; no other program may write this file"
+        ) from None
 
 
 def _fsync_directory(directory: Path) -> None:

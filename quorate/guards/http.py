@@ -47,7 +47,7 @@ def error_response(error: FenceRejectedError) -> FenceErrorResponse:
         Status 428 for a missing token or 412 for a stale one, with a problem body.
     """
     if error.fence is None:
-        status, title = MISSING, f"Send the fence of what you hold: {HEADER}: NUMBER"
+        status, title = MISSING, f"Fencing token required; send {HEADER}: NUMBER"
     else:
-        status, title = OUTDATED, "Another holder was here already"
+        status, title = OUTDATED, "Stale fencing token"
     return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(error)})

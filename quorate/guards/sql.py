@@ -62,7 +62,7 @@ def check_fence(connection: DbConnection, resource: str, fence: int | None, styl
     finally:
         cursor.close()
     if getattr(connection, "in_transaction", True) is False:
-        raise RuntimeError("this connection commits each statement by itself: BEGIN a transaction before `admit`")
+        raise RuntimeError("the connection is in autocommit mode; BEGIN a transaction before calling check_fence")
 
 
 def _apply_param_style(statement: str, names: Mapping[str, object], style: ParamStyle) -> str:

@@ -52,14 +52,14 @@ class StopPolicy:
         longest_s = spare_s / 2 - margin_s
         if longest_s < 0:
             raise ValueError(
-                f"got a renewal every {renew_interval_s:g} s for a session of {ttl_s:g} s, expected one at least every"
-                f" {safe_lease_s(ttl_s) - 2 * margin_s:g} s: renew more often, or take a longer session"
+                f"got a renewal interval of {renew_interval_s:g} s for a TTL of {ttl_s:g} s, expected at "
+                f"most {safe_lease_s(ttl_s) - 2 * margin_s:g} s; renew more often or increase the TTL"
             )
         if grace_s is None:
             return cls(min(MAX_GRACE_S, longest_s), margin_s)
         if not 0 <= grace_s <= longest_s:
             raise ValueError(
-                f"got a grace of {grace_s:g} s, expected 0 to {longest_s:g} s: the command must be dead before a"
-                f" session of {ttl_s:g} s can end; take a longer one, or a shorter grace"
+                f"got a grace period of {grace_s:g} s, expected 0 to {longest_s:g} s so that the command "
+                f"stops within the TTL of {ttl_s:g} s; shorten the grace period or increase the TTL"
             )
         return cls(grace_s, margin_s)

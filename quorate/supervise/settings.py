@@ -73,7 +73,7 @@ def read_settings(path: Path, overrides: Mapping[str, object] = MappingProxyType
 def parse_settings(values: object) -> StandbySettings:
     """Validate a mapping of settings and fill in defaults, or raise `StandbySettingsError`."""
     if not isinstance(values, Mapping):
-        raise StandbySettingsError("expected names with values, e.g. group_id: billing")
+        raise StandbySettingsError("expected a mapping of settings, such as `group_id: billing`")
     problems = list(_find_problems(values))
     if problems:
         raise StandbySettingsError("; ".join(problems))
@@ -105,7 +105,7 @@ def _find_problems(values: Mapping[Any, Any]) -> Iterator[str]:
     known = [field.name for field in fields(StandbySettings)]
     for name in values:
         if name not in known:
-            yield f"{name}: there is no such setting; there are {', '.join(known)}"
+            yield f"{name}: unknown setting; expected one of {', '.join(known)}"
     for name in ("task_id", "group_id"):
         value = values.get(name)
         if not isinstance(value, str) or not 0 < len(value) <= MAX_NAME_LENGTH:

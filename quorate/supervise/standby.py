@@ -35,4 +35,4 @@ def run_standby(
             outcome = run(command, campaign(), policy, signals, env, report)
             if signals.termination_requested or not isinstance(outcome, CommandStopped):
                 return outcome
-            report(f"the command was stopped: {outcome.reason}; waiting for the token again")
+            report(f"the command was stopped: {outcome.reason}; returning to standby")

@@ -116,18 +116,18 @@ class _Supervision:
             now = boottime_ns()
             messages = self._channel.receive()
             if messages is None and not self._watchdog_started:
-                raise ChildProcessError(errno.ECHILD, "the process that watches the command did not start")
+                raise ChildProcessError(errno.ECHILD, "the watchdog process did not start")
             if messages is None:
-                return self._stopped("its watchdog died")
+                return self._stopped("the watchdog died")
             for message, number in messages:
                 outcome = self._handle_message(message, number)
                 if outcome:
                     return outcome
             if now > self._acked_deadline - self._margin // 2:
-                return self._stopped("its watchdog did not act in time")
+                return self._stopped("the watchdog missed its deadline")
 
     def _stopped(self, reason: str) -> CommandStopped:
-        return CommandStopped("the token was lost" if self._lease.is_lost() else reason)
+        return CommandStopped("the lease was lost" if self._lease.is_lost() else reason)
 
     def _send_deadline(self) -> None:
         deadline = int(self._lease.trusted_until() * NS)
@@ -141,18 +141,18 @@ class _Supervision:
         self._watchdog_started = True
         self._all_exited = message in watchdog.FINAL_MESSAGES
         match message:
-            case "heard":
+            case "ack":
                 self._acked_deadline = number
             case "suspended":
                 self._suspend()
-            case "beyond_reach":
-                self._report(f"process {number} belongs to another user and cannot be stopped from here")
+            case "unkillable":
+                self._report(f"cannot stop process {number}, which belongs to another user")
             case "failed":
                 return CommandNotStarted(number)
             case "ended":
                 return CommandExited(number)
             case "stopped":
-                return self._stopped("the token was not renewed in time")
+                return self._stopped("the lease was not renewed in time")
         return None
 
     def _suspend(self) -> None:

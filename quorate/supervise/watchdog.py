@@ -171,7 +171,7 @@ class Watchdog:
         self._poll.register(channel.incoming, select.POLLIN)
 
     def run(self, command: list[str]) -> None:
-        self._channel.send("heard", self._deadline)
+        self._channel.send("ack", self._deadline)
         if self._should_stop(boottime_ns()):
             self._channel.send("stopped")
             return
@@ -267,7 +267,7 @@ class Watchdog:
                 continue
             except PermissionError:
                 if pid not in self._unkillable:
-                    self._channel.send("beyond_reach", pid)
+                    self._channel.send("unkillable", pid)
                 self._unkillable.add(pid)
 
     def _signal_group(self, number: int) -> None:
@@ -292,7 +292,7 @@ class Watchdog:
     def _handle_message(self, message: str, number: int) -> None:
         if message == "until":
             self._deadline = number
-            self._channel.send("heard", number)
+            self._channel.send("ack", number)
         elif message == "stop":
             self._must_stop = True
         elif message == "signal":

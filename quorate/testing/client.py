@@ -99,14 +99,14 @@ class FixtureClient:
         """Return a task's details, or raise `NotFoundError` if no running peer has it."""
         found = self.find(task)
         if found is None:
-            raise NotFoundError(404, {"detail": f"no running peer knows the task {task}"})
+            raise NotFoundError(404, {"detail": f"task {task} not found on any running peer"})
         return read_task(encode(render_task(found[0], found[1].machine)))
 
     def group(self, group: TaskId) -> GroupRecord:
         """Return a group's record, or raise `NotFoundError`."""
         found = self.latest_state().groups.get(group)
         if found is None:
-            raise NotFoundError(404, {"detail": f"no running peer knows the group {group}"})
+            raise NotFoundError(404, {"detail": f"group {group} not found on any running peer"})
         return found
 
     def value(self, namespace: str, key: str) -> Any:
@@ -123,7 +123,7 @@ class FixtureClient:
         """Return the state machine of the most up-to-date running peer, or raise `ConnectError` if all are down."""
         machines = [host.peer.machine for host in self._world.live() if host.peer is not None]
         if not machines:
-            raise ConnectError("no peer runs")
+            raise ConnectError("no peer is running")
         return max(machines, key=lambda machine: machine.index)
 
     def has_ended(self, task: TaskId) -> bool:
@@ -136,7 +136,7 @@ class FixtureClient:
 
     def send(self, start: Start, via: str | None) -> Sequence[str]:
         give_up_at = self._world.now + TIMEOUT_S
-        error: QuorateError = ConnectError("no peer runs")
+        error: QuorateError = ConnectError("no peer is running")
         while self._world.now < give_up_at:
             outcome = self._send_to(via or self._world.ids[self._peer_index], start, give_up_at)
             if isinstance(outcome, Done):
@@ -174,7 +174,8 @@ class FixtureClient:
         for task, prefix in zip(requests, prefixes, strict=True):
             if not task.allow_unknown_handler and self._registry.get(task.handler) is None:
                 raise invalid_field(
-                    f"{prefix}handler", f"{unknown_handler_message(task.handler)}; in a test: cluster.register(...)"
+                    f"{prefix}handler",
+                    f"{unknown_handler_message(task.handler)}; in a test, call cluster.register(...)",
                 )
 
 
@@ -213,7 +214,7 @@ def _is_transient(failure: QuorateError) -> bool:
 
 def _failure(outcome: Outcome | None) -> QuorateError:
     if outcome is None or isinstance(outcome, Done):
-        return ConnectError("the peer that was asked does not run, or is frozen")
+        return ConnectError("the peer is down or frozen")
     return as_error(problem_from_outcome(outcome))
 
 
@@ -224,4 +225,4 @@ def as_error(problem: ProblemError) -> QuorateError:
     return make_rejection_error(body.status, {**msgspec.to_builtins(body), "type": body.kind}, problem.retry_after_s)
 
 
-_NO_RESPONSE = commands.Unknown("the peer died, or did not answer within the deadline")
+_NO_RESPONSE = commands.Unknown("the peer died or did not respond before the deadline")

@@ -228,7 +228,7 @@ class Cluster(Submitter):
         """
         self._external.require_test_thread("run_until")
         if not self._advance(condition, timeout):
-            raise TimeoutError(f"it did not come true within {timeout:g} virtual seconds")
+            raise TimeoutError(f"the condition was not met within {timeout:g} virtual seconds")
 
     def _advance_for_groups(self, condition: Callable[[], bool], seconds: float) -> bool:
         self._external.require_test_thread("groups")
@@ -247,7 +247,7 @@ class Cluster(Submitter):
         for peer in self._world.ids:
             self._world.start(peer)
         if not self._world.run_until(self._guarantees.all_peers_ready, STARTUP_TIMEOUT_S):
-            raise Violation("comes_up", f"no cluster within {STARTUP_TIMEOUT_S:g} s", self.now)
+            raise Violation("startup", f"the cluster did not start within {STARTUP_TIMEOUT_S:g} s", self.now)
 
     @property
     def peers(self) -> tuple[str, ...]:
@@ -264,7 +264,7 @@ class Cluster(Submitter):
         self._ensure_started()
         leader = self._world.leader()
         if leader is None:
-            raise LookupError("nobody leads at this moment; let some time pass: cluster.run(2)")
+            raise LookupError("there is no leader; wait for an election with cluster.run(2)")
         return leader.id
 
     def partition(self, *peers: str, for_s: float | None = None) -> InjectedFault:
@@ -348,7 +348,7 @@ class Cluster(Submitter):
         self._check_peers(peers)
         for peer in peers:
             if self._world.running(peer) is not None:
-                raise ValueError(f"peer {peer!r} runs")
+                raise ValueError(f"peer {peer!r} is already running")
             for rule in self._down.pop(peer, []):
                 rule.end()
             if self._world.running(peer) is None:
@@ -391,7 +391,7 @@ class Cluster(Submitter):
         for group in groups:
             rule = self._world.inject(FaultData(at=self.now, do=kind, on=group, for_s=for_s, amount=amount))
             if rule is None:
-                raise ValueError(f"{kind} of {', '.join(group)}: there is nothing to strike; does it run?")
+                raise ValueError(f"cannot inject {kind} on {', '.join(group)}; check that the peer is running")
             rules.append(rule)
             if kind in CRASH_KINDS:
                 self._down.setdefault(group[0], []).append(rule)
@@ -402,13 +402,13 @@ class Cluster(Submitter):
         unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
         if unknown or not kinds:
             got = ", ".join(map(repr, unknown)) or "none"
-            raise ValueError(f"fault: got {got}, expected some of {', '.join(sorted(FAULT_KINDS))}")
+            raise ValueError(f"fault: got {got}, expected one or more of {', '.join(sorted(FAULT_KINDS))}")
 
     def _check_peers(self, peers: Sequence[str]) -> None:
         unknown = [peer for peer in peers if peer not in self._world.ids]
         if unknown or not peers:
             got = ", ".join(map(repr, unknown)) or "none"
-            raise ValueError(f"peers: got {got}, expected some of {', '.join(self._world.ids)}")
+            raise ValueError(f"peers: got {got}, expected one or more of {', '.join(self._world.ids)}")
 
     def effect(self, name: str, **data: Any) -> None:
         """Record a side effect. In a handler, this takes as much virtual time as an external call.
@@ -498,7 +498,7 @@ class Cluster(Submitter):
     def latency(self, bounds: tuple[float, float]) -> None:
         low, high = bounds
         if not 0 <= low <= high:
-            raise ValueError(f"latency: got {bounds!r}, expected (least, most) in virtual seconds")
+            raise ValueError(f"latency: got {bounds!r}, expected (min, max) in virtual seconds")
         self._external.latency_s = bounds
 
     def check(self, timeout: float = DEFAULT_TIMEOUT_S) -> None:

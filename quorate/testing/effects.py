@@ -110,7 +110,7 @@ class ExternalSystems:
         """Record an effect of the current caller, and run the actions that wait for it."""
         if len(self.effects) >= EFFECTS_MAX:
             raise TooManyEffectsError(
-                f"{EFFECTS_MAX:,} effects were recorded, the last is {name!r}: does a handler repeat?"
+                f"cannot record {name!r}: more than {EFFECTS_MAX:,} effects; check for a looping handler"
             )
         caller = self._current_caller
         origin = ("", 0, 0, "") if caller is None else (caller.task, caller.attempt, caller.fence, caller.peer)
@@ -139,11 +139,11 @@ class ExternalSystems:
             similar = difflib.get_close_matches(name, recorded, n=1, cutoff=TYPO_SIMILARITY)
             if similar:
                 raise UnknownEffectError(
-                    f"cluster.when({name!r}, ...): there was no such effect, but {similar[0]!r} was; is it misspelt?"
+                    f"cluster.when({name!r}, ...): the effect never occurred; did you mean {similar[0]!r}?"
                 )
             others = ", ".join(map(repr, recorded)) or "nothing"
             warnings.warn(
-                f"cluster.when({name!r}, ...): there was no such effect in this run; what happened was: {others}",
+                f"cluster.when({name!r}, ...): the effect never occurred; recorded effects: {others}",
                 MissingEffectWarning,
                 stacklevel=2,
             )
@@ -152,8 +152,8 @@ class ExternalSystems:
         """Raise `WrongThreadError` if a handler calls `operation` directly."""
         if self._current_caller is None and self._caller() is not None:
             raise WrongThreadError(
-                f"{operation} was called inside a handler, where time cannot pass twice; it can be reached by"
-                " cluster.outside(...), which does it from outside"
+                f"{operation} cannot be called inside a handler; call it from the test or through "
+                "cluster.call_external(...)"
             )
 
     def _caller(self) -> VirtualContext | None:
@@ -166,8 +166,8 @@ class ExternalSystems:
             context = None
         if not isinstance(context, VirtualContext):
             raise WrongThreadError(
-                "a simulated cluster is used by the test and by its handlers; this thread is neither (one that a"
-                " handler started runs beside virtual time: start none, or fake what needs it)"
+                "only the test and its handlers may use a simulated cluster; threads that a handler "
+                "starts do not run in virtual time, so replace them with fakes"
             )
         return context
 

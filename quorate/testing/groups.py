@@ -123,7 +123,7 @@ class SimulatedGroups:
         try:
             request = decode(next(iter(encode_tasks([keyed]))), GroupRequest)
             if request.config is not None:
-                raise invalid_field("config", "a simulated cluster knows no configurations; leave it out")
+                raise invalid_field("config", "a simulated cluster does not support task configs; omit this field")
             found = groups.plan_group(request)
             tasks = _run(groups.expand_tasks(request, found))
             samples = list(groups.sample_tasks(found, tasks))
@@ -163,7 +163,7 @@ class SimulatedGroups:
 
         if not self._advance(settled, timeout):
             info = self.get(group)
-            raise TimeoutError(f"group {group} has not ended within {timeout:g} virtual seconds: it is {info.phase}")
+            raise TimeoutError(f"group {group} did not finish within {timeout:g} virtual seconds: it is {info.phase}")
         return self.get(group)
 
 

@@ -23,7 +23,11 @@ class GuaranteeChecker:
         """Advance time until all replicas converge, and report a violation if they do not."""
         if not self._world.run_until(self._is_settled, timeout_s):
             missing = self._watch.outstanding() or "a peer has no session"
-            raise Violation("progress", f"not settled {timeout_s:g} s after healing: {missing}", self._world.now)
+            raise Violation(
+                "progress",
+                f"the replicas did not converge within {timeout_s:g} s of healing: {missing}",
+                self._world.now,
+            )
 
     def _is_settled(self) -> bool:
         return self.all_peers_ready() and not self._watch.outstanding()

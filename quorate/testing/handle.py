@@ -95,7 +95,7 @@ class Handle(Generic[R]):
             info = self.info()
             status = f"it is {info.state}" + (f" ({info.reason})" if info.reason else "")
             location = f", attempt {info.attempt} on {info.peer}" if info.peer else ""
-            raise TimeoutError(f"task {self.id} has not ended within {timeout:g} virtual seconds: {status}{location}")
+            raise TimeoutError(f"task {self.id} did not finish within {timeout:g} virtual seconds: {status}{location}")
         return self.info()
 
     def __repr__(self) -> str:

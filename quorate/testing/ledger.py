@@ -22,7 +22,7 @@ class LedgerFenceError(Exception):
     """
 
     def __init__(self, key: str, fence: int, highest: int) -> None:
-        super().__init__(f"{key}: fence {fence} is stale, {highest} was shown before")
+        super().__init__(f"{key}: stale fencing token {fence}; the highest seen is {highest}")
         self.key = key
         self.fence = fence
         self.highest = highest
@@ -71,7 +71,7 @@ class Ledger:
 
     def _read(self, key: str, fence: int | None) -> list[Entry]:
         self._check_fence(key, fence)
-        self._external.effect(f"{self.name}.look", {"key": key})
+        self._external.effect(f"{self.name}.read", {"key": key})
         return list(self._entries.get(key, ()))
 
     def _add(self, key: str, fence: int | None, data: Entry) -> None:

@@ -75,10 +75,9 @@ class LockstepThread:
         else:
             self.is_abandoned = True
         return (
-            f"{self._thread.name} ran for {self._timeout_s:g} real seconds without touching its context: in a"
-            f" simulated cluster time passes only in quorate.current() and cluster.outside(...), so use"
-            f" `quorate.current().sleep(...)` instead of `time.sleep(...)`, and fakes instead of real I/O. It stood"
-            f" here:\n{stack}"
+            f"{self._thread.name} ran for {self._timeout_s:g} real seconds without yielding to the "
+            "simulation. Use quorate.current().sleep(...) instead of time.sleep(...), and call fakes "
+            f"through cluster.call_external(...) instead of doing real I/O. Stack:\n{stack}"
         )
 
     def park(self) -> None:
@@ -95,8 +94,8 @@ class LockstepThread:
         """Raise `WrongThreadError` unless called from this thread."""
         if threading.get_ident() != self._thread.ident:
             raise WrongThreadError(
-                f"the context of {self._thread.name} was used by another thread ({threading.current_thread().name}):"
-                " threads that handlers start run beside virtual time, so in a simulated cluster they may not use it"
+                f"thread {threading.current_thread().name} used the context of {self._thread.name}; in a "
+                "simulated cluster, only the handler's own thread may use it"
             )
 
     def _run(self) -> None:

@@ -16,8 +16,8 @@ try:
     import pytest
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(
-        "quorate.testing.plugin is a plugin of pytest, which is not installed: pip install pytest"
-        " (without pytest: `with quorate.testing.Cluster(seed=1) as cluster:`)"
+        "quorate.testing.plugin requires pytest; run `pip install pytest`, or use `with "
+        "quorate.testing.Cluster(seed=1) as cluster:` instead of the fixture"
     ) from error
 
 if TYPE_CHECKING:
@@ -39,18 +39,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=_parse_count,
         default=None,
         metavar="N",
-        help="run each test that uses `cluster` on the seeds 0 to N-1 (default: its mark, else 1)",
+        help="run each test that uses `cluster` with the seeds 0 to N-1 (default: the marker's value, or 1)",
     )
     group.addoption(
-        "--quorate-seed", type=_parse_seed, default=None, metavar="SEED", help="run them on this seed alone"
+        "--quorate-seed", type=_parse_seed, default=None, metavar="SEED", help="run those tests with only this seed"
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
-        f"{MARK}(peers=3, seeds=1, check=True): the simulated cluster of a test: how many peers, on how many seeds it"
-        " runs, and whether the cluster's own promises are checked at its end",
+        (
+            f"{MARK}(peers=3, seeds=1, check=True): configure the `cluster` fixture with the number of peers, "
+            "the number of seeds, and whether to check the cluster's guarantees after the test"
+        ),
     )
 
 
@@ -124,10 +126,11 @@ def pytest_runtest_makereport(
 
 
 def _failure_report(item: pytest.Item, cluster: "Cluster") -> str:
-    unmet = "".join(f"\nNo effect was called {name!r}, which cluster.when waits for." for name in cluster.unmet_actions)
+    unmet = "".join(f"\nThe effect {name!r} passed to cluster.when never occurred." for name in cluster.unmet_actions)
     return (
-        f"{cluster.transcript()}\n{unmet}\nTimes are virtual seconds. The same seed is the same run, to the last bit"
-        f" (digest {cluster.digest}).\nThis seed alone:  pytest '{item.nodeid}' --quorate-seed {cluster.seed}"
+        f"{cluster.transcript()}\n{unmet}\nTimes are virtual seconds. The same seed reproduces this run "
+        f"exactly (digest {cluster.digest}).\nTo reproduce:  pytest '{item.nodeid}' --quorate-seed "
+        f"{cluster.seed}"
     )
 
 
@@ -154,11 +157,11 @@ def _marker_options(node: Any) -> dict[str, Any]:
 
 def _parse_count(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= SEEDS_MAX:
-        raise argparse.ArgumentTypeError(f"got {text!r}, expected how many seeds: 1 to {SEEDS_MAX:,}")
+        raise argparse.ArgumentTypeError(f"got {text!r}, expected a number of seeds from 1 to {SEEDS_MAX:,}")
     return int(text)
 
 
 def _parse_seed(text: str) -> int:
     if not text.isdecimal():
-        raise argparse.ArgumentTypeError(f"got {text!r}, expected one seed: a whole number from 0 on")
+        raise argparse.ArgumentTypeError(f"got {text!r}, expected a non-negative integer")
     return int(text)

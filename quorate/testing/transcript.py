@@ -69,7 +69,7 @@ def _describe(event: TraceEvent, names: Mapping[str, str], fences: Mapping[str, 
         return f"{event.peer} runs {task} (fence {fields['fence']})"
     if event.kind == "attempt_over":
         highest = fences.get(str(fields["task"]), 0)
-        refused = f", refused: fence {highest} was given the task since" if int(fields["fence"]) < highest else ""
+        refused = f", rejected: the task was reassigned with fence {highest}" if int(fields["fence"]) < highest else ""
         return f"{event.peer} reports {task} (fence {fields['fence']}): {fields['how']}{refused}"
     return f"{fields['name']} {fields['what']}" + (
         f" (by {task} on {event.peer}, fence {fields['fence']})" if task else ""

@@ -135,7 +135,7 @@ class LockstepWorkers:
             return
         timeout_s = run.attempt.timeout_ms / 1000
         run.context.cancelled.set("timeout")
-        error = TaskError("TimeoutError", f"{run.attempt.handler} did not end within its {timeout_s:g} s")
+        error = TaskError("TimeoutError", f"{run.attempt.handler} timed out after {timeout_s:g} s")
         self._report(run, Failed(error, run.attempt.timeout_ms))
 
     def _report(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:
@@ -177,4 +177,4 @@ def _describe_outcome(outcome: AttemptOutcome) -> str:
     """Summarize an outcome for the transcript."""
     if isinstance(outcome, Failed):
         return f"failed: {outcome.error.type}: {outcome.error.message}"
-    return f"returned: {outcome.why}" if isinstance(outcome, Returned) else "succeeded"
+    return f"requeued: {outcome.why}" if isinstance(outcome, Returned) else "succeeded"

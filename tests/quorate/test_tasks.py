@@ -92,7 +92,7 @@ def test_retry_policy_copies_mutable_list() -> None:
         ("", {}, "handler name ''"),
         ("a b", {}, "handler name 'a b'"),
         ("x" * 129, {}, "1 to 128"),
-        ("builtin.mine", {}, "Quorate's own"),
+        ("builtin.mine", {}, "is reserved"),
         ("a", {"timeout": -1}, "timeout"),
         ("a", {"timeout": float("nan")}, "timeout"),
         ("a", {"priority": 101}, "priority"),

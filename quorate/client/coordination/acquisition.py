@@ -59,7 +59,7 @@ class Acquisition:
 
     def end(self) -> None:
         self.has_ended = True
-        self.fail(NotFoundError(404, {"type": "urn:quorate:problem:no_session", "detail": "its session has ended"}))
+        self.fail(NotFoundError(404, {"type": "urn:quorate:problem:no_session", "detail": "the session has ended"}))
 
     @property
     def is_trusted(self) -> bool:
@@ -120,7 +120,7 @@ class Acquisition:
     def _on_deadline(self) -> None:
         if self._is_queued:  # otherwise no peer has responded, and the transport reports that
             names = ", ".join(map(repr, self.spec.names))
-            detail = f"{self.spec.kind} {names}: it was not free before the wait was over"
+            detail = f"timed out waiting for {self.spec.kind} {names}"
             self.fail(ConflictError(409, {"type": "urn:quorate:problem:held", "status": 409, "detail": detail}))
             self.session.run_in_background(self._withdraw)
 

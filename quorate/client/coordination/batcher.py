@@ -86,7 +86,7 @@ class AcquireBatcher:
         self._flush()
 
     async def close(self) -> None:
-        closed = ConnectError("the client was closed while this was waited for")
+        closed = ConnectError("the client was closed while waiting for a lock")
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
         requests = list(self._requests)

@@ -51,7 +51,7 @@ class LockSpec(NamedTuple):
 def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
     """Sort lock names, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
-        raise ValueError("name: expected at least one, and none of them empty")
+        raise ValueError("name: got {names!r}, expected one or more non-empty names")
     return tuple(sorted(set(names)))
 
 
@@ -76,7 +76,7 @@ def thread_owner() -> str:
 def task_owner() -> str:
     """Return a unique owner name for the current asyncio task."""
     task = asyncio.current_task()
-    assert task is not None, "called from a coroutine"
+    assert task is not None, "must be called from an asyncio task"
     if task not in _tasks:
         _tasks[task] = _make_owner(task.get_name())
     return _tasks[task]

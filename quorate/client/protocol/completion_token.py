@@ -19,9 +19,9 @@ def decode(token: str) -> tuple[str, str]:
     """Return the task ID and the idempotency key, or raise `ValueError` for an invalid token."""
     parts = token.split(".")
     if len(parts) != 3 or parts[0] != PREFIX or not _ID.fullmatch(parts[1]):
-        raise ValueError(f"got {token[:80]!r}, expected the token of a handle ({PREFIX}.<id>.<key>)")
+        raise ValueError(f"got {token[:80]!r}, expected a completion token ({PREFIX}.<id>.<key>)")
     padded = parts[2] + "=" * (-len(parts[2]) % 4)
     try:
         return parts[1], base64.b64decode(padded, altchars=b"-_", validate=True).decode()
     except (binascii.Error, UnicodeDecodeError) as error:
-        raise ValueError(f"the key in the token of task {parts[1]} is damaged: {error}") from error
+        raise ValueError(f"the completion token of task {parts[1]} has a corrupt key: {error}") from error

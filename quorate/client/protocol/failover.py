@@ -95,7 +95,7 @@ class Failover:
         if self._request.effect is not Effect.READ:
             self._in_doubt = f"{endpoint}: {reason}"
         elif self._last_error is None or isinstance(self._last_error, ConnectError):  # a rejection is more informative
-            self._last_error = ConnectError(f"no answer from {endpoint}: {reason}")
+            self._last_error = ConnectError(f"no response from {endpoint}: {reason}")
         self._back_off(endpoint, now, 0.0)
 
     def on_response(self, endpoint: str, response: ClientResponse, now: float) -> bool:
@@ -113,7 +113,10 @@ class Failover:
         if response.status < 400:
             return True
         if response.status in {409, 412} and self._in_doubt and self._request.effect is Effect.ONCE:
-            raise OutcomeUnknownError(f"an earlier try may have done it ({self._in_doubt}); now: {response.to_error()}")
+            raise OutcomeUnknownError(
+                f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
+                f"{response.to_error()}"
+            )
         raise response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:
@@ -125,6 +128,7 @@ class Failover:
     def _final_error(self) -> QuorateError:
         if self._in_doubt:
             return OutcomeUnknownError(
-                f"no answer within the deadline ({self._in_doubt}); repeating it under the same key is safe"
+                f"the request timed out and may have been applied ({self._in_doubt}); retrying with the "
+                "same idempotency key is safe"
             )
-        return self._last_error or ConnectError(f"no time was left to ask {', '.join(self._pool.endpoints)}")
+        return self._last_error or ConnectError(f"timed out before contacting {', '.join(self._pool.endpoints)}")

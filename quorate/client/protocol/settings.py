@@ -27,9 +27,9 @@ class ConnectionSettings:
         if not self.endpoints:
             raise ValueError("endpoints: got none, expected at least one such as http://127.0.0.1:8101")
         if not self.token.isascii() or not self.token.isprintable():
-            raise ValueError("token: expected printable ASCII; look for a stray line feed or a cut-off copy")
+            raise ValueError("token: expected printable ASCII; check for a trailing newline")
         if bool(self.cert) != bool(self.key):
-            raise ValueError("cert and key: got one of them, expected both or none")
+            raise ValueError("cert and key: got only one, expected both or neither")
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Build the TLS context, or return None if no endpoint uses HTTPS. Raise `ValueError` for an unusable file."""
@@ -43,7 +43,7 @@ class ConnectionSettings:
             try:
                 context.load_cert_chain(self.cert, self.key)
             except (OSError, ssl.SSLError) as error:
-                raise ValueError(f"cert, key: {self.cert} and {self.key} are not a readable pair: {error}") from error
+                raise ValueError(f"cert, key: cannot load {self.cert} and {self.key} as a key pair: {error}") from error
         return context
 
 

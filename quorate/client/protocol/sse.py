@@ -19,7 +19,7 @@ class EventReader:
         """Return the events that `chunk` completes. Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`."""
         *blocks, self._buffer = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")
         if len(self._buffer) > MAX_EVENT_BYTES:
-            raise ValueError(f"an event of more than {MAX_EVENT_BYTES} bytes: this is no event stream of a peer")
+            raise ValueError(f"an event exceeds {MAX_EVENT_BYTES} bytes; check that the endpoint is a Quorate peer")
         return [event for block in blocks if (event := self._parse_event(block)) is not None]
 
     def _parse_event(self, block: bytes) -> Event | None:

@@ -111,10 +111,10 @@ def build_task_request(
     """
     if not isinstance(handler, str):
         if not hasattr(handler, "request"):
-            raise TypeError(f"got {handler!r:.100}, expected a function under @quorate.task, or the name of a handler")
+            raise TypeError(f"got {handler!r:.100}, expected a function decorated with @quorate.task or a handler name")
         return {**handler.request(*args, **kwargs), **options}
     if args and kwargs:
-        raise TypeError(f"{handler}: a task carries positions or keywords, not both; use keywords")
+        raise TypeError(f"{handler}: cannot mix positional and keyword arguments; use only keywords")
     return {"handler": handler, "args": list(args) if args else dict(kwargs), **options}
 
 

@@ -252,7 +252,7 @@ class HttpTransport:
                 async for chunk in response.content.iter_any():
                     yield chunk
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise ConnectError(f"{response.url.origin()} broke off: {error}") from error
+            raise ConnectError(f"the download from {response.url.origin()} was interrupted: {error}") from error
 
     async def send(self, request: ClientRequest) -> ClientResponse:
         """Send a request with failover and return the successful response, or raise a `QuorateError`."""
@@ -303,7 +303,7 @@ class HttpTransport:
             except aiohttp.ConnectionTimeoutError:
                 attempts.on_unreachable(attempt.endpoint, f"no connection within {CONNECT_S:g} s", time.monotonic())
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                reason = str(error) or f"silent for {attempt.timeout_s:.1f} s"
+                reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
                 attempts.on_no_response(attempt.endpoint, reason, time.monotonic())
             else:
                 self._discovery.on_members_version(result.headers.get("Quorate-Members", ""))
@@ -362,7 +362,8 @@ async def _read_body(response: aiohttp.ClientResponse) -> bytes:
         body += chunk
         if len(body) > MAX_RESPONSE_BYTES:
             raise ConnectError(
-                f"{response.url.origin()} answers with more than {MAX_RESPONSE_BYTES} bytes: is this a Quorate peer?"
+                f"a response from {response.url.origin()} exceeds {MAX_RESPONSE_BYTES} bytes; check that "
+                "the endpoint is a Quorate peer"
             )
     return bytes(body)
 
@@ -374,7 +375,8 @@ async def _read_lines(response: aiohttp.ClientResponse) -> AsyncIterator[list[by
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > MAX_LINE_BYTES:
             raise ConnectError(
-                f"{response.url.origin()} sends a line of more than {MAX_LINE_BYTES} bytes: is this a Quorate peer?"
+                f"a response line from {response.url.origin()} exceeds {MAX_LINE_BYTES} bytes; check that "
+                "the endpoint is a Quorate peer"
             )
         if complete := [line for line in lines if line.strip()]:
             yield complete

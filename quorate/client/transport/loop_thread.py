@@ -22,9 +22,7 @@ class LoopThread:
         """Run a coroutine and return its result. Interrupting the caller (Ctrl-C) cancels the coroutine."""
         if threading.current_thread() is self._thread:
             coroutine.close()
-            raise RuntimeError(
-                "a blocking call was made from within the client's own event loop; use AsyncClient there"
-            )
+            raise RuntimeError("cannot make a blocking call from the client's own event loop; use AsyncClient there")
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()

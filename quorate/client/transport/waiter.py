@@ -59,7 +59,7 @@ class TaskWaiter:
         for stream in streams:
             stream.cancel()
         await asyncio.gather(*streams, return_exceptions=True)
-        self._fail(list(self._listeners), ConnectError("the client was closed while this task was awaited"))
+        self._fail(list(self._listeners), ConnectError("the client was closed while waiting for this task"))
 
     def _flush(self) -> None:
         self._flush_scheduled = False

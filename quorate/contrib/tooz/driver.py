@@ -66,7 +66,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         super().__init__(decode_name(member), parsed_url, options)
         values = utils.collapse(options)
         if unknown := sorted(values.keys() - OPTIONS):
-            raise ToozError(f"{', '.join(unknown)}: no option of quorate://; it knows {', '.join(sorted(OPTIONS))}")
+            raise ToozError(f"unknown URL options: {', '.join(unknown)}; expected {', '.join(sorted(OPTIONS))}")
         try:
             self._timeout_s = float(values.get("timeout", TIMEOUT_S))
         except ValueError as error:
@@ -98,7 +98,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         if self._state is None:
             raise ToozError("the coordinator is not started")
         if self._state.pid != os.getpid():
-            raise ToozError("the coordinator was started by the process that forked this one, which needs its own")
+            raise ToozError("the coordinator was started before this process was forked; create a new one")
         return self._state
 
     def heartbeat(self) -> float:
@@ -112,8 +112,8 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         """
         with translate_errors():
             if not self._require_started().client.heartbeat():
-                cause = f"{self._member} was not heard for {self._timeout_s:g} s"
-                raise ToozError(f"{cause}: the groups, locks and leaderships that it had are gone")
+                cause = f"{self._member} sent no heartbeat for {self._timeout_s:g} s"
+                raise ToozError(f"{cause} and has lost its groups, locks and leaderships")
         return self._timeout_s / HEARTBEATS_PER_TIMEOUT
 
     def create_group(self, group_id: bytes) -> CoordinatorResult[None]:

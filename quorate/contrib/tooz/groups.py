@@ -97,7 +97,7 @@ class ToozGroups:
             for holder in self._holders(group):
                 if holder.owner == self._member:
                     membership = self._client.membership(group, namespace=self._namespace)
-                    membership.force_release("left by another program of its name", fence=holder.fence)
+                    membership.force_release("removed by another process with the same member ID", fence=holder.fence)
                     return
         except (LeaseLostError, ConflictError, NotFoundError):
             pass

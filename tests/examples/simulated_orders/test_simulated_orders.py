@@ -26,7 +26,7 @@ def test_fifty_seeds_find_the_mistake_and_tell_the_second_deed_and_how_to_repeat
     assert "1 failed" in told, told
     assert re.search(r"assert 2 == 1", told)
     assert re.search(r"fault: [abc] (stopped|cut off)", told)
-    repeat = re.search(r"This seed alone:  pytest '(.*)' --quorate-seed (\d+)", told)
+    repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", told)
     digest = re.search(r"\(digest \w{32}\)", told)
     assert repeat is not None
     assert digest is not None

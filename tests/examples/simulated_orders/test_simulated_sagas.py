@@ -23,7 +23,7 @@ def test_a_refund_made_twice_is_found_on_a_seed_that_repeats_it() -> None:
     """The compensation asked without its fence; the story shows both refunds."""
     told = run_pytest(str(EXAMPLE), "-k", "hasty and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
     assert "1 failed" in told, told
-    repeat = re.search(r"This seed alone:  pytest '(.*)' --quorate-seed (\d+)", told)
+    repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", told)
     digest = re.search(r"\(digest \w{32}\)", told)
     assert repeat is not None
     assert digest is not None

@@ -31,7 +31,7 @@ def test_client_survives_replacement_of_all_configured_peers(cluster: FakeCluste
         client.run("builtin.echo", n=1)
         cluster.replace(old, new)
         client.run("builtin.echo", n=2)  # fails over to a remaining peer
-        eventually(lambda: set(cluster.endpoints) <= set(client.endpoints), 10.0, "it knows the new one")
+        eventually(lambda: set(cluster.endpoints) <= set(client.endpoints), 10.0, "discovery of the new peer")
     assert client.run("builtin.echo", n=3) == {"n": 3}
     assert client.endpoints == (*configured, *cluster.endpoints)
 
@@ -46,7 +46,7 @@ async def test_idle_async_client_discovers_replacement_peers() -> None:
             await client.run("builtin.noop")
             for old, new in zip(list(cluster.peers), "xy", strict=True):
                 await asyncio.to_thread(cluster.replace, old, new)
-                await eventually_async(lambda: knows_all_peers(client, cluster), 10.0, "it knows the new one")
+                await eventually_async(lambda: knows_all_peers(client, cluster), 10.0, "discovery of the new peer")
             assert await client.run("builtin.echo", n=3) == {"n": 3}
 
 
@@ -84,7 +84,7 @@ class FakeNetwork:
         pool = EndpointPool((A, B))
         discovery = EndpointDiscovery(pool, self.send)
         discovery.request_refresh()
-        await eventually_async(self.has_refreshed, 10.0, "it has looked")
+        await eventually_async(self.has_refreshed, 10.0, "a discovery round")
         await discovery.close()
         return pool.endpoints[2:]
 
@@ -101,7 +101,7 @@ async def test_verified_member_is_added() -> None:
     [
         pytest.param(view("d", ALL, cluster="another"), id="of another cluster"),
         pytest.param(view("e", ALL), id="another member"),
-        pytest.param(view("d", ALL, incarnation=7), id="another life: perhaps a cluster of the same name"),
+        pytest.param(view("d", ALL, incarnation=7), id="another incarnation"),
         pytest.param({"hello": "I am a printer"}, id="no peer at all"),
     ],
 )

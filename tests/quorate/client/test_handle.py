@@ -147,7 +147,7 @@ def test_completion_token_works_in_another_process(cluster: FakeCluster, client:
     )
     assert result.returncode == 0, result.stderr
     assert json.loads(result.stdout) == [handle.id, "schlüssel/7", {"n": 7}, handle.token]
-    assert result.stderr == "", "a client that is not closed ends in silence"
+    assert result.stderr == "", "an unclosed client must exit without warnings"
 
 
 @pytest.mark.parametrize(

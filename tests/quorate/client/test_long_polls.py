@@ -46,9 +46,9 @@ async def test_cancellation_that_coincides_with_timeout_is_not_lost(client: Asyn
     loop.call_later(1.5 * PATIENCE_S, pending.cancel)
     over_at = loop.time() + 2 * PATIENCE_S
     while loop.time() < over_at:
-        """Nothing else runs: both fall due in the same turn of the loop."""
+        """Block the loop, so that the timeout and the cancellation fire in the same iteration."""
     done, _ = await asyncio.wait([pending], timeout=5 * PATIENCE_S)
-    assert done, "it asks again"
+    assert done, "the request was retried after its cancellation"
     assert pending.cancelled()
 
 

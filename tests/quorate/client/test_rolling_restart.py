@@ -67,7 +67,7 @@ def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster,
 def test_restart_does_not_begin_while_a_peer_is_offline() -> None:
     site = FakeRestartCluster()
     site.members["c"]["http"] = None
-    with pytest.raises(RollingRestartError, match="c is away") as raised:
+    with pytest.raises(RollingRestartError, match="c is offline") as raised:
         list(rolling_restart(site, ["a"], site.restart, SHORT))
     assert (raised.value.drained, site.done) == ("", [])
 
@@ -76,5 +76,5 @@ def test_only_named_peers_restart_and_unknown_names_are_rejected() -> None:
     site = FakeRestartCluster()
     list(rolling_restart(site, ["c"], site.restart, SHORT))
     assert site.done == ["drain c", "restart c", "resume c"]
-    with pytest.raises(RollingRestartError, match="no peer 'z'; there are a, b, c"):
+    with pytest.raises(RollingRestartError, match="unknown peer 'z'; the members are a, b, c"):
         list(rolling_restart(site, ["z"], site.restart, SHORT))

@@ -47,11 +47,11 @@ def test_options_override_handler_defaults(cluster: FakeCluster, client: Client)
 def test_invalid_arguments_fail_before_any_request(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(TypeError, match=r"orders\.charge"):
         client.submit(charge, "o-1", 1, 2)  # type: ignore[call-overload]
-    with pytest.raises(TypeError, match="positions or keywords"):
+    with pytest.raises(TypeError, match="positional and keyword"):
         client.submit("orders.charge", "o-1", cents=1)
     with pytest.raises(TypeError, match=r"task 0 .orders\.charge.*JSON"):
         client.submit("orders.charge", order=object())
-    with pytest.raises(TypeError, match=r"len.*expected a function under @quorate\.task"):
+    with pytest.raises(TypeError, match=r"len.*expected a function decorated with @quorate\.task"):
         client.submit(len, [1])  # type: ignore[call-overload]
     with pytest.raises(ValueError, match="expected 1 to 10000"):
         client.submit_many([{"handler": "builtin.noop"}] * 10_001)

@@ -84,7 +84,7 @@ def test_guard_accepts_only_non_decreasing_fences(
 def test_rejection_reports_presented_and_highest_fence(tmp_path: Path, resource: Resource) -> None:
     write, _ = resource(tmp_path)
     write("new", 7)
-    with pytest.raises(LeaseLostError, match="came with fence 3; 7 was here already") as raised:
+    with pytest.raises(LeaseLostError, match="stale fencing token 3; the highest seen is 7") as raised:
         write("old", 3)
     assert isinstance(raised.value, FenceRejectedError)
     assert (raised.value.fence, raised.value.highest) == (3, 7)
@@ -95,7 +95,7 @@ def test_rejection_reports_presented_and_highest_fence(tmp_path: Path, resource:
 def test_fence_must_be_positive_integer(tmp_path: Path, resource: Resource, fence: int) -> None:
     """SQLite orders any text after any number, so a string token would always be accepted."""
     write, read = resource(tmp_path)
-    with pytest.raises(TypeError, match="expected a whole number"):
+    with pytest.raises(TypeError, match="expected a positive integer"):
         write("text", fence)
     assert read() == ""
 
@@ -155,7 +155,7 @@ def test_pyformat_style_changes_only_placeholders() -> None:
 
 def test_file_guard_times_out_while_another_writer_holds_it(tmp_path: Path) -> None:
     path = tmp_path / "state"
-    with files.fenced(path, 1), pytest.raises(TimeoutError, match="is it frozen"):
+    with files.fenced(path, 1), pytest.raises(TimeoutError, match="may be frozen"):
         files.replace(path, b"", 2, wait=0.02)
     files.replace(path, b"", 2, wait=0)
 

@@ -11,7 +11,7 @@ from quorate.supervise.watchdog import descendants
 from tests.polling import eventually
 
 ROOT = Path(__file__).resolve().parents[3]
-WRITER = str(Path(__file__).with_name("deeds.py"))
+WRITER = str(Path(__file__).with_name("writer.py"))
 TIMEOUT_S = 20.0
 """A generous timeout for operations that take milliseconds on an idle host."""
 
@@ -37,7 +37,7 @@ class Candidate:
         """Wait until `count` writers are running, and record their PIDs."""
 
         def live_writers() -> list[int]:
-            pids = [int(path.stem) for path in self.directory.glob("*.deed")]
+            pids = [int(path.stem) for path in self.directory.glob("*.stamp")]
             return [pid for pid in pids if is_alive(pid)]
 
         eventually(lambda: len(live_writers()) == count, TIMEOUT_S, f"{count} processes of the command")
@@ -49,7 +49,7 @@ class Candidate:
 
     def last_write(self) -> float:
         """Return the time of the command's last write, in CLOCK_BOOTTIME seconds."""
-        return max(float(path.read_text()) for path in self.directory.glob("*.deed"))
+        return max(float(path.read_text()) for path in self.directory.glob("*.stamp"))
 
     def lease_deadline(self) -> float:
         """Return the latest lease deadline, in CLOCK_BOOTTIME seconds."""

@@ -16,9 +16,9 @@ Start = Callable[..., Candidate]
 
 PRINT_SIGNALS = """
 import signal, sys
-# No handlers: one that prints while the line before is still being flushed ends the program.
+# Use sigwait, because a handler that prints during a flush would crash the program.
 awaited = {getattr(signal, name) for name in sys.argv[1:]}
-assert not signal.pthread_sigmask(signal.SIG_BLOCK, awaited), "it was started deaf"
+assert not signal.pthread_sigmask(signal.SIG_BLOCK, awaited), "signals were blocked at startup"
 print("ready", flush=True)
 while True:
     print(signal.sigwait(awaited).name, flush=True)
@@ -75,12 +75,10 @@ def test_signals_are_forwarded_to_command(candidate: Start) -> None:
 
 
 def test_background_processes_are_stopped_before_lease_release(candidate: Start, tmp_path: Path) -> None:
-    script = (
-        f'{sys.executable} -S {WRITER} {tmp_path} stray & while [ "$(ls {tmp_path} | grep -c deed)" != 2 ]; do :; done'
-    )
+    script = f'{sys.executable} -S {WRITER} {tmp_path} daemon & while [ "$(ls {tmp_path} | grep -c stamp)" != 2 ]; do :; done'
     process = candidate("sh", "-c", f"{script}; exit 3")
     assert process.exit_code() == 3
-    left = [int(path.stem) for path in tmp_path.glob("*.deed")]
+    left = [int(path.stem) for path in tmp_path.glob("*.stamp")]
     assert len(left) == 2
     assert not any(map(is_alive, left))
 
@@ -102,7 +100,7 @@ def test_standby_restarts_command_after_regaining_lease(candidate: Start, tmp_pa
     assert process.supervisor.stdout is not None
     assert process.supervisor.stdout.readline() == b"7\n"
     (tmp_path / "lost").touch()
-    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
+    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the lease")
     assert process.released_fences() == [7]
     (tmp_path / "lost").unlink()
     assert process.supervisor.stdout.readline() == b"8\n"
@@ -114,7 +112,7 @@ def test_standby_restarts_command_after_regaining_lease(candidate: Start, tmp_pa
 def test_sigterm_ends_waiting_candidate(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "taken").touch()
     process = candidate("touch", str(tmp_path / "ran"), kind="standby")
-    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the token")
+    eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the lease")
     process.supervisor.terminate()
     assert process.exit_code() == 128 + signal.SIGTERM
     assert not (tmp_path / "ran").exists()

@@ -19,7 +19,7 @@ from tests.quorate.supervise.processes import TIMEOUT_S, WRITER, Candidate, is_a
 
 @pytest.fixture
 def stubborn(tmp_path: Path) -> Iterator[Candidate]:
-    candidate = Candidate(tmp_path, sys.executable, "-S", WRITER, str(tmp_path), "deaf", "stray")
+    candidate = Candidate(tmp_path, sys.executable, "-S", WRITER, str(tmp_path), "ignore-term", "daemon")
     try:
         candidate.wait_for_writers(2)
         yield candidate
@@ -29,7 +29,7 @@ def stubborn(tmp_path: Path) -> Iterator[Candidate]:
 
 def assert_all_dead_in_time(candidate: Candidate) -> None:
     eventually(
-        lambda: not any(map(is_alive, candidate.writer_pids)), TIMEOUT_S, "the end of the command and its offspring"
+        lambda: not any(map(is_alive, candidate.writer_pids)), TIMEOUT_S, "the end of the command and its descendants"
     )
     assert candidate.last_write() < candidate.lease_deadline()
 
@@ -37,14 +37,14 @@ def assert_all_dead_in_time(candidate: Candidate) -> None:
 def test_command_is_killed_before_unrenewed_lease_expires(stubborn: Candidate) -> None:
     (stubborn.directory / "cut").touch()
     assert stubborn.exit_code() == 75
-    assert not any(map(is_alive, stubborn.writer_pids)), "the supervisor came back before its command was dead"
+    assert not any(map(is_alive, stubborn.writer_pids)), "the supervisor returned before its command was dead"
     assert_all_dead_in_time(stubborn)
 
 
 def test_command_is_stopped_when_lease_is_revoked(stubborn: Candidate) -> None:
     (stubborn.directory / "lost").touch()
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the token was lost\n")
+    assert (stubborn.exit_code(), err) == (75, "the lease was lost\n")
     assert_all_dead_in_time(stubborn)
 
 
@@ -59,14 +59,14 @@ def test_command_is_killed_in_time_when_supervisor_freezes(stubborn: Candidate) 
     assert_all_dead_in_time(stubborn)
     stubborn.supervisor.send_signal(signal.SIGCONT)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "the token was not renewed in time\n")
+    assert (stubborn.exit_code(), err) == (75, "the lease was not renewed in time\n")
 
 
 def test_command_is_killed_when_watchdog_dies(stubborn: Candidate) -> None:
     os.kill(stubborn.watchdog(), signal.SIGKILL)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "its watchdog died\n")
-    assert not any(map(is_alive, stubborn.writer_pids)), "the token was given up before the command was dead"
+    assert (stubborn.exit_code(), err) == (75, "the watchdog died\n")
+    assert not any(map(is_alive, stubborn.writer_pids)), "the lease was released before the command was dead"
 
 
 def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: Candidate) -> None:
@@ -84,7 +84,7 @@ def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> No
     known_until = stubborn.lease_deadline()
     os.kill(stubborn.watchdog(), signal.SIGSTOP)
     _, err = stubborn.outputs()
-    assert (stubborn.exit_code(), err) == (75, "its watchdog did not act in time\n")
+    assert (stubborn.exit_code(), err) == (75, "the watchdog missed its deadline\n")
     assert not any(map(is_alive, stubborn.writer_pids))
     assert stubborn.last_write() < known_until + 1
 
@@ -94,8 +94,8 @@ def test_command_outlives_lease_when_supervisor_and_watchdog_both_freeze(stubbor
     watchdog = stubborn.watchdog()
     os.kill(watchdog, signal.SIGSTOP)
     stubborn.supervisor.send_signal(signal.SIGSTOP)
-    eventually(lambda: boottime_s() > stubborn.lease_deadline() + 0.1, TIMEOUT_S, "the end of trust")
+    eventually(lambda: boottime_s() > stubborn.lease_deadline() + 0.1, TIMEOUT_S, "the lease deadline")
     with pytest.raises(AssertionError):
         assert stubborn.last_write() < stubborn.lease_deadline()
     os.kill(watchdog, signal.SIGCONT)
-    eventually(lambda: not any(map(is_alive, stubborn.writer_pids)), TIMEOUT_S, "the end of what outran its token")
+    eventually(lambda: not any(map(is_alive, stubborn.writer_pids)), TIMEOUT_S, "the exit of the command")

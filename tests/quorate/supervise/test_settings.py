@@ -34,10 +34,10 @@ def test_defaults_are_1s_heartbeat_and_30s_takeover() -> None:
         ({"liveness_check_interval": float("nan")}, "liveness_check_interval: got nan"),
         ({"heartbeat_frequency": 0}, "heartbeat_frequency: got 0"),
         ({"heartbeat_frequency": True}, "heartbeat_frequency: got True"),
-        ({"heartbeat_frequency": 29}, "heartbeat_frequency: got a renewal every 29 s for a session of 29.5 s"),
+        ({"heartbeat_frequency": 29}, "heartbeat_frequency: got a renewal interval of 29 s for a TTL of 29.5 s"),
         ({"group_id": 5}, "group_id: got 5, expected a name"),
         ({"group_id": None}, "group_id: got nothing"),
-        ({"hartbeat_frequency": 2}, "hartbeat_frequency: there is no such setting; there are task_id, group_id"),
+        ({"hartbeat_frequency": 2}, "hartbeat_frequency: unknown setting; expected one of task_id, group_id"),
     ],
 )
 def test_invalid_setting_is_named_in_error(overrides: dict[str, object], message: str) -> None:

@@ -109,14 +109,14 @@ def test_timeout_fails_task_and_signals_handler(cluster: Cluster) -> None:
         cluster.call_external(lambda: None)
         while quorate.current().cancelled.reason == "":
             quorate.current().sleep(0.1)
-        cluster.effect("told", reason=quorate.current().cancelled.reason)
+        cluster.effect("signalled", reason=quorate.current().cancelled.reason)
 
     cluster.register(slow)
     failed = cluster.submit(slow).exception()
     assert isinstance(failed, quorate.TaskFailedError)
     assert failed.type == "TimeoutError"
     cluster.run(1)
-    assert [effect.data for effect in cluster.effects("told")] == [{"reason": "timeout"}]
+    assert [effect.data for effect in cluster.effects("signalled")] == [{"reason": "timeout"}]
 
 
 def test_polling_for_cancellation_advances_time(cluster: Cluster) -> None:
@@ -162,7 +162,7 @@ def test_wait_timeout_reports_task_state(cluster: Cluster) -> None:
     handle = cluster.submit(shop.wait, 100.0)
     with pytest.raises(TimeoutError, match=r"running, attempt 1 on [abc]"):
         handle.result(timeout=5)
-    with pytest.raises(TimeoutError, match="did not come true"):
+    with pytest.raises(TimeoutError, match="was not met"):
         cluster.run_until(lambda: False, timeout=1)
 
 
@@ -223,19 +223,19 @@ def test_marker_sets_peer_count(cluster: Cluster) -> None:
 def test_invalid_arguments_raise_value_error(cluster: Cluster) -> None:
     with pytest.raises(ValueError, match="expected 1 to 9"):
         Cluster(peers=MAX_PEERS + 1)
-    with pytest.raises(ValueError, match="expected some of a, b, c"):
+    with pytest.raises(ValueError, match="expected one or more of a, b, c"):
         cluster.kill("z")
-    with pytest.raises(ValueError, match="expected some of a, b, c"):
+    with pytest.raises(ValueError, match="expected one or more of a, b, c"):
         cluster.freeze()
-    with pytest.raises(ValueError, match="expected some of bit_rot"):
+    with pytest.raises(ValueError, match="expected one or more of bit_rot"):
         cluster.fault("earthquake", "a")
     with pytest.raises(ValueError, match="amount of kill_at: got None, expected one of"):
         cluster.fault("kill_at", "a")
     with pytest.raises(ValueError, match="expected a number from 0 to 600"):
         cluster.fault("slow_link", "a", amount="much")
-    with pytest.raises(ValueError, match="runs"):
+    with pytest.raises(ValueError, match="already running"):
         cluster.restart("a")
     with pytest.raises(ValueError, match="virtual seconds"):
         cluster.run(-1)
-    with pytest.raises(ValueError, match="least, most"):
+    with pytest.raises(ValueError, match="min, max"):
         cluster.latency = (2, 1)

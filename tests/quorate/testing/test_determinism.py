@@ -18,7 +18,7 @@ with Cluster({seed}) as cluster:
         context = quorate.current()
         for word in {{"some", "words", "in", "no", "order"}} and range(3):
             context.sleep(random.random())
-            cluster.effect("step", n=n, word=word, chance=cluster.random.random())
+            cluster.effect("step", n=n, word=word, sample=cluster.random.random())
         return n
 
     @quorate.task("t.wait")
@@ -34,7 +34,7 @@ with Cluster({seed}) as cluster:
     cluster.run(10)
     cluster.check()
     print(cluster.digest, len(cluster.effects()), cluster.now)
-    print(cluster.story())
+    print(cluster.transcript())
 """
 
 

@@ -12,7 +12,7 @@ from quorate.testing import Cluster, HandlerStuckError, LedgerFenceError, WrongT
 def test_ledger_rejects_stale_fence_per_key(cluster: Cluster) -> None:
     bank = cluster.ledger("bank")
     assert bank.read("o-1", fence=2) == []
-    with pytest.raises(LedgerFenceError, match="fence 1 is stale, 2 was shown"):
+    with pytest.raises(LedgerFenceError, match="stale fencing token 1; the highest seen is 2"):
         bank.add("o-1", fence=1, cents=5)
     with pytest.raises(LedgerFenceError):
         bank.read("o-1", fence=1)
@@ -20,7 +20,7 @@ def test_ledger_rejects_stale_fence_per_key(cluster: Cluster) -> None:
     bank.add("o-2", fence=1, cents=8)
     bank.add("o-1", cents=9)
     assert cluster.ledger("bank").read("o-1") == [{"cents": 7}, {"cents": 9}]
-    assert [effect.name for effect in cluster.effects()][:3] == ["bank.look", "bank.refused", "bank.refused"]
+    assert [effect.name for effect in cluster.effects()][:3] == ["bank.read", "bank.refused", "bank.refused"]
 
 
 def test_external_call_has_latency_runs_once_and_propagates_errors(cluster: Cluster) -> None:

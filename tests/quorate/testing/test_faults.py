@@ -148,7 +148,7 @@ def test_via_submits_through_given_peer(cluster: Cluster) -> None:
     for peer in cluster.peers:
         handle: Handle[int] = cluster.via(peer).submit(shop.double, 4)
         assert handle.result() == 8
-        assert handle.info().peer == peer, "an idle peer takes what it was asked"
+        assert handle.info().peer == peer, "an idle peer runs the tasks that it accepts"
 
 
 @pytest.mark.quorate(seeds=5)
@@ -170,15 +170,15 @@ def test_when_action_runs_once_for_first_matching_effect(cluster: Cluster) -> No
 
     @quorate.task("t.twice")
     def twice() -> None:
-        cluster.effect("deed", n=1)
-        cluster.effect("deed", n=2)
+        cluster.effect("write", n=1)
+        cluster.effect("write", n=2)
 
     cluster.register(twice)
-    cluster.when("deed", seen.append)
+    cluster.when("write", seen.append)
     cluster.submit(twice).result()
     assert [effect.data for effect in seen] == [{"n": 1}]
-    assert seen == cluster.effects("deed", n=1)
-    assert len(cluster.effects("deed")) == len(cluster.effects()) == 2
+    assert seen == cluster.effects("write", n=1)
+    assert len(cluster.effects("write")) == len(cluster.effects()) == 2
 
 
 def test_transcript_marks_stale_result_as_rejected(cluster: Cluster) -> None:
@@ -193,4 +193,4 @@ def test_transcript_marks_stale_result_as_rejected(cluster: Cluster) -> None:
     cluster.run(30)
     first, second = [line.split("  ", 1)[1] for line in cluster.transcript().splitlines() if " reports t.slow" in line]
     assert first.endswith("(fence 2): succeeded")
-    assert second.endswith("(fence 1): succeeded, refused: fence 2 was given the task since")
+    assert second.endswith("(fence 1): succeeded, rejected: the task was reassigned with fence 2")

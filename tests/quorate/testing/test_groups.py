@@ -85,7 +85,7 @@ def test_wait_times_out_in_virtual_time(ready: Cluster) -> None:
 
 def test_missing_group_raises_not_found(ready: Cluster) -> None:
     ready.run(1)
-    with pytest.raises(NotFoundError, match="no running peer knows"):
+    with pytest.raises(NotFoundError, match="not found on any running peer"):
         ready.groups.get("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 

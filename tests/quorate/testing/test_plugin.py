@@ -65,7 +65,7 @@ def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester)
             "*simulated cluster, seed 3*",
             "*t.charge o-1 is accepted",
             "*charged order='o-1' (by t.charge o-1 on ?, fence 1)",
-            f"This seed alone:  pytest '{path.name}::test_charges[[]seed=3[]]' --quorate-seed 3",
+            f"To reproduce:  pytest '{path.name}::test_charges[[]seed=3[]]' --quorate-seed 3",
         ]
     )
     again = run_pytest(suite, f"{path.name}::test_charges[seed=3]", "--quorate-seed", "3")
@@ -104,9 +104,9 @@ def test_invalid_marker_is_rejected(suite: pytest.Pytester, mark: str, message: 
 def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
     for option, value, message in (
-        ("--quorate-seeds", "0", "got '0', expected how many seeds: 1 to 1,000,000"),
-        ("--quorate-seed", "-1", "got '-1', expected one seed: a whole number from 0 on"),
-        ("--quorate-seed", "ten", "got 'ten', expected one seed"),
+        ("--quorate-seeds", "0", "got '0', expected a number of seeds from 1 to 1,000,000"),
+        ("--quorate-seed", "-1", "got '-1', expected a non-negative integer"),
+        ("--quorate-seed", "ten", "got 'ten', expected a non-negative integer"),
     ):
         result = run_pytest(suite, f"{option}={value}")
         assert result.ret == pytest.ExitCode.USAGE_ERROR
@@ -134,17 +134,17 @@ def test_guarantees_are_checked_unless_marker_disables_them(suite: pytest.Pytest
 
         def test_checked(cluster):
             cluster.run(1)
-            cluster._promises.check = broken
+            cluster._guarantees.check = broken
 
         @pytest.mark.quorate(check=False)
         def test_not_checked(cluster):
             cluster.run(1)
-            cluster._promises.check = broken
+            cluster._guarantees.check = broken
         """
     )
     result = run_pytest(suite)
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["*Violation: planted: on purpose", "*This seed alone:*test_checked*"])
+    result.stdout.fnmatch_lines(["*Violation: planted: on purpose", "*To reproduce:*test_checked*"])
 
 
 WAITS = """
@@ -194,9 +194,9 @@ def test_misspelled_effect_fails_test_and_missing_effect_warns(
     result.assert_outcomes(passed=2, failed=3, warnings=1)
     result.stdout.fnmatch_lines(
         [
-            "*UnknownEffect: cluster.when('chraged', ...): there was no such effect, but 'charged' was; *",
-            "*No effect was called 'refunded', which cluster.when waits for.",
-            "*NeverHappened: cluster.when('refunded', ...): there was no such effect*; what happened was: 'charged'",
+            "*UnknownEffectError: cluster.when('chraged', ...): the effect never occurred; did you mean 'charged'?",
+            "*The effect 'refunded' passed to cluster.when never occurred.",
+            "*MissingEffectWarning: cluster.when('refunded', ...): the effect never occurred; recorded effects: 'charged'",
         ]
     )
 
@@ -209,7 +209,7 @@ def test_misspelled_effect_raises_on_exit_without_pytest() -> None:
             cluster.when("chraged", print)
             cluster.effect("charged")
 
-    with pytest.raises(UnknownEffectError, match="'charged' was"):
+    with pytest.raises(UnknownEffectError, match="did you mean 'charged'"):
         misspell()
 
 

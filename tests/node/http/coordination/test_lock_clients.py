@@ -113,7 +113,9 @@ async def test_close_after_cancelled_acquire_leaks_no_waiter_or_task(site: Site,
             await asyncio.wait([task])
         assert (await client.lock("door").info()).waiting == 0
     left = {item.get_coro().__qualname__ for item in asyncio.all_tasks() - before}  # type: ignore[union-attr]
-    assert left <= {"LifeSign._keep", "RequestHandler.start"}, "its own client's, and the server's"
+    assert left <= {"KeepaliveSession._keep_alive", "RequestHandler.start"}, (
+        "only the fixture's client and the server remain"
+    )
 
 
 async def test_acquire_that_would_deadlock_across_clients_is_rejected(client: AsyncClient, other: AsyncClient) -> None:
@@ -164,7 +166,7 @@ async def test_expired_session_raises_lease_lost_on_exit(site: Site, client: Asy
 
 async def test_forced_release_is_detected_at_next_renewal(client: AsyncClient, other: AsyncClient) -> None:
     grant = await client.lock("door", ttl=1).acquire()
-    assert await other.lock("door").force_release("the machine burns") == [grant.fence]
+    assert await other.lock("door").force_release("host failure") == [grant.fence]
 
     async def is_lost() -> bool:
         return grant.lost

@@ -126,7 +126,7 @@ async def test_polling_while_queued_appends_no_log_entries(site: Site) -> None:
     assert len([item for item in site.peer.called if isinstance(item, Acquire)]) == 2
     site.peer.quorum = False
     status, _ = await site.post("/v1/locks/door/acquire", body, Prefer="wait=0", Quorate_Timeout="0.05")
-    assert status == 503, "who waits at a peer that is cut off is to go on to another"
+    assert status == 503, "a partitioned peer must make the waiter fail over"
 
 
 async def test_open_request_keeps_waiter_session_alive(site: Site) -> None:
@@ -182,10 +182,10 @@ async def test_acquire_that_would_deadlock_is_rejected(site: Site) -> None:
 
 async def test_forced_release_is_recorded(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
-    status, response = await post(site, "locks/door/break", why="the machine burns")
+    status, response = await post(site, "locks/door/break", why="host failure")
     assert (status, response) == (200, {"fences": [grant["fence"]]})
     _, door = await site.get("/v1/locks/door")
-    assert (door["holders"], door["broken"]["why"], door["broken"]["owner"]) == ([], "the machine burns", "me")
+    assert (door["holders"], door["broken"]["why"], door["broken"]["owner"]) == ([], "host failure", "me")
     assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 409
 
 

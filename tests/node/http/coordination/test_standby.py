@@ -164,7 +164,7 @@ async def test_long_poll_timeout_is_shorter_than_liveness_interval(
 async def test_nested_standby_block_is_rejected(client: AsyncClient) -> None:
     standby = make_standby(client)
     async with standby:
-        with pytest.raises(RuntimeError, match="would wait for itself"):
+        with pytest.raises(RuntimeError, match="cannot be nested"):
             await standby.__aenter__()
     async with standby as leadership:
         assert not leadership.lost

@@ -97,7 +97,7 @@ async def test_number_of_open_requests_stays_logarithmic(session: FakeSession) -
         await run_pending_callbacks()
         session.respond(number, 202, str(number))
     assert len(session.open) <= 8
-    assert sum(map(len, session.requests)) < 200 * 9, "each was asked for again a few times only"
+    assert sum(map(len, session.requests)) < 200 * 9, "each acquisition is resent only a few times"
     assert {key for number in session.open for key in session.requests[number]} == set(map(str, range(200)))
     await batcher.close()
 
@@ -126,5 +126,5 @@ async def test_request_error_reaches_its_waiters(session: FakeSession) -> None:
     await run_pending_callbacks()
     await batcher.close()
     assert first.results == ["nobody is there"]
-    assert second.results == ["the client was closed while this was waited for"]
+    assert second.results == ["the client was closed while waiting for a lock"]
     assert not session.open

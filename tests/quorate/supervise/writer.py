@@ -17,15 +17,15 @@ def write_forever(directory: str) -> None:
     while True:
         os.pwrite(file, f"{time.clock_gettime(time.CLOCK_BOOTTIME):020.6f}".encode(), 0)
         if first:
-            os.rename(new, f"{directory}/{os.getpid()}.deed")
+            os.rename(new, f"{directory}/{os.getpid()}.stamp")
             first = False
         signal.sigtimedwait([], 0.001)
 
 
 if __name__ == "__main__":
-    if "deaf" in sys.argv:
+    if "ignore-term" in sys.argv:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    if "stray" in sys.argv and os.fork() == 0:
+    if "daemon" in sys.argv and os.fork() == 0:
         os.setsid()
         if os.fork():
             os._exit(0)
