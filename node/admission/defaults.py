@@ -1,12 +1,10 @@
-"""What a named configuration makes of a task or group that names it.
+"""Applies task configs and defaults to the options that a submission omits.
 
-Law: what the submission asks for itself goes before; what was applied is recorded with its version, and the state
-refuses a version that is not the current one any more.
+The order of precedence is: the request, its task config, the handler's declaration, the namespace, the cluster file.
 
-What a task leaves open is filled in when it is taken in.
-
-Law: the task's own word counts first, then what its handler declares, then its namespace, then the cluster file. What
-was filled in stands in the task from then on: a later change of a declaration changes no task that is there.
+Invariants:
+- The resulting values are stored in the task, so later changes to a default do not affect existing tasks.
+- A task records the version of its config, and the state machine rejects a version that is no longer current.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,104 +23,106 @@ from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.retry import resolve_retry
 
 
-def require_config(
-    name: str, configurations: Mapping[str, TaskConfigRecord], field: str = "config"
-) -> TaskConfigRecord:
-    """Raises Problem if there is none, or it is not active."""
-    known = configurations.get(name)
-    if known is None:
+def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: str = "config") -> TaskConfigRecord:
+    """Return the named task config. Raise `ProblemError` if it is missing or inactive."""
+    record = configs.get(name)
+    if record is None:
         raise invalid_field(field, f"there is no configuration {name!r}; GET /v1/configs lists those there are")
-    if not known.config.active:
+    if not record.config.active:
         raise invalid_field(field, f"configuration {name!r} is not active")
-    return known
+    return record
 
 
-def find_active_config(reference: str, configurations: Mapping[str, TaskConfigRecord]) -> TaskConfigRecord | None:
-    """What a group was submitted with, as it is now, for tasks that join it later. None: it is gone or not active."""
-    known = configurations.get(reference.partition("@")[0])
-    return known if known is not None and known.config.active else None
+def find_active_config(reference: str, configs: Mapping[str, TaskConfigRecord]) -> TaskConfigRecord | None:
+    """Return the current version of the config that `name@version` refers to, or None if it is missing or inactive."""
+    record = configs.get(reference.partition("@")[0])
+    return record if record is not None and record.config.active else None
 
 
-def apply_config(asked: TaskRequest, known: TaskConfigRecord) -> TaskRequest:
-    """The task object with what it leaves open."""
-    says = known.config
-    changed: dict[str, object] = {"config": None}
-    if asked.timeout is None and says.timeout_ms:
-        changed["timeout"] = says.timeout_ms / 1000
-    if asked.retry is None and says.retries is not None:
-        changed["retry"] = RetryRequest(max=says.retries)
-    if asked.strategy is None and says.strategy:
-        changed["strategy"] = says.strategy
-    return msgspec.structs.replace(asked, **changed)
+def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
+    """Return the request with its omitted options taken from a task config."""
+    config = record.config
+    changes: dict[str, object] = {"config": None}
+    if request.timeout is None and config.timeout_ms:
+        changes["timeout"] = config.timeout_ms / 1000
+    if request.retry is None and config.retries is not None:
+        changes["retry"] = RetryRequest(max=config.retries)
+    if request.strategy is None and config.strategy:
+        changes["strategy"] = config.strategy
+    return msgspec.structs.replace(request, **changes)
 
 
 DeclarationLookup = Callable[[str], Declaration | None]
-"""By the name of a handler."""
+"""Looks up a declaration by handler name."""
 NamespaceRetryLookup = Callable[[str], Retry | None]
 
 
 def _lookup_nothing(_name: str) -> None:
-    """No declarations, no namespaces."""
+    """Return None for every name."""
 
 
 class TaskDefaults(msgspec.Struct, frozen=True):
+    """The sources of default task options."""
+
     declaration: DeclarationLookup = _lookup_nothing
     namespace_retry: NamespaceRetryLookup = _lookup_nothing
     retry: Retry | None = None
-    """The cluster file's."""
+    """Default retry policy from the cluster file."""
     queues: Mapping[str, IslandRule] = {}
-    """What the cluster file says of cuts, by queue."""
+    """Partition rules from the cluster file, by queue."""
 
 
 NO_DEFAULTS: Final = TaskDefaults()
 
 
 class EffectiveOptions(msgspec.Struct, frozen=True):
+    """The options of a task after defaults have been applied."""
+
     queue: str
     priority: int
     timeout_ms: int
     retry: Retry | None
     idempotent: bool
     islands: tuple[IslandRule, ...]
-    """What its handler and its queue say of cuts."""
+    """Partition rules of the handler and the queue, in order of precedence."""
 
 
-def apply_defaults(asked: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:
-    """Raises Problem."""
-    declared = defaults.declaration(asked.handler)
+def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:
+    """Resolve the options of a task. Raise `ProblemError` if its timeout or retry policy is invalid."""
+    declaration = defaults.declaration(request.handler)
     queue, priority, timeout_ms = "default", 0, attempt_timeout_ms
-    if declared is not None:
-        queue = declared.queue or queue
-        priority = declared.priority or 0
-        timeout_ms = attempt_timeout_ms if declared.timeout_ms is None else declared.timeout_ms
-    if asked.timeout is not None:
-        timeout_ms = round(asked.timeout * 1000)
-    if asked.timeout and not timeout_ms:
+    if declaration is not None:
+        queue = declaration.queue or queue
+        priority = declaration.priority or 0
+        timeout_ms = attempt_timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms
+    if request.timeout is not None:
+        timeout_ms = round(request.timeout * 1000)
+    if request.timeout and not timeout_ms:
         raise invalid_field(
-            "timeout", f"got {asked.timeout:g}; expected 0 for none, or 0.001 to {MAX_TIMEOUT_S} seconds"
+            "timeout", f"got {request.timeout:g}; expected 0 for none, or 0.001 to {MAX_TIMEOUT_S} seconds"
         )
-    queue = _or_default(asked.queue, queue)
-    said_of_cuts = (None if declared is None else declared.islands, defaults.queues.get(queue))
+    queue = _or_default(request.queue, queue)
+    island_rules = (None if declaration is None else declaration.islands, defaults.queues.get(queue))
     return EffectiveOptions(
         queue=queue,
-        priority=_or_default(asked.priority, priority),
+        priority=_or_default(request.priority, priority),
         timeout_ms=timeout_ms,
-        retry=_resolve_retry(asked, declared, defaults),
-        idempotent=declared is not None and declared.idempotent,
-        islands=tuple([rule for rule in said_of_cuts if rule is not None and rule != EMPTY_ISLAND_RULE]),
+        retry=_resolve_retry(request, declaration, defaults),
+        idempotent=declaration is not None and declaration.idempotent,
+        islands=tuple([rule for rule in island_rules if rule is not None and rule != EMPTY_ISLAND_RULE]),
     )
 
 
-def _or_default(asked: Any, otherwise: Any) -> Any:
-    return otherwise if asked is UNSET else asked
+def _or_default(value: Any, default: Any) -> Any:
+    return default if value is UNSET else value
 
 
-def _resolve_retry(asked: TaskRequest, declared: Declaration | None, defaults: TaskDefaults) -> Retry | None:
-    if asked.retry is not None:
-        return build_retry(asked.retry)
-    rule = declared.retry if declared is not None else None
+def _resolve_retry(request: TaskRequest, declaration: Declaration | None, defaults: TaskDefaults) -> Retry | None:
+    if request.retry is not None:
+        return build_retry(request.retry)
+    rule = declaration.retry if declaration is not None else None
     if rule is None:
-        rule = defaults.namespace_retry(asked.namespace)
+        rule = defaults.namespace_retry(request.namespace)
     if rule is None:
         rule = defaults.retry
     return None if rule is None else resolve_retry(rule)

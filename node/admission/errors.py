@@ -1,8 +1,7 @@
-"""Refusals and failures as RFC 9457 problems.
+"""Request errors as RFC 9457 problems, and the HTTP status of each rejection by the cluster.
 
-Law: a problem says whose fault it is and whether asking again helps. `outcome: refused`: surely nothing was done.
-`outcome: unknown`: it may
-have been done, and asking again under the same key is safe. There is no third kind.
+Invariant: every problem has one of two outcomes. `refused` means that the request had no effect. `unknown` means that
+it may have been applied, and that retrying with the same idempotency key is safe.
 """
 
 from typing import Final
@@ -15,19 +14,16 @@ TYPE_PREFIX: Final = "urn:quorate:problem:"
 
 
 class ProblemInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
-    """The body of a problem (RFC 9457), with what we add to it."""
-
     kind: str
     title: str
     status: int
     detail: str
     outcome: str
     field: str = ""
-    """Where in the request: `tasks[3].args`, a header or query parameter by its name."""
 
 
 class ProblemError(Exception):
-    """Ends a request with this answer. `retry_after_s`: > 0 where the same request may soon succeed."""
+    """Ends a request with a problem response. A positive `retry_after_s` means that a retry may succeed."""
 
     def __init__(
         self,
@@ -58,7 +54,7 @@ class ProblemError(Exception):
         )
 
     def with_field_prefix(self, prefix: str) -> "ProblemError":
-        """The same, said of a part of a larger request."""
+        """Return a copy whose field path is nested under `prefix`, such as `tasks[3]`."""
         field = f"{prefix}.{self.field}" if self.field and not self.field.startswith("[") else prefix + self.field
         return ProblemError(self.status, self.kind, self.detail, field=field, retry_after_s=self.retry_after_s)
 
@@ -85,7 +81,6 @@ def too_large(field: str, detail: str) -> ProblemError:
 
 
 def not_built(what: str, field: str = "") -> ProblemError:
-    """A field of the contract that stands there for later."""
     return ProblemError(400, "not_built", f"{what} is not built yet; leave it out", field=field)
 
 
@@ -101,8 +96,8 @@ def no_quorum() -> ProblemError:
     return ProblemError(503, "no_quorum", detail, retry_after_s=1)
 
 
-# reason of a refusal -> (status, seconds after which asking again may help: 60 where somebody has to make room first;
-# 0: the same request will be refused again)
+# Maps a rejection code to its HTTP status and Retry-After seconds. 0 means that retrying will not help, and 60 that an
+# operator must free capacity first.
 _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "malformed": (400, 0),
     "unknown_handler": (400, 0),
@@ -164,7 +159,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "too_many_invitations": (429, 60),
 }
 _DEFAULT_REJECTION: Final = (409, 0)
-"""A refusal by the state of things that has no status of its own."""
+"""All other rejections are conflicts with the current state."""
 
 
 def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:

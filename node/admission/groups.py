@@ -1,7 +1,7 @@
-"""From a group as it was asked to the group and its tasks as they stand in the log.
+"""Converts a group request to the group and tasks that are written to the log.
 
-Law: as in `submission.py`: a function of the request, except for ids. Every task leaves here complete and valid, or a
-`Problem` names the field.
+Invariant: apart from new IDs, the result depends only on the arguments. Every task is complete and valid, or a
+`ProblemError` names the offending field.
 """
 
 import asyncio
@@ -27,149 +27,153 @@ from quorate.scheduling.policy.modes import PlannedTask
 
 MAX_ITEM_BYTES: Final = 256 * 1024
 YIELD_EVERY: Final = 200
-"""Tasks made before the loop gets a turn again."""
+"""Number of tasks to build before yielding to the event loop."""
 PREVIOUS: Final = "previous"
-"""In a step's `$result`: the step before."""
+"""The `$result` name that refers to the preceding step."""
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _DEFAULTS: Final = {field.name: field.default for field in msgspec.structs.fields(GroupRequest)}
 
 
-def apply_group_config(asked: GroupRequest, known: TaskConfigRecord) -> GroupRequest:
-    """The group with what it leaves open. Raises Problem."""
-    says = known.config
-    if says.mode is not None and says.mode != asked.mode:
+def apply_group_config(request: GroupRequest, record: TaskConfigRecord) -> GroupRequest:
+    """Return the request with its omitted options taken from a task config."""
+    config = record.config
+    if config.mode is not None and config.mode != request.mode:
         raise invalid_field(
-            "config", f"configuration {known.name!r} is for groups of mode {says.mode}, this is {asked.mode}"
+            "config", f"configuration {record.name!r} is for groups of mode {config.mode}, this is {request.mode}"
         )
-    changed: dict[str, object] = {}
-    if asked.max_parallel is None and says.max_parallel:
-        changed["max_parallel"] = says.max_parallel
-    if asked.failure_tolerance is None and says.tolerance_percent is not None and asked.mode != "saga":
-        changed["failure_tolerance"] = says.tolerance_percent
+    changes: dict[str, object] = {}
+    if request.max_parallel is None and config.max_parallel:
+        changes["max_parallel"] = config.max_parallel
+    if request.failure_tolerance is None and config.tolerance_percent is not None and request.mode != "saga":
+        changes["failure_tolerance"] = config.tolerance_percent
     for field in ("steps", "tasks", "stages"):
-        works = getattr(asked, field)
-        if works is not None:
-            changed[field] = [apply_config(work, known) for work in works]
+        templates = getattr(request, field)
+        if templates is not None:
+            changes[field] = [apply_config(template, record) for template in templates]
     for field in ("map", "combine", "reduce", "worker"):
-        work = getattr(asked, field)
-        if work is not None:
-            changed[field] = apply_config(work, known)
-    return msgspec.structs.replace(asked, **changed)
+        template = getattr(request, field)
+        if template is not None:
+            changes[field] = apply_config(template, record)
+    return msgspec.structs.replace(request, **changes)
 
 
 class GroupLayout(msgspec.Struct, frozen=True):
-    """A group whose tasks are known, but not yet made."""
+    """The planned members of a group, before they have IDs."""
 
     planned: list[PlannedTask]
     templates: list[tuple[str, TaskRequest]]
-    """(where it stands in the request, task object), in the order that `Planned.work` means."""
+    """Pairs of field path and task template, indexed by `PlannedTask.handler_index`."""
     items: list[Any]
 
 
-def plan_group(asked: GroupRequest) -> GroupLayout:
-    """Raises Problem for fields that do not belong to the mode, or are missing."""
-    _check_fields(asked)
-    found = _plan_mode(asked)
-    if len(found.planned) > modes.MEMBERS_PER_REQUEST_MAX:
-        detail = f"it would have {len(found.planned):,} tasks, expected at most {modes.MEMBERS_PER_REQUEST_MAX:,}"
+def plan_group(request: GroupRequest) -> GroupLayout:
+    """Plan the members of a group. Raise `ProblemError` if the fields do not match the mode."""
+    _check_fields(request)
+    layout = _plan_mode(request)
+    if len(layout.planned) > modes.MEMBERS_PER_REQUEST_MAX:
+        detail = f"it would have {len(layout.planned):,} tasks, expected at most {modes.MEMBERS_PER_REQUEST_MAX:,}"
         raise too_large("items", f"{detail}; send fewer items, or several groups")
-    for where, work in found.templates:
-        _check_template(asked, where, work)
-    return found
+    for path, template in layout.templates:
+        _check_template(request, path, template)
+    return layout
 
 
-def _plan_mode(asked: GroupRequest) -> GroupLayout:
-    items = asked.items or []
-    match asked.mode:
+def _plan_mode(request: GroupRequest) -> GroupLayout:
+    items = request.items or []
+    match request.mode:
         case "sequential" | "saga":
-            steps = asked.steps or []
+            steps = request.steps or []
             return GroupLayout(modes.sequential(len(steps)), _with_field_paths("steps", steps), [])
         case "parallel":
-            tasks = asked.tasks or []
+            tasks = request.tasks or []
             return GroupLayout(modes.parallel(len(tasks)), _with_field_paths("tasks", tasks), [])
         case "pipelined":
-            stages = asked.stages or []
-            planned = modes.pipelined(len(items), len(stages), asked.buffer)
+            stages = request.stages or []
+            planned = modes.pipelined(len(items), len(stages), request.buffer)
             return GroupLayout(planned, _with_field_paths("stages", stages), items)
         case "map_reduce":
-            assert asked.map is not None
-            assert asked.reduce is not None
-            works = [("map", asked.map), ("combine", asked.combine or asked.reduce), ("reduce", asked.reduce)]
-            return GroupLayout(modes.map_reduce(len(items), asked.chunk if asked.combine else 0), works, items)
+            assert request.map is not None
+            assert request.reduce is not None
+            templates = [
+                ("map", request.map),
+                ("combine", request.combine or request.reduce),
+                ("reduce", request.reduce),
+            ]
+            return GroupLayout(modes.map_reduce(len(items), request.chunk if request.combine else 0), templates, items)
         case _:
-            assert asked.worker is not None
-            return GroupLayout(modes.worker_pool(asked.workers), [("worker", asked.worker)], [])
+            assert request.worker is not None
+            return GroupLayout(modes.worker_pool(request.workers), [("worker", request.worker)], [])
 
 
-def _with_field_paths(field: str, works: Sequence[TaskRequest]) -> list[tuple[str, TaskRequest]]:
-    return [(f"{field}[{n}]", work) for n, work in enumerate(works)]
+def _with_field_paths(field: str, templates: Sequence[TaskRequest]) -> list[tuple[str, TaskRequest]]:
+    return [(f"{field}[{n}]", template) for n, template in enumerate(templates)]
 
 
-def _check_fields(asked: GroupRequest) -> None:
-    mode = asked.mode
+def _check_fields(request: GroupRequest) -> None:
+    mode = request.mode
     for field in REQUIRED_FIELDS[mode]:
-        if getattr(asked, field) is None:
+        if getattr(request, field) is None:
             raise invalid_field(field, f"a group of mode {mode} needs `{field}`")
     possible = OPTIONAL_FIELDS[mode] | set(REQUIRED_FIELDS[mode])
     for field, default in _DEFAULTS.items():
-        if field not in possible and field != "labels" and getattr(asked, field) != default:
-            there = ", ".join(sorted(possible - COMMON_FIELDS))
-            raise invalid_field(field, f"a group of mode {mode} has no `{field}`; it is described by {there}")
+        if field not in possible and field != "labels" and getattr(request, field) != default:
+            allowed = ", ".join(sorted(possible - COMMON_FIELDS))
+            raise invalid_field(field, f"a group of mode {mode} has no `{field}`; it is described by {allowed}")
 
 
-def _check_template(asked: GroupRequest, where: str, work: TaskRequest) -> None:
-    if work.key is not None:
-        raise invalid_field(f"{where}.key", "the key is that of the whole group; leave it out here")
-    if work.config is not None:
-        raise invalid_field(f"{where}.config", "the configuration is that of the whole group; leave it out here")
-    if work.namespace not in ("default", asked.namespace):
-        raise invalid_field(f"{where}.namespace", "the namespace is that of the whole group; leave it out here")
-    if work.throttle is not None and asked.max_parallel:
+def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> None:
+    if template.key is not None:
+        raise invalid_field(f"{path}.key", "the key is that of the whole group; leave it out here")
+    if template.config is not None:
+        raise invalid_field(f"{path}.config", "the configuration is that of the whole group; leave it out here")
+    if template.namespace not in ("default", request.namespace):
+        raise invalid_field(f"{path}.namespace", "the namespace is that of the whole group; leave it out here")
+    if template.throttle is not None and request.max_parallel:
         raise invalid_field(
-            f"{where}.throttle", "a group with `max_parallel` limits its members itself; leave one of the two out"
+            f"{path}.throttle", "a group with `max_parallel` limits its members itself; leave one of the two out"
         )
-    if work.compensate is not None and asked.mode != "saga":
-        raise invalid_field(f"{where}.compensate", "only steps of a saga are undone; the mode is not `saga`")
-    if work.on_conflict == "compensate":
+    if template.compensate is not None and request.mode != "saga":
+        raise invalid_field(f"{path}.compensate", "only steps of a saga are undone; the mode is not `saga`")
+    if template.on_conflict == "compensate":
         raise invalid_field(
-            f"{where}.on_conflict", "got `compensate`, but a member of a group is undone with its group only"
+            f"{path}.on_conflict", "got `compensate`, but a member of a group is undone with its group only"
         )
-    if work.ref is not None and asked.mode not in ("sequential", "saga", "parallel"):
-        raise invalid_field(f"{where}.ref", f"a group of mode {asked.mode} names its tasks itself; leave it out")
+    if template.ref is not None and request.mode not in ("sequential", "saga", "parallel"):
+        raise invalid_field(f"{path}.ref", f"a group of mode {request.mode} names its tasks itself; leave it out")
 
 
-async def expand_tasks(asked: GroupRequest, found: GroupLayout) -> list[TaskRequest]:
-    """Each task as if it had been asked on its own, with refs of the group. Raises Problem."""
-    refs = _assign_refs(found)
+async def expand_tasks(request: GroupRequest, layout: GroupLayout) -> list[TaskRequest]:
+    """Expand the templates into one task request per member, with refs and dependencies."""
+    refs = _assign_refs(layout)
     tasks = []
-    for n, planned in enumerate(found.planned):
+    for n, planned in enumerate(layout.planned):
         if n % YIELD_EVERY == YIELD_EVERY - 1:
             await asyncio.sleep(0)
-        where, work = found.templates[planned.handler_index]
+        path, template = layout.templates[planned.handler_index]
         try:
-            tasks.append(_expand_task(asked, planned, work, refs, n, found.items))
-        except NestingTooDeepError as deep:
-            raise invalid_field(f"{where}.args", str(deep)) from None
+            tasks.append(_expand_task(request, planned, template, refs, n, layout.items))
+        except NestingTooDeepError as error:
+            raise invalid_field(f"{path}.args", str(error)) from None
     return tasks
 
 
-def sample_tasks(found: GroupLayout, tasks: Sequence[TaskRequest]) -> Iterator[tuple[str, TaskRequest]]:
-    """(where it stands in the request, task) once for every handler described, and for what undoes it."""
+def sample_tasks(layout: GroupLayout, tasks: Sequence[TaskRequest]) -> Iterator[tuple[str, TaskRequest]]:
+    """Yield a field path and a representative task for each template and compensation, for handler validation."""
     seen: set[int] = set()
-    for planned, task in zip(found.planned, tasks, strict=True):
+    for planned, task in zip(layout.planned, tasks, strict=True):
         if planned.handler_index in seen:
             continue
         seen.add(planned.handler_index)
-        where, work = found.templates[planned.handler_index]
-        yield where, task
-        undo = work.compensate
-        if undo is not None:
-            args = task.args if undo.args is None else undo.args
-            yield f"{where}.compensate", TaskRequest(handler=undo.handler, args=args)
+        path, template = layout.templates[planned.handler_index]
+        yield path, task
+        compensation = template.compensate
+        if compensation is not None:
+            args = task.args if compensation.args is None else compensation.args
+            yield f"{path}.compensate", TaskRequest(handler=compensation.handler, args=args)
 
 
 def encode_items(items: Sequence[Any]) -> tuple[bytes, ...]:
-    """As they stand in the log. Raises Problem."""
+    """Encode work queue items as JSON, enforcing the size and depth limits."""
     encoded = tuple(map(msgspec.json.encode, items))
     for n, (item, value) in enumerate(zip(items, encoded, strict=True)):
         if len(value) > MAX_ITEM_BYTES:
@@ -187,129 +191,140 @@ class GroupSubmission(msgspec.Struct, frozen=True):
     group: NewGroup
     tasks: list[NewTask]
     items: tuple[bytes, ...]
-    """Of a worker pool's bag, as JSON."""
+    """JSON-encoded items for a worker pool's queue."""
 
 
 async def build_group(
-    asked: GroupRequest,
-    found: GroupLayout,
+    request: GroupRequest,
+    layout: GroupLayout,
     prepared_tasks: Sequence[TaskRequest],
     key: GroupKey,
-    by: SubmissionContext,
+    context: SubmissionContext,
     peers: Sequence[str],
     new_id: Callable[[], TaskId],
-    known: TaskConfigRecord | None,
+    record: TaskConfigRecord | None,
 ) -> GroupSubmission:
-    """`peers`: those that stages are spread over. `known`: the configuration that was applied. Raises Problem."""
+    """Assign IDs and build the group and its tasks.
+
+    Pipeline stages are spread over `peers`. `record` is the task config that was applied, if any.
+    """
     group = TaskId(new_id())
-    ids = [new_id() for _ in found.planned]
+    ids = [new_id() for _ in layout.planned]
     refs = [str(task.ref) for task in prepared_tasks]
     by_ref = dict(zip(refs, ids, strict=True))
     _check_cycle({task.ref: [name for name in task.after if name in by_ref] for task in prepared_tasks})
     tasks = []
-    for n, (planned, prepared_task) in enumerate(zip(found.planned, prepared_tasks, strict=True)):
+    for n, (planned, prepared_task) in enumerate(zip(layout.planned, prepared_tasks, strict=True)):
         if n % YIELD_EVERY == YIELD_EVERY - 1:
             await asyncio.sleep(0)
-        where, work = found.templates[planned.handler_index]
+        path, template = layout.templates[planned.handler_index]
         try:
-            task = build_task(prepared_task, ids[n], "", by, by_ref)
-            undo = build_compensation(msgspec.structs.replace(work, args=prepared_task.args), ids[n], by, by_ref)
+            task = build_task(prepared_task, ids[n], "", context, by_ref)
+            compensation = build_compensation(
+                msgspec.structs.replace(template, args=prepared_task.args), ids[n], context, by_ref
+            )
         except ProblemError as problem:
-            raise problem.with_field_prefix(where) from None
-        terms = msgspec.structs.replace(
+            raise problem.with_field_prefix(path) from None
+        options = msgspec.structs.replace(
             task.options or TaskOptions(),
             group=group,
             stage=planned.stage,
             ref=refs[n],
-            compensate=undo,
-            after_any=tuple(ids[place] for place in planned.follows),
+            compensate=compensation,
+            after_any=tuple(ids[position] for position in planned.follows),
         )
-        if planned.stage == "stage" and not terms.prefer and peers:
-            favourite = peers[planned.handler_index % len(peers)]
-            terms = msgspec.structs.replace(terms, prefer=(Constraint("peer", "=", (favourite,)),))
-        member = msgspec.structs.replace(task, options=terms)
-        tasks.append(member if known is None else attach_config(member, known))
+        if planned.stage == "stage" and not options.prefer and peers:
+            preferred_peer = peers[planned.handler_index % len(peers)]
+            options = msgspec.structs.replace(options, prefer=(Constraint("peer", "=", (preferred_peer,)),))
+        member = msgspec.structs.replace(task, options=options)
+        tasks.append(member if record is None else attach_config(member, record))
     new = NewGroup(
         id=group,
-        mode=asked.mode,
-        namespace=asked.namespace,
-        name=asked.name,
+        mode=request.mode,
+        namespace=request.namespace,
+        name=request.name,
         key=key.key,
         digest=key.digest,
-        principal=by.principal,
-        config="" if known is None else known.reference,
-        max_parallel=asked.max_parallel or 0,
-        tolerance_percent=asked.failure_tolerance or 0,
-        open=asked.open,
-        labels=asked.labels or None,
+        principal=context.principal,
+        config="" if record is None else record.reference,
+        max_parallel=request.max_parallel or 0,
+        tolerance_percent=request.failure_tolerance or 0,
+        open=request.open,
+        labels=request.labels or None,
     )
-    return GroupSubmission(new, tasks, encode_items(asked.items or ()) if asked.mode == "worker_pool" else ())
+    return GroupSubmission(new, tasks, encode_items(request.items or ()) if request.mode == "worker_pool" else ())
 
 
-def build_key(asked: GroupRequest, key: str) -> GroupKey:
-    """The key with the digest (blake2b-16) of the contents as asked, before any configuration was applied."""
-    contents = msgspec.structs.replace(asked, key=None)
+def build_key(request: GroupRequest, key: str) -> GroupKey:
+    """Pair the idempotency key with a BLAKE2b digest of the request. Call this before applying a task config."""
+    contents = msgspec.structs.replace(request, key=None)
     return GroupKey(key, hashlib.blake2b(_canonical(contents), digest_size=16).digest() if key else b"")
 
 
 def build_child_task(
-    group: TaskId, mode: str, asked: TaskRequest, by: SubmissionContext, new_id: Callable[[], TaskId]
+    group: TaskId, mode: str, request: TaskRequest, context: SubmissionContext, new_id: Callable[[], TaskId]
 ) -> NewTask:
-    """What a member submits: it joins its group, a saga as a step that may be undone. Raises Problem."""
-    if asked.compensate is not None and mode != "saga":
+    """Build a task that a group member submits. It joins the group, and in a saga it may have a compensation."""
+    if request.compensate is not None and mode != "saga":
         raise invalid_field("compensate", f"only members of a saga are undone; the mode of this group is {mode!r}")
-    task = admit_task(msgspec.structs.replace(asked, compensate=None), "", by, {}, new_id)
-    undo = build_compensation(asked, task.id, by, {"self": task.id})
-    terms = msgspec.structs.replace(task.options or TaskOptions(), group=group, stage="child", compensate=undo)
-    return msgspec.structs.replace(task, options=terms)
+    task = admit_task(msgspec.structs.replace(request, compensate=None), "", context, {}, new_id)
+    compensation = build_compensation(request, task.id, context, {"self": task.id})
+    options = msgspec.structs.replace(
+        task.options or TaskOptions(), group=group, stage="child", compensate=compensation
+    )
+    return msgspec.structs.replace(task, options=options)
 
 
-def _assign_refs(found: GroupLayout) -> list[str]:
-    """What each task is called: as asked, or by its place."""
-    taken: dict[str, str] = {}
+def _assign_refs(layout: GroupLayout) -> list[str]:
+    """Return the ref of each member: the requested one, or one generated from its position."""
+    seen: dict[str, str] = {}
     refs = []
-    for planned in found.planned:
-        where, work = found.templates[planned.handler_index]
-        ref = work.ref or planned.ref
-        if ref in taken:
-            raise invalid_field(f"{where}.ref", f"the ref {ref!r} is used twice in this group; give every task its own")
-        taken[ref] = where
+    for planned in layout.planned:
+        path, template = layout.templates[planned.handler_index]
+        ref = template.ref or planned.ref
+        if ref in seen:
+            raise invalid_field(f"{path}.ref", f"the ref {ref!r} is used twice in this group; give every task its own")
+        seen[ref] = path
         refs.append(ref)
     return refs
 
 
 def _expand_task(
-    asked: GroupRequest, planned: PlannedTask, work: TaskRequest, refs: Sequence[str], n: int, items: Sequence[Any]
+    request: GroupRequest,
+    planned: PlannedTask,
+    template: TaskRequest,
+    refs: Sequence[str],
+    n: int,
+    items: Sequence[Any],
 ) -> TaskRequest:
-    """The task object as if it had been asked on its own, with refs of the group."""
-    waits = [refs[place] for place in (*planned.needs, *planned.follows)]
-    args: dict[str, Any] | list[Any] = work.args
-    if asked.mode in ("sequential", "saga"):
+    dependencies = [refs[position] for position in (*planned.needs, *planned.follows)]
+    args: dict[str, Any] | list[Any] = template.args
+    if request.mode in ("sequential", "saga"):
         args = _resolve_previous(args, refs[n - 1]) if n else args
         earlier = set(refs[:n])
-        waits += [name for name in result_names(args) if name in earlier]
+        dependencies += [name for name in result_names(args) if name in earlier]
     elif planned.stage in ("combine", "reduce"):
-        args = _inject_argument(work.args, "results", {"$results": "after"})
+        args = _inject_argument(template.args, "results", {"$results": "after"})
     elif planned.stage == "map" or (planned.stage == "stage" and not planned.needs):
-        args = _inject_argument(work.args, "item", items[planned.item])
+        args = _inject_argument(template.args, "item", items[planned.item])
     elif planned.stage == "stage":
-        args = _inject_argument(work.args, "item", {"$result": refs[planned.needs[0]]})
-    after = tuple(dict.fromkeys([*work.after, *waits]))
-    # What undoes a step is no part of the task itself.
+        args = _inject_argument(template.args, "item", {"$result": refs[planned.needs[0]]})
+    after = tuple(dict.fromkeys([*template.after, *dependencies]))
+    # The compensation is attached later, in `build_group`.
     return msgspec.structs.replace(
-        work, namespace=asked.namespace, ref=refs[n], after=after, args=args, compensate=None
+        template, namespace=request.namespace, ref=refs[n], after=after, args=args, compensate=None
     )
 
 
 def _inject_argument(args: dict[str, Any] | list[Any], name: str, value: Any) -> dict[str, Any] | list[Any]:
-    """The first position, or a keyword beside others."""
+    """Pass `value` as the keyword `name` if `args` has keywords, and otherwise as the first positional argument."""
     if isinstance(args, dict) and args:
         return {**args, name: value}
     return [value, *args]
 
 
 def _resolve_previous(value: Any, previous: str) -> Any:
-    """The arguments with `{"$result": "previous"}` naming the step before. Depth is checked by whoever walks next."""
+    """Replace `previous` in `$result` references with the ref of the preceding step."""
     if not isinstance(value, dict | list) or b'"previous"' not in msgspec.json.encode(value):
         return value
     return _replace_previous(value, previous, modes.DEPTH_MAX)
@@ -327,8 +342,8 @@ def _replace_previous(value: Any, previous: str, depth: int) -> Any:
     return {name: _replace_previous(item, previous, depth - 1) for name, item in value.items()}
 
 
-def _check_cycle(waits: Mapping[str | None, Iterable[str | None]]) -> None:
-    cycle = find_cycle(waits)
+def _check_cycle(dependencies: Mapping[str | None, Iterable[str | None]]) -> None:
+    cycle = find_cycle(dependencies)
     if cycle:
         names = " -> ".join(map(str, (*cycle, cycle[0])))
         raise ProblemError(400, "cycle", f"these tasks wait for each other: {names}", field="tasks")

@@ -1,11 +1,9 @@
-"""What was asked beyond the plain, as it stands in the log.
+"""Converts task requests to the `NewTask` records that are written to the log.
 
-Law: a plain task has no terms at all, and finding that out costs a look at a few fields.
+This resolves refs to IDs, applies defaults and computes the digest that detects reuse of an idempotency key.
 
-From what was asked to what stands in the log: refs become ids, times become numbers, contents get their digest.
-
-Law: a function of the request, except for `new_id`. A `NewTask` leaves here complete and valid, or a `Problem`
-names the field; nothing later looks at the request.
+Invariant: apart from new IDs, the result depends only on the arguments. Every task is complete and valid, or a
+`ProblemError` names the offending field.
 """
 
 import asyncio
@@ -47,32 +45,32 @@ from quorate.scheduling.placement.strategies import GEOGRAPHIC
 from quorate.scheduling.policy.graph import find_cycle, result_names
 
 OptionFields = dict[str, Any]
-"""Of `Terms`, by name."""
+"""Keyword arguments for `TaskOptions`."""
 
 
-def _collect_options(asked: TaskRequest, region: str) -> OptionFields:
-    """Those that were asked. `region`: of the peer that takes the task in. Raises Problem."""
+def _collect_options(request: TaskRequest, region: str) -> OptionFields:
+    """Collect the placement, throttle and time options. `region` is that of the accepting peer."""
     fields: OptionFields = {}
-    for part in _OPTION_BUILDERS:
-        part(asked, region, fields)
+    for add_options in _OPTION_BUILDERS:
+        add_options(request, region, fields)
     return fields
 
 
-def _add_placement(asked: TaskRequest, region: str, fields: OptionFields) -> None:
-    if asked.requires and (amounts := parse_resources(asked.requires)):
+def _add_placement(request: TaskRequest, region: str, fields: OptionFields) -> None:
+    if request.requires and (amounts := parse_resources(request.requires)):
         fields["requires"] = amounts
-    if asked.where:
-        fields["where"] = parse_constraint_field("where", asked.where)
-    if asked.prefer:
-        fields["prefer"] = parse_constraint_field("prefer", asked.prefer)
-    if asked.strategy:
-        fields["strategy"] = asked.strategy
-        if asked.strategy == GEOGRAPHIC:
+    if request.where:
+        fields["where"] = parse_constraint_field("where", request.where)
+    if request.prefer:
+        fields["prefer"] = parse_constraint_field("prefer", request.prefer)
+    if request.strategy:
+        fields["strategy"] = request.strategy
+        if request.strategy == GEOGRAPHIC:
             fields["origin"] = region
 
 
-def _add_throttle(asked: TaskRequest, _region: str, fields: OptionFields) -> None:
-    throttle = asked.throttle
+def _add_throttle(request: TaskRequest, _region: str, fields: OptionFields) -> None:
+    throttle = request.throttle
     if throttle is None:
         return
     if throttle.running is None and throttle.starts is None:
@@ -83,13 +81,15 @@ def _add_throttle(asked: TaskRequest, _region: str, fields: OptionFields) -> Non
     fields["throttle"] = Throttle(throttle.key, throttle.running or 0, throttle.starts or 0, per_ms)
 
 
-def _add_time_limits(asked: TaskRequest, _region: str, fields: OptionFields) -> None:
-    if asked.at_deadline != "nothing":
-        if asked.deadline is None:
-            raise invalid_field("at_deadline", f"got {asked.at_deadline!r} without a deadline; say `deadline` as well")
-        fields["at_deadline"] = asked.at_deadline
-    if asked.total_timeout:
-        fields["total_timeout_ms"] = max(1, round(asked.total_timeout * 1000))
+def _add_time_limits(request: TaskRequest, _region: str, fields: OptionFields) -> None:
+    if request.at_deadline != "nothing":
+        if request.deadline is None:
+            raise invalid_field(
+                "at_deadline", f"got {request.at_deadline!r} without a deadline; say `deadline` as well"
+            )
+        fields["at_deadline"] = request.at_deadline
+    if request.total_timeout:
+        fields["total_timeout_ms"] = max(1, round(request.total_timeout * 1000))
 
 
 _OPTION_BUILDERS: Final[tuple[Callable[[TaskRequest, str, OptionFields], None], ...]] = (
@@ -97,14 +97,13 @@ _OPTION_BUILDERS: Final[tuple[Callable[[TaskRequest, str, OptionFields], None], 
     _add_throttle,
     _add_time_limits,
 )
-"""A line for each subject."""
 
 
 RESULT: Final = "$result"
 RESULT_BYTES: Final = RESULT.encode()
 MAX_PATH: Final = 512
 YIELD_EVERY: Final = 200
-"""Tasks turned into commands before the loop gets a turn again."""
+"""Number of tasks to build before yielding to the event loop."""
 
 _encode: Final = msgspec.json.Encoder().encode
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
@@ -112,7 +111,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class SubmissionContext(msgspec.Struct, frozen=True):
-    """Who asks, and what the server adds to every task of a request."""
+    """The caller's identity and the server settings that apply to all tasks in a request."""
 
     principal: str
     trace: str
@@ -120,38 +119,42 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     args_bytes: int
     permissions: Permissions = UNRESTRICTED
     region: str = ""
-    """Of the peer that is asked."""
+    """Region of the accepting peer."""
     configs: Mapping[str, TaskConfigRecord] = {}
-    """Those there are now, by name."""
+    """Current task configs, by name."""
     defaults: TaskDefaults = NO_DEFAULTS
 
 
 def admit_task(
-    asked: TaskRequest, header_key: str, by: SubmissionContext, refs: Mapping[str, TaskId], new_id: Callable[[], TaskId]
+    request: TaskRequest,
+    header_key: str,
+    context: SubmissionContext,
+    refs: Mapping[str, TaskId],
+    new_id: Callable[[], TaskId],
 ) -> NewTask:
-    """A task on its own. `refs`: what earlier lines of the same stream were called. Raises Problem."""
-    if header_key and asked.key and asked.key != header_key:
+    """Validate and build a single task. `refs` holds the IDs of earlier tasks in the same stream."""
+    if header_key and request.key and request.key != header_key:
         detail = (
-            f"got {asked.key!r} here and {header_key!r} in the header Idempotency-Key; send one, or the same in both"
+            f"got {request.key!r} here and {header_key!r} in the header Idempotency-Key; send one, or the same in both"
         )
         raise invalid_field("key", detail)
-    if asked.ref is not None and asked.ref in asked.after:
-        raise ProblemError(400, "cycle", f"the task waits for itself: {asked.ref} -> {asked.ref}", field="after")
-    return build_task(asked, new_id(), header_key or asked.key or "", by, refs)
+    if request.ref is not None and request.ref in request.after:
+        raise ProblemError(400, "cycle", f"the task waits for itself: {request.ref} -> {request.ref}", field="after")
+    return build_task(request, new_id(), header_key or request.key or "", context, refs)
 
 
 async def admit_batch(
-    tasks: Sequence[TaskRequest], header_key: str, by: SubmissionContext, new_id: Callable[[], TaskId]
+    tasks: Sequence[TaskRequest], header_key: str, context: SubmissionContext, new_id: Callable[[], TaskId]
 ) -> list[NewTask]:
-    """All tasks of an atomic request; task n (from 1) is keyed `<header_key>/n`. Raises Problem."""
+    """Validate and build an atomic batch. With a header key, task n (from 1) gets the key `<header_key>/n`."""
     ids = [new_id() for _ in tasks]
     refs = _index_refs(tasks, ids)
     _check_cycles(tasks)
     submitted = []
-    for n, asked in enumerate(tasks):
+    for n, request in enumerate(tasks):
         if n % YIELD_EVERY == YIELD_EVERY - 1:
             await asyncio.sleep(0)
-        key = asked.key or ""
+        key = request.key or ""
         if header_key:
             derived = f"{header_key}/{n + 1}"
             if key not in ("", derived):
@@ -159,7 +162,7 @@ async def admit_batch(
                 raise invalid_field(f"tasks[{n}].key", detail)
             key = derived
         try:
-            submitted.append(build_task(asked, ids[n], key, by, refs))
+            submitted.append(build_task(request, ids[n], key, context, refs))
         except ProblemError as problem:
             raise problem.with_field_prefix(f"tasks[{n}]") from None
     _check_unique_keys(submitted)
@@ -168,14 +171,14 @@ async def admit_batch(
 
 def _index_refs(tasks: Sequence[TaskRequest], ids: Sequence[TaskId]) -> dict[str, TaskId]:
     refs: dict[str, TaskId] = {}
-    for n, asked in enumerate(tasks):
-        if asked.ref is None:
+    for n, request in enumerate(tasks):
+        if request.ref is None:
             continue
-        if asked.ref in refs:
+        if request.ref in refs:
             raise invalid_field(
-                f"tasks[{n}].ref", f"the ref {asked.ref!r} is used twice in this request; give every task its own"
+                f"tasks[{n}].ref", f"the ref {request.ref!r} is used twice in this request; give every task its own"
             )
-        refs[asked.ref] = ids[n]
+        refs[request.ref] = ids[n]
     return refs
 
 
@@ -192,12 +195,14 @@ def _check_unique_keys(tasks: Sequence[NewTask]) -> None:
 
 
 def _check_cycles(tasks: Sequence[TaskRequest]) -> None:
-    """Only dependencies on refs can close a circle: an id is that of a task that was there before."""
-    places = {asked.ref: n for n, asked in enumerate(tasks) if asked.ref is not None}
+    """Reject dependency cycles. Only refs can form one, because an ID always names an existing task."""
+    positions = {request.ref: n for n, request in enumerate(tasks) if request.ref is not None}
     waits_for = {
-        n: [places[name] for name in asked.after if name in places] for n, asked in enumerate(tasks) if asked.after
+        n: [positions[name] for name in request.after if name in positions]
+        for n, request in enumerate(tasks)
+        if request.after
     }
-    if all(place < n for n, needed in waits_for.items() for place in needed):
+    if all(position < n for n, needed in waits_for.items() for position in needed):
         return
     cycle = find_cycle(waits_for)
     if cycle:
@@ -206,68 +211,68 @@ def _check_cycles(tasks: Sequence[TaskRequest]) -> None:
 
 
 def build_task(
-    asked: TaskRequest, task: TaskId, key: str, by: SubmissionContext, refs: Mapping[str, TaskId]
+    request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> NewTask:
-    """One task of whatever request. Raises Problem."""
-    if asked.config is not None:
-        return _build_with_config(asked, task, key, by, refs)
-    refusal = by.permissions.denial_reason(by.principal, "submit", asked.namespace)
-    if refusal:
-        raise ProblemError(403, "forbidden", refusal, field="namespace")
-    after = _resolve_dependencies(asked.after, refs) if asked.after else ()
-    args = _encode_args(asked.args, "args", frozenset(asked.after), refs, by.args_bytes)
-    left_open = apply_defaults(asked, by.defaults, by.attempt_timeout_ms)
-    island = _build_island_options(asked, task, by, left_open)
-    not_before_ms = to_epoch_ms(asked.not_before, "not_before")
-    deadline_ms = to_epoch_ms(asked.deadline, "deadline")
+    """Check the caller's permission and build the task with the given ID and idempotency key."""
+    if request.config is not None:
+        return _build_with_config(request, task, key, context, refs)
+    denial = context.permissions.denial_reason(context.principal, "submit", request.namespace)
+    if denial:
+        raise ProblemError(403, "forbidden", denial, field="namespace")
+    after = _resolve_dependencies(request.after, refs) if request.after else ()
+    args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
+    effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)
+    island = _build_island_options(request, task, context, effective)
+    not_before_ms = to_epoch_ms(request.not_before, "not_before")
+    deadline_ms = to_epoch_ms(request.deadline, "deadline")
     return NewTask(
         id=task,
-        handler=asked.handler,
+        handler=request.handler,
         args=args,
-        namespace=asked.namespace,
-        queue=left_open.queue,
-        priority=left_open.priority,
+        namespace=request.namespace,
+        queue=effective.queue,
+        priority=effective.priority,
         key=key,
-        digest=_compute_digest(asked, not_before_ms, deadline_ms) if key else b"",
-        held=asked.held,
+        digest=_compute_digest(request, not_before_ms, deadline_ms) if key else b"",
+        held=request.held,
         not_before_ms=not_before_ms,
         deadline_ms=deadline_ms,
-        timeout_ms=left_open.timeout_ms,
+        timeout_ms=effective.timeout_ms,
         after=after,
-        run_after_failure=asked.on_dependency_failure == "run",
-        retry=left_open.retry,
-        labels=asked.labels or None,
-        principal=by.principal,
-        trace=by.trace,
-        options=_build_options(asked, by, island),
+        run_after_failure=request.on_dependency_failure == "run",
+        retry=effective.retry,
+        labels=request.labels or None,
+        principal=context.principal,
+        trace=context.trace,
+        options=_build_options(request, context, island),
     )
 
 
 def _build_with_config(
-    asked: TaskRequest, task: TaskId, key: str, by: SubmissionContext, refs: Mapping[str, TaskId]
+    request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> NewTask:
-    """One that names a configuration: with what that says, and the digest of what was asked."""
-    known = require_config(str(asked.config), by.configs)
-    made = attach_config(build_task(apply_config(asked, known), task, key, by, refs), known)
+    """Build a task that uses a task config. The digest covers the request before the config is applied."""
+    config = require_config(str(request.config), context.configs)
+    new_task = attach_config(build_task(apply_config(request, config), task, key, context, refs), config)
     if not key:
-        return made
-    digest = _compute_digest(asked, made.not_before_ms, made.deadline_ms)
-    return msgspec.structs.replace(made, digest=digest)
+        return new_task
+    digest = _compute_digest(request, new_task.not_before_ms, new_task.deadline_ms)
+    return msgspec.structs.replace(new_task, digest=digest)
 
 
 def _build_island_options(
-    asked: TaskRequest, task: TaskId, by: SubmissionContext, left_open: EffectiveOptions
+    request: TaskRequest, task: TaskId, context: SubmissionContext, effective: EffectiveOptions
 ) -> IslandOptions | None:
-    """What becomes of it where no majority is reached; None: as of any plain task."""
-    own = IslandRule(asked.on_partition, asked.island, asked.on_conflict, asked.merge)
-    undo = build_compensation(asked, task, by, {asked.ref or "self": task})
-    if own == EMPTY_ISLAND_RULE and undo is None and not left_open.islands:
+    """Resolve how the task behaves in a minority partition. Return None for the default behaviour."""
+    requested = IslandRule(request.on_partition, request.island, request.on_conflict, request.merge)
+    compensation = build_compensation(request, task, context, {request.ref or "self": task})
+    if requested == EMPTY_ISLAND_RULE and compensation is None and not effective.islands:
         return None
     try:
-        island = resolve_island_options(own, left_open.islands, undo, idempotent=left_open.idempotent)
-    except InvalidIslandRuleError as rule:
-        raise invalid_field(rule.field, str(rule)) from None
-    if undo is not None and (island is None or not (island.run or island.on_conflict == "compensate")):
+        island = resolve_island_options(requested, effective.islands, compensation, idempotent=effective.idempotent)
+    except InvalidIslandRuleError as error:
+        raise invalid_field(error.field, str(error)) from None
+    if compensation is not None and (island is None or not (island.run or island.on_conflict == "compensate")):
         detail = (
             "nothing would ever undo it: that is done to a step of a saga (POST /v1/groups), or where `island` is `run`"
             " or `on_conflict` is `compensate`"
@@ -276,29 +281,34 @@ def _build_island_options(
     return island
 
 
-def _build_options(asked: TaskRequest, by: SubmissionContext, island: IslandOptions | None) -> TaskOptions | None:
-    """What goes beyond the plain; None for a plain task."""
-    fields = _collect_options(asked, by.region)
+def _build_options(
+    request: TaskRequest, context: SubmissionContext, island: IslandOptions | None
+) -> TaskOptions | None:
+    """Return the task's advanced options, or None if it has none, which keeps ordinary tasks small."""
+    fields = _collect_options(request, context.region)
     if island is not None:
         fields["island"] = island
-    if asked.on_failure is not None:
-        fields["on_failure"] = _build_failure_handler(asked.on_failure, by)
+    if request.on_failure is not None:
+        fields["on_failure"] = _build_failure_handler(request.on_failure, context)
     return TaskOptions(**fields) if fields else None
 
 
-def _build_failure_handler(asked: FailureHandlerRequest, by: SubmissionContext) -> HandlerCall:
-    """It runs when there may be no results: nothing can stand for one in its arguments."""
-    return HandlerCall(asked.handler, _encode_args(asked.args, "on_failure.args", frozenset(), {}, by.args_bytes))
+def _build_failure_handler(request: FailureHandlerRequest, context: SubmissionContext) -> HandlerCall:
+    """Build the failure handler call. It cannot use `$result`, because dependencies may have no result."""
+    return HandlerCall(
+        request.handler, _encode_args(request.args, "on_failure.args", frozenset(), {}, context.args_bytes)
+    )
 
 
-def to_epoch_ms(moment: datetime | None, field: str) -> int:
-    if moment is None:
+def to_epoch_ms(timestamp: datetime | None, field: str) -> int:
+    """Convert a timestamp to Unix milliseconds, or None to 0. Raise `ProblemError` if it is out of range."""
+    if timestamp is None:
         return 0
-    at_ms = round((moment - _EPOCH).total_seconds() * 1000)
+    at_ms = round((timestamp - _EPOCH).total_seconds() * 1000)
     if at_ms <= 0:
-        raise invalid_field(field, f"got {moment.isoformat()}; expected a time after 1970-01-01T00:00:00Z")
+        raise invalid_field(field, f"got {timestamp.isoformat()}; expected a time after 1970-01-01T00:00:00Z")
     if at_ms > MAX_MS:
-        raise invalid_field(field, f"got {moment.isoformat()}; expected a time before {hlc.format_rfc3339(MAX_MS)}")
+        raise invalid_field(field, f"got {timestamp.isoformat()}; expected a time before {hlc.format_rfc3339(MAX_MS)}")
     return at_ms
 
 
@@ -319,29 +329,34 @@ def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> t
 
 
 def build_compensation(
-    asked: TaskRequest, task: TaskId, by: SubmissionContext, refs: Mapping[str, TaskId]
+    request: TaskRequest, task: TaskId, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> Compensation | None:
-    """How a step of a saga is undone. `refs`: its own name and those of the other steps. Raises Problem."""
-    undo = asked.compensate
-    if undo is None:
+    """Build the task's compensation, if any. `refs` holds the steps whose results it may use, including its own."""
+    compensation = request.compensate
+    if compensation is None:
         return None
-    asked_args = asked.args if undo.args is None else undo.args
+    raw_args = request.args if compensation.args is None else compensation.args
     args = _encode_args(
-        _default_results_to_null(asked_args, MAX_DEPTH), "compensate.args", frozenset(refs), refs, by.args_bytes
+        _default_results_to_null(raw_args, MAX_DEPTH), "compensate.args", frozenset(refs), refs, context.args_bytes
     )
     names = result_names(msgspec.json.decode(args)) if RESULT_BYTES in args else []
-    # A compensation that names nothing is handed the result of its step all the same (`ctx.results`).
+    # A compensation always receives the result of its own step in `ctx.results`.
     needs = tuple(dict.fromkeys([task, *map(TaskId, names)]))
-    timeout_ms = by.attempt_timeout_ms if undo.timeout is None else round(undo.timeout * 1000)
+    timeout_ms = context.attempt_timeout_ms if compensation.timeout is None else round(compensation.timeout * 1000)
     return Compensation(
-        undo.handler, args, needs, undo.retries, timeout_ms, "default" if asked.queue is UNSET else asked.queue
+        compensation.handler,
+        args,
+        needs,
+        compensation.retries,
+        timeout_ms,
+        "default" if request.queue is UNSET else request.queue,
     )
 
 
 def _default_results_to_null(value: Any, depth: int) -> Any:
-    """A step that was interrupted has no result, and is undone all the same: `null` stands there then."""
+    """Make `$result` references default to null, because an interrupted step is compensated without a result."""
     if depth == 0:
-        return value  # refused by whoever checks the depth next
+        return value  # The depth check in `_encode_args` rejects this.
     if isinstance(value, list):
         return [_default_results_to_null(item, depth - 1) for item in value]
     if not isinstance(value, dict):
@@ -351,77 +366,80 @@ def _default_results_to_null(value: Any, depth: int) -> Any:
     return {name: _default_results_to_null(item, depth - 1) for name, item in value.items()}
 
 
-def _encode_args(asked: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], limit_bytes: int) -> bytes:
-    """The arguments as they stand in the log: JSON written anew, with every `$result` naming an id. `after`: what it
-    may name."""
-    encoded = _encode(asked)
+def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], limit_bytes: int) -> bytes:
+    """Encode arguments as JSON with `$result` refs resolved to IDs. They may refer only to the names in `after`."""
+    encoded = _encode(args)
     if len(encoded) > limit_bytes:
         raise too_large(
             field,
             f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; pass a reference to where the data is",
         )
-    if encoded.count(b"[") + encoded.count(b"{") > MAX_DEPTH:  # fewer brackets cannot nest deeper
-        check_depth(asked, MAX_DEPTH, field)
+    if encoded.count(b"[") + encoded.count(b"{") > MAX_DEPTH:  # The bracket count is an upper bound on the depth.
+        check_depth(args, MAX_DEPTH, field)
     if RESULT_BYTES not in encoded:
         return encoded
-    filled = _encode(_resolve_result_refs(asked, field, after, refs))
-    if len(filled) > limit_bytes:
-        raise too_large(field, f"got {len(filled):,} bytes with ids in place of refs, expected at most {limit_bytes:,}")
-    return filled
+    resolved = _encode(_resolve_result_refs(args, field, after, refs))
+    if len(resolved) > limit_bytes:
+        raise too_large(
+            field, f"got {len(resolved):,} bytes with ids in place of refs, expected at most {limit_bytes:,}"
+        )
+    return resolved
 
 
-def _resolve_result_refs(value: Any, at: str, after: frozenset[str], refs: Mapping[str, TaskId]) -> Any:
-    """Recursion is safe here: the depth has been checked."""
+def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId]) -> Any:
+    """Replace refs in `$result` objects with IDs. The caller has checked the depth, so recursion is safe."""
     if isinstance(value, list):
-        return [_resolve_result_refs(item, f"{at}[{n}]", after, refs) for n, item in enumerate(value)]
+        return [_resolve_result_refs(item, f"{field}[{n}]", after, refs) for n, item in enumerate(value)]
     if not isinstance(value, dict):
         return value
     if RESULT not in value:
-        return {name: _resolve_result_refs(item, f"{at}.{name}", after, refs) for name, item in value.items()}
+        return {name: _resolve_result_refs(item, f"{field}.{name}", after, refs) for name, item in value.items()}
     name = value[RESULT]
     if not isinstance(name, str):
-        raise invalid_field(f"{at}.{RESULT}", "expected the ref or id of a task, as a text")
+        raise invalid_field(f"{field}.{RESULT}", "expected the ref or id of a task, as a text")
     if name not in after:
         raise invalid_field(
-            f"{at}.{RESULT}",
+            f"{field}.{RESULT}",
             f"{name!r} does not stand in `after`; name it there, so that its result is there when the attempt starts",
         )
     path = value.get("path", "")
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):
-        raise invalid_field(f"{at}.path", f"expected names joined by points, e.g. a.b, at most {MAX_PATH} characters")
+        raise invalid_field(
+            f"{field}.path", f"expected names joined by points, e.g. a.b, at most {MAX_PATH} characters"
+        )
     extra = value.keys() - {RESULT, "path", "or"}
     if extra:
-        raise invalid_field(f"{at}.{min(extra)}", f"an object with {RESULT} may only have `path` and `or` beside it")
+        raise invalid_field(f"{field}.{min(extra)}", f"an object with {RESULT} may only have `path` and `or` beside it")
     return {**value, RESULT: refs.get(name, name)}
 
 
-def _compute_digest(asked: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
-    """blake2b-16 of the contents as asked: refs as written, defaults filled in, keys in order, without `key`."""
+def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
+    """Hash the canonical form of the request, without its key and with refs unresolved (BLAKE2b, 16 bytes)."""
     contents = (
-        asked.handler,
-        asked.args,
-        asked.namespace,
-        "default" if asked.queue is UNSET else asked.queue,
-        0 if asked.priority is UNSET else asked.priority,
+        request.handler,
+        request.args,
+        request.namespace,
+        "default" if request.queue is UNSET else request.queue,
+        0 if request.priority is UNSET else request.priority,
         deadline_ms,
         not_before_ms,
-        asked.timeout,
-        asked.held,
-        asked.after,
-        asked.ref,
-        asked.retry,
-        asked.labels,
-        asked.on_dependency_failure,
-        asked.requires,
-        asked.where,
-        asked.prefer,
-        asked.strategy,
-        asked.on_failure,
-        asked.at_deadline,
-        asked.total_timeout,
-        asked.throttle,
-        asked.config,
+        request.timeout,
+        request.held,
+        request.after,
+        request.ref,
+        request.retry,
+        request.labels,
+        request.on_dependency_failure,
+        request.requires,
+        request.where,
+        request.prefer,
+        request.strategy,
+        request.on_failure,
+        request.at_deadline,
+        request.total_timeout,
+        request.throttle,
+        request.config,
     )
-    of_cuts = (asked.on_partition, asked.island, asked.on_conflict, asked.merge, asked.compensate)
-    told = _canonical((*contents, of_cuts) if any(of_cuts) else contents)
-    return hashlib.blake2b(told, digest_size=16).digest()
+    partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
+    encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)
+    return hashlib.blake2b(encoded, digest_size=16).digest()

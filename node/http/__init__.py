@@ -1,9 +1,9 @@
-"""HTTP, served by every peer alike: the calls of the contract, on aiohttp.
+"""The HTTP server that every peer runs, built on aiohttp.
 
-Law: bad input ends here. A request is parsed and validated once, into typed values; what is wrong with it is told
-as a problem that names the
-field, and nothing of it reaches the log. HTTP decides nothing about tasks: it asks the peer (`ports.PeerPort`) and
-tells the answer.
+`quorate.api` declares the endpoints, and the subpackages implement them. A handler validates the request, calls the
+peer through `gateway.PeerGateway` and renders the result. It makes no scheduling decisions.
+
+Invariant: invalid input is rejected with a problem that names the field, and never reaches the log.
 """
 
 from quorate.node.http.ports import HistoryList, PeerPort

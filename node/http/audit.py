@@ -1,7 +1,8 @@
-"""Who changed what: a line in the peer's log for each request that operates the cluster or what is in it.
+"""Writes an audit log line for every operator or administrator request that changes something.
 
-Law: names and outcome, never contents. What was refused for want of a right is told as well. New tasks have no line:
-each says in the cluster itself whose it is.
+Denied requests are logged too. Task submissions are not, because each task records its principal.
+
+Invariant: the audit log contains names and status codes, never request bodies.
 """
 
 from typing import Final
@@ -11,12 +12,11 @@ import structlog
 from quorate.node.http.route import Route
 
 AUDITED_PERMISSIONS: Final = ("operate", "admin")
-"""The rights whose use is told."""
 
 log = structlog.get_logger("quorate.audit")
 
 
-def record(route: Route, principal: str, about: str, status: int) -> None:
-    """`about`: the open part of the path, as the name of a task, a namespace or a peer."""
+def record(route: Route, principal: str, target: str, status: int) -> None:
+    """Log the request if it is audited. `target` is the path parameter, such as a task ID or a namespace."""
     if route.verb in AUDITED_PERMISSIONS and route.method != "GET":
-        log.info("audit", call=route.name, by=principal, about=about, status=status)
+        log.info("audit", call=route.name, by=principal, about=target, status=status)

@@ -1,8 +1,8 @@
-"""Who asks, and from where: checked on every request before anything of it is read.
+"""Authenticates each request and checks its origin before the body is read.
 
-Law: a request without identity has no identity, never a default one; `anonymous` is who may ask where no login is
-configured. A browser may
-only ask for pages it got from this very peer.
+Invariants:
+- A request without credentials is `anonymous` only if the cluster does not require authentication.
+- A browser can send requests only from pages that this peer served.
 """
 
 import hashlib
@@ -30,7 +30,7 @@ class Authenticator:
         self._verified_hosts: set[str] = set()
 
     def check_origin(self, headers: CIMultiDictProxy[str]) -> None:
-        """Raises Problem for a host name that is not ours (DNS rebinding) and for pages of other sites."""
+        """Reject unknown host names (DNS rebinding) and cross-origin requests."""
         host = headers.get("Host", "")
         if host not in self._verified_hosts:
             self._check_host(host)
@@ -68,15 +68,17 @@ class Authenticator:
             self._verified_hosts.add(host)
 
     def authenticate(self, headers: CIMultiDictProxy[str], connection: CertificateSource) -> str:
-        """Who asks. Raises Problem (401) if login is wanted and this is nobody."""
+        """Return the caller's principal. Raise `ProblemError` (401) if credentials are invalid, or required but
+        missing.
+        """
         authorization = headers.get("Authorization")
         if authorization is not None:
             return self._verify_token(authorization)
         certificate = connection.certificate()
         if certificate:
-            who = self._certificate_principal(certificate)
-            if who is not None:
-                return who
+            principal = self._certificate_principal(certificate)
+            if principal is not None:
+                return principal
             if self._settings.requires_auth:
                 raise _unauthenticated(
                     "this certificate is of a role or cluster that may not ask here, or of a removed peer"
@@ -89,7 +91,7 @@ class Authenticator:
 
     def _verify_token(self, authorization: str) -> str:
         scheme, _, token = authorization.partition(" ")
-        # Looked up by its hash: the time this takes tells nothing about the tokens there are.
+        # Looking up the hash keeps the response time from revealing anything about valid tokens.
         digest = hashlib.sha256(token.strip().encode("utf-8", "surrogateescape")).hexdigest()
         name = self._settings.tokens.get(digest) if scheme.lower() == "bearer" else None
         if name is None:
@@ -98,14 +100,14 @@ class Authenticator:
 
 
 def parse_host(host: str) -> str | None:
-    """The name in a Host header, lower case, without port and brackets; None if it is none."""
+    """Return the lowercase name in a `Host` header without port or brackets, or None if it is malformed."""
     if host.startswith("["):
         name, bracket, port = host[1:].partition("]")
         port = port.removeprefix(":") if port.startswith(":") or not port else "x"
         ok = bool(bracket)
     else:
         name, _, port = host.partition(":")
-        ok = all(letter.isalnum() or letter in ".-_" for letter in name) and name.isascii()
+        ok = all(char.isalnum() or char in ".-_" for char in name) and name.isascii()
     if not ok or not name or (port and not (port.isascii() and port.isdigit())):
         return None
     return name.lower().rstrip(".")

@@ -1,8 +1,6 @@
-"""One connection: aiohttp's protocol with our deadlines and limits, and our words for what is not HTTP.
+"""Extends aiohttp's connection protocol with deadlines, size limits and problem responses for malformed HTTP.
 
-Law: nothing here looks at what is asked. What a client does wrong on the wire costs it the connection, is told as a
-problem, and is never logged
-with its bytes.
+Invariant: a protocol violation gets a problem response and closes the connection. The offending bytes are never logged.
 """
 
 import asyncio
@@ -18,7 +16,10 @@ from quorate.node.http.response import ResponseBuilder, serialize_problem
 from quorate.node.http.settings import HttpLimits
 
 LINGER_S: Final = 1.0
-"""After an early answer the client's further bytes are read for this long: a reset would eat the answer."""
+"""Seconds to keep reading after an early response.
+
+Closing at once could reset the connection and lose the response.
+"""
 
 
 class HttpConnection(web.RequestHandler):
@@ -28,10 +29,10 @@ class HttpConnection(web.RequestHandler):
         self,
         server: web.Server,
         loop: asyncio.AbstractEventLoop,
-        visitor: ConnectionSlot,
-        door: ConnectionLimiter,
+        slot: ConnectionSlot,
+        limiter: ConnectionLimiter,
         limits: HttpLimits,
-        answers: ResponseBuilder,
+        responses: ResponseBuilder,
     ) -> None:
         super().__init__(
             server,
@@ -44,11 +45,11 @@ class HttpConnection(web.RequestHandler):
             lingering_time=LINGER_S,
             auto_decompress=False,
         )
-        self.slot = visitor
+        self.slot = slot
         self.head_too_large = False
-        self._limiter = door
+        self._limiter = limiter
         self._limits = limits
-        self._responses = answers
+        self._responses = responses
         self._head_bytes = 0
         self._stall_timer: asyncio.TimerHandle | None = None
         self._lost = False
@@ -64,7 +65,7 @@ class HttpConnection(web.RequestHandler):
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """The client reads slower than we write; from now on it has a deadline to catch up."""
+        """Start the stall timer, because the client is reading more slowly than the server writes."""
         super().pause_writing()
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(self._limits.write_stall_s, self.abort)
@@ -79,15 +80,15 @@ class HttpConnection(web.RequestHandler):
             self._stall_timer = None
 
     def force_close(self) -> None:
-        """What is still to be sent has a deadline too: a closing transport would wait for its reader for ever."""
+        """Close the connection, and abort it if buffered data is not read in time."""
         transport = self.transport
         super().force_close()
-        # What is lost has nothing to send, and a TLS transport that is lost cannot even be asked.
+        # A lost connection has nothing to send, and querying a lost TLS transport raises an error.
         if transport is not None and not self._lost and transport.get_write_buffer_size():
             self._loop.call_later(self._limits.write_stall_s, transport.abort)
 
     def abort(self) -> None:
-        """Drop the connection with whatever is unsent."""
+        """Drop the connection and discard unsent data."""
         if self.transport is not None:
             self.transport.abort()
 
@@ -113,7 +114,7 @@ class HttpConnection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """What aiohttp could not read of `request`. Anything our own code raises is answered before it gets here."""
+        """Respond to a request that aiohttp could not parse. Errors from handlers never reach this method."""
         if isinstance(exc, LineTooLong):
             problem = _head_too_large(self._limits)
         else:
@@ -124,7 +125,7 @@ class HttpConnection(web.RequestHandler):
         return response
 
     def check_head(self, raw_headers: tuple[tuple[bytes, bytes], ...]) -> None:
-        """Raises Problem if the head that came in one piece is larger than allowed."""
+        """Enforce the header size limit on headers that arrived in a single read."""
         if not self.head_too_large:
             return
         self.head_too_large = False
@@ -132,28 +133,28 @@ class HttpConnection(web.RequestHandler):
             raise _head_too_large(self._limits)
 
     def mark_established(self) -> None:
-        """Whoever this is has made a complete request, or shown who he is."""
+        """Record that the client has sent a complete request or has authenticated."""
         self._limiter.mark_established(self.slot)
 
     def certificate(self) -> dict[str, Any] | None:
-        """The client's certificate, verified by the handshake; None without one."""
+        """Return the verified client certificate, if there is one."""
         found: dict[str, Any] | None = None if self.transport is None else self.transport.get_extra_info("peercert")
         return found
 
-    def _close_with_problem(self, why: ProblemError) -> None:
-        """Tell and close. If an answer is under way, or was just given, only close."""
+    def _close_with_problem(self, problem: ProblemError) -> None:
+        """Close the connection, first sending the problem unless a response has already started."""
         transport = self.transport
         if transport is None:
             return
         if self._response_pending():
-            transport.write(serialize_problem(why))
+            transport.write(serialize_problem(problem))
         self.force_close()
 
     def _response_pending(self) -> bool:
         request = self._current_request
         if request is not None:
             return request.writer.output_size == 0
-        return self._waiter is not None  # it waits for a head; otherwise it reads off what came after an answer
+        return self._waiter is not None  # A waiter means that aiohttp expects headers and is not draining a body.
 
 
 def _head_too_large(limits: HttpLimits) -> ProblemError:

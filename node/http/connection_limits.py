@@ -1,8 +1,10 @@
-"""Who may stay connected: the places of an HTTP server and who gives way when they run out.
+"""Limits the number of HTTP connections and chooses which to evict.
 
-Law: whoever has not yet made a complete request is a stranger, with one deadline and few places per address; a
-newcomer takes the place of the
-oldest stranger, never of somebody at work. So connections that are only held open cost the healthy ones nothing.
+A connection is pending until it completes a request or authenticates. Pending connections have a short deadline and a
+per-address limit.
+
+Invariant: a new connection evicts the oldest pending or idle connection, never an active one. Clients that only hold
+connections open therefore cannot starve other clients.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,7 +19,7 @@ CloseCallback = Callable[[ProblemError], None]
 
 
 class ConnectionSlot:
-    """One connection. `close` ends it with words; who holds the transport sets it."""
+    """The limiter's handle on one connection. The owner of the transport sets `close`."""
 
     __slots__ = ("address", "close", "since")
 
@@ -28,11 +30,11 @@ class ConnectionSlot:
 
 
 class ConnectionLimiter:
-    """Invariant: every visitor inside stands in exactly one of: strangers, reading, idle, busy."""
+    """Tracks open connections. Each one is in exactly one state: pending, reading, idle or busy."""
 
     def __init__(self, limits: HttpLimits) -> None:
         self._limits = limits
-        # Dicts as ordered sets: the first of each has been in it longest.
+        # These dicts serve as ordered sets, oldest first.
         self._pending: dict[ConnectionSlot, None] = {}
         self._by_address: dict[str, dict[ConnectionSlot, None]] = {}
         self._reading: dict[ConnectionSlot, float] = {}
@@ -50,94 +52,94 @@ class ConnectionLimiter:
         return len(self._pending)
 
     def admit(self, address: str, now: float) -> ConnectionSlot:
-        """A new connection, as a stranger. Raises Problem when every place is taken by somebody at work."""
+        """Register a new pending connection. Raise `ProblemError` if the server is full and none can be evicted."""
         group = address_group(address)
-        neighbours = self._by_address.get(group, {})
-        if len(neighbours) >= self._limits.pending_per_address:
-            self._evict(next(iter(neighbours)), TOO_MANY_PENDING)
+        same_address = self._by_address.get(group, {})
+        if len(same_address) >= self._limits.pending_per_address:
+            self._evict(next(iter(same_address)), TOO_MANY_PENDING)
         if len(self) >= self._limits.connections:
-            longest = next(iter(self._pending), None) or next(iter(self._idle), None)
-            if longest is None:
+            oldest = next(iter(self._pending), None) or next(iter(self._idle), None)
+            if oldest is None:
                 self.rejected += 1
                 raise TOO_MANY_CONNECTIONS
-            self._evict(longest, TOO_MANY_CONNECTIONS)
-        visitor = ConnectionSlot(group, now, _ignore_close)
-        self._pending[visitor] = None
-        self._by_address.setdefault(group, {})[visitor] = None
-        return visitor
+            self._evict(oldest, TOO_MANY_CONNECTIONS)
+        slot = ConnectionSlot(group, now, _ignore_close)
+        self._pending[slot] = None
+        self._by_address.setdefault(group, {})[slot] = None
+        return slot
 
-    def release(self, visitor: ConnectionSlot) -> None:
-        self._remove(visitor)
+    def release(self, slot: ConnectionSlot) -> None:
+        self._remove(slot)
 
-    def mark_established(self, visitor: ConnectionSlot) -> None:
-        """It has made a complete request, and is being served."""
-        if visitor in self._pending:
-            self._remove(visitor)
-            self._busy.add(visitor)
+    def mark_established(self, slot: ConnectionSlot) -> None:
+        """Move a pending connection to busy once its first request is complete."""
+        if slot in self._pending:
+            self._remove(slot)
+            self._busy.add(slot)
 
-    def mark_reading(self, visitor: ConnectionSlot, now: float) -> None:
-        """The first bytes of a further request have come."""
-        if visitor in self._idle:
-            del self._idle[visitor]
-            self._reading[visitor] = now
+    def mark_reading(self, slot: ConnectionSlot, now: float) -> None:
+        """Start the header deadline when an idle connection begins another request."""
+        if slot in self._idle:
+            del self._idle[slot]
+            self._reading[slot] = now
 
-    def mark_busy(self, visitor: ConnectionSlot) -> None:
-        """A head is complete. A stranger stays one until the whole request is."""
-        if visitor not in self._pending:
-            self._idle.pop(visitor, None)
-            self._reading.pop(visitor, None)
-            self._busy.add(visitor)
+    def mark_busy(self, slot: ConnectionSlot) -> None:
+        """Record that the headers are complete. A pending connection stays pending until its body has arrived."""
+        if slot not in self._pending:
+            self._idle.pop(slot, None)
+            self._reading.pop(slot, None)
+            self._busy.add(slot)
 
-    def mark_idle(self, visitor: ConnectionSlot) -> None:
-        """An answer has been given."""
-        if visitor in self._busy:
-            self._busy.discard(visitor)
-            self._idle[visitor] = None
+    def mark_idle(self, slot: ConnectionSlot) -> None:
+        """Record that the response has been sent."""
+        if slot in self._busy:
+            self._busy.discard(slot)
+            self._idle[slot] = None
 
     def sweep(self, now: float) -> None:
-        """End what has had its time. Called every fraction of the deadlines."""
-        strangers = _find_expired(((v, v.since) for v in self._pending), now - self._limits.pre_auth_s)
+        """Close the connections that have missed their deadline. The server calls this periodically."""
+        pending = _find_expired(((v, v.since) for v in self._pending), now - self._limits.pre_auth_s)
         readers = _find_expired(self._reading.items(), now - self._limits.head_s)
-        for visitor in (*strangers, *readers):
+        for slot in (*pending, *readers):
             self.timed_out += 1
-            self._remove(visitor)
-            visitor.close(REQUEST_TIMEOUT)
+            self._remove(slot)
+            slot.close(REQUEST_TIMEOUT)
 
-    def _evict(self, visitor: ConnectionSlot, why: ProblemError) -> None:
+    def _evict(self, slot: ConnectionSlot, problem: ProblemError) -> None:
         self.evicted += 1
-        self._remove(visitor)
-        visitor.close(why)
+        self._remove(slot)
+        slot.close(problem)
 
-    def _remove(self, visitor: ConnectionSlot) -> None:
-        if self._pending.pop(visitor, _ABSENT) is None:
-            neighbours = self._by_address[visitor.address]
-            del neighbours[visitor]
-            if not neighbours:
-                del self._by_address[visitor.address]
-        self._reading.pop(visitor, None)
-        self._idle.pop(visitor, None)
-        self._busy.discard(visitor)
+    def _remove(self, slot: ConnectionSlot) -> None:
+        if self._pending.pop(slot, _ABSENT) is None:
+            same_address = self._by_address[slot.address]
+            del same_address[slot]
+            if not same_address:
+                del self._by_address[slot.address]
+        self._reading.pop(slot, None)
+        self._idle.pop(slot, None)
+        self._busy.discard(slot)
 
 
 _ABSENT: Final = object()
 
 
-def _find_expired(visitors: Iterable[tuple[ConnectionSlot, float]], before: float) -> list[ConnectionSlot]:
-    """Those that began before, of visitors in order of beginning; at most 256, so that a crowd stalls nobody."""
-    due = []
-    for visitor, since in islice(visitors, 256):
+def _find_expired(slots: Iterable[tuple[ConnectionSlot, float]], before: float) -> list[ConnectionSlot]:
+    """Return the slots that started by `before`, from input sorted by start time. At most 256, to bound latency."""
+    expired = []
+    for slot, since in islice(slots, 256):
         if since > before:
             break
-        due.append(visitor)
-    return due
+        expired.append(slot)
+    return expired
 
 
-def _ignore_close(_why: ProblemError) -> None:
-    """Until the connection is made there is nobody to tell."""
+def _ignore_close(_problem: ProblemError) -> None:
+    """Do nothing, because the connection has no transport yet."""
 
 
 def address_group(address: str) -> str:
-    """What counts as one address: an IPv4 address, or the /64 network an IPv6 host can move in freely."""
+    """Return the key for per-address limits: an IPv4 address, or the /64 network of an IPv6 address."""
     try:
         parsed = ip_address(address.partition("%")[0])
     except ValueError:

@@ -1,12 +1,8 @@
-"""The peer's answers as something to await.
+"""Adapts the peer's callback interface to asyncio, for use by request handlers.
 
-Law: every question has a deadline and is answered by it: by the peer, or, should the peer not get to it, by us, a
-grace later. Whoever goes away stops waiting; what he asked for goes on.
-
-Awaiting groups: one subscription to what happens, shared by all that wait here.
-
-Law: a wait ends when the group has ended or needs a person, or its time is over; whoever waits looks at the group
-afterwards, so a moment that was missed (an installed snapshot) costs time and never an answer.
+Invariants:
+- Every call completes by its deadline. If the peer does not reply, the gateway times out `GRACE_S` later.
+- Cancelling a caller stops the wait, but not the operation.
 """
 
 import asyncio
@@ -31,13 +27,19 @@ GRACE_S: Final = 1.0
 
 
 class PeerGateway:
+    """Awaitable access to the peer's proposals and linearizable reads.
+
+    Methods that return an `Outcome` leave error handling to the caller. The others raise `ProblemError` if the
+    operation is rejected or its outcome is unknown.
+    """
+
     def __init__(self, peer: PeerPort, wake: Wake, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
         self._wake = wake
         self._loop = loop
 
     async def submit(self, tasks: Sequence[NewTask], timeout_s: float) -> tuple[list[TaskId], int]:
-        """(ids in order, log index). Raises Problem."""
+        """Submit tasks atomically. Return their IDs in order, and the log index."""
         outcome, index = await self.try_submit(tasks, timeout_s)
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
@@ -48,63 +50,67 @@ class PeerGateway:
         return self._await_outcome(lambda reply: self._peer.submit(tasks, deadline, reply), timeout_s)
 
     def submit_to_outbox(self, tasks: Sequence[NewTask], timeout_s: float) -> Awaitable[tuple[Outcome, int]]:
-        """In this peer's outbox."""
+        """Store tasks in this peer's outbox for later delivery."""
         return self._await_outcome(lambda reply: self._peer.outbox.accept(tasks, reply), timeout_s)
 
     def wake(self) -> None:
-        """The peer has something to do."""
+        """Schedule a step of the peer."""
         self._wake()
 
     async def propose(self, command: Command, timeout_s: float) -> int:
-        """The log index at which it was done. Raises Problem."""
+        """Propose a command and return the log index at which it was applied."""
         deadline = self._peer.now() + timeout_s
         return await self._await_index(lambda reply: self._peer.propose(command, deadline, reply), timeout_s)
 
     async def try_propose(self, command: Command, timeout_s: float) -> Outcome:
-        """For a command whose refusal is not the caller's last word."""
+        """Propose a command and return its outcome, even if it was rejected."""
         deadline = self._peer.now() + timeout_s
         outcome, _ = await self._await_outcome(lambda reply: self._peer.propose(command, deadline, reply), timeout_s)
         return outcome
 
     async def propose_many(
-        self, commands: Sequence[Command], take: Callable[[int, Outcome], None], timeout_s: float
+        self, commands: Sequence[Command], on_outcome: Callable[[int, Outcome], None], timeout_s: float
     ) -> None:
-        """Of many at once: `take` is called with the place of each in the row and its outcome, in the very step in
-        which the peer has carried it out, so that nothing can happen between that and what `take` does."""
-        left = dict.fromkeys(range(len(commands)))
+        """Propose several commands and call `on_outcome` with the position and outcome of each.
+
+        The callback runs in the peer step that applies the command, so no state change can come between the two.
+        """
+        remaining = dict.fromkeys(range(len(commands)))
         done: asyncio.Future[None] = self._loop.create_future()
 
-        def answered(number: int, outcome: Outcome) -> None:
-            if number in left:
-                del left[number]
-                take(number, outcome)
-                if not left:
+        def complete(position: int, outcome: Outcome) -> None:
+            if position in remaining:
+                del remaining[position]
+                on_outcome(position, outcome)
+                if not remaining:
                     _resolve(done, None)
 
         deadline = self._peer.now() + timeout_s
         try:
-            for number, command in enumerate(commands):
-                self._peer.propose(command, deadline, lambda outcome, _index, number=number: answered(number, outcome))  # type: ignore[misc]  # mypy: default of a lambda
-            if left:
+            for position, command in enumerate(commands):
+                self._peer.propose(
+                    command, deadline, lambda outcome, _index, position=position: complete(position, outcome)
+                )  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+            if remaining:
                 self._wake()
                 await self._await_or_default(done, timeout_s, None)
-            for number in list(left):
-                answered(number, _TIMED_OUT[0])
+            for position in list(remaining):
+                complete(position, _TIMED_OUT[0])
         finally:
-            left.clear()  # who has gone is told nothing more
+            remaining.clear()  # Suppress callbacks after cancellation.
 
     def propose_nowait(self, command: Command, timeout_s: float) -> None:
-        """For what nobody waits for."""
+        """Propose a command without waiting for its outcome."""
         self._peer.propose(command, self._peer.now() + timeout_s, lambda _outcome, _index: None)
         self._wake()
 
     async def renew_session(self, session: str, timeout_s: float) -> int:
-        """Of an outside client. The log index at which it was done. Raises Problem."""
+        """Renew a client session and return the log index."""
         deadline = self._peer.now() + timeout_s
         return await self._await_index(lambda reply: self._peer.keepalives.renew(session, deadline, reply), timeout_s)
 
     async def change_member(self, change: ConfChange, timeout_s: float) -> int:
-        """The log index with which it is so. Raises Problem."""
+        """Commit a membership change and return its log index."""
         deadline = self._peer.now() + timeout_s
         return await self._await_index(lambda reply: self._peer.membership.change(change, deadline, reply), timeout_s)
 
@@ -115,7 +121,7 @@ class PeerGateway:
     async def submit_group(
         self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], timeout_s: float
     ) -> tuple[TaskId, int]:
-        """(id of the group, log index). Raises Problem."""
+        """Submit a group. Return its ID and the log index."""
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
             lambda reply: self._peer.groups.submit(group, tasks, items, deadline, reply), timeout_s
@@ -129,7 +135,10 @@ class PeerGateway:
         return await self._await_index(lambda reply: self._peer.groups.retry(group, deadline, reply), timeout_s)
 
     async def transfer_leadership(self, to: str, timeout_s: float) -> tuple[str, int]:
-        """(who leads then, log index); `to`: "" for whoever is fittest. Raises Problem."""
+        """Transfer leadership to `to`, or to the healthiest voter if empty.
+
+        Return the new leader and the log index.
+        """
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
             lambda reply: self._peer.transfers.request(to, deadline, reply), timeout_s
@@ -139,7 +148,7 @@ class PeerGateway:
         return outcome.value[0], index
 
     async def raise_level(self, to: int, timeout_s: float) -> tuple[int, int]:
-        """(feature level of the cluster then, log index); `to`: 0 for the highest there can be. Raises Problem."""
+        """Raise the feature level to `to`, or as far as possible if 0. Return the new level and the log index."""
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
             lambda reply: self._peer.upgrades.raise_level(to, deadline, reply), timeout_s
@@ -149,25 +158,25 @@ class PeerGateway:
         return int(outcome.value[0]), index
 
     async def open_backup(self, timeout_s: float) -> BackupStream | None:
-        """Of the whole cluster; to be closed. None: not now."""
-        answer: asyncio.Future[BackupStream | None] = self._loop.create_future()
+        """Open a backup of the cluster, which the caller must close. Return None if no backup is available now."""
+        future: asyncio.Future[BackupStream | None] = self._loop.create_future()
 
-        def take(copy: BackupStream | None) -> None:
-            if copy is not None and answer.done():
-                copy.close()
+        def on_ready(backup: BackupStream | None) -> None:
+            if backup is not None and future.done():
+                backup.close()
             else:
-                _resolve(answer, copy)
+                _resolve(future, backup)
 
-        self._peer.backups.request(self._peer.now() + timeout_s, take)
+        self._peer.backups.request(self._peer.now() + timeout_s, on_ready)
         self._wake()
-        return await self._await_or_default(answer, timeout_s, None)
+        return await self._await_or_default(future, timeout_s, None)
 
     async def read_index(self, timeout_s: float) -> int:
-        """The log index from which the own replica answers linearizably. Raises Problem without a quorum."""
-        answer: asyncio.Future[int | None] = self._loop.create_future()
-        self._peer.read(self._peer.now() + timeout_s, lambda index: _resolve(answer, index))
+        """Wait until the local replica can serve a linearizable read, and return the read index."""
+        future: asyncio.Future[int | None] = self._loop.create_future()
+        self._peer.read(self._peer.now() + timeout_s, lambda index: _resolve(future, index))
         self._wake()
-        index = await self._await_or_default(answer, timeout_s, None)
+        index = await self._await_or_default(future, timeout_s, None)
         if index is None:
             raise no_quorum()
         return index
@@ -181,31 +190,31 @@ class PeerGateway:
     async def _await_outcome(
         self, start: Callable[[Callable[[Outcome, int], None]], None], timeout_s: float
     ) -> tuple[Outcome, int]:
-        answer: asyncio.Future[tuple[Outcome, int]] = self._loop.create_future()
-        start(lambda outcome, index: _resolve(answer, (outcome, index)))
+        future: asyncio.Future[tuple[Outcome, int]] = self._loop.create_future()
+        start(lambda outcome, index: _resolve(future, (outcome, index)))
         self._wake()
-        return await self._await_or_default(answer, timeout_s, _TIMED_OUT)
+        return await self._await_or_default(future, timeout_s, _TIMED_OUT)
 
-    async def _await_or_default(self, answer: asyncio.Future[T], timeout_s: float, otherwise: T) -> T:
-        if answer.done():
-            return answer.result()
-        guard = self._loop.call_later(timeout_s + GRACE_S, _resolve, answer, otherwise)
+    async def _await_or_default(self, future: asyncio.Future[T], timeout_s: float, default: T) -> T:
+        if future.done():
+            return future.result()
+        timer = self._loop.call_later(timeout_s + GRACE_S, _resolve, future, default)
         try:
-            return await answer
+            return await future
         finally:
-            guard.cancel()
+            timer.cancel()
 
 
 _TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not get to it within the deadline"), 0)
 
 
-def _resolve(answer: asyncio.Future[T], value: T) -> None:
-    if not answer.done():
-        answer.set_result(value)
+def _resolve(future: asyncio.Future[T], value: T) -> None:
+    if not future.done():
+        future.set_result(value)
 
 
 class ShutdownSignal:
-    """Ends what would otherwise wait on: a server that stops answers its waiters as things stand."""
+    """Wakes long polls and streams at shutdown, so that they respond with the current state."""
 
     def __init__(self) -> None:
         self.is_set = False
@@ -213,23 +222,23 @@ class ShutdownSignal:
 
     def trigger(self) -> None:
         self.is_set = True
-        for call in list(self._callbacks):
-            call()
+        for callback in list(self._callbacks):
+            callback()
 
     @contextmanager
-    def subscribe(self, call: Callable[[], None]) -> Iterator[None]:
-        """`call` is called when stopping begins while this is open, at once if it has begun."""
+    def subscribe(self, callback: Callable[[], None]) -> Iterator[None]:
+        """Call `callback` if shutdown has already begun or begins inside the `with` block."""
         if self.is_set:
-            call()
-        self._callbacks.add(call)
+            callback()
+        self._callbacks.add(callback)
         try:
             yield
         finally:
-            self._callbacks.discard(call)
+            self._callbacks.discard(callback)
 
 
 class WaiterPool:
-    """Awaited ends of tasks, and turns at locks, all requests together, up to a limit."""
+    """Waits for tasks and coordination primitives, and limits the total number of waiters."""
 
     def __init__(self, peer: PeerPort, limit: int, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
@@ -240,7 +249,7 @@ class WaiterPool:
 
     @contextmanager
     def reserve(self, count: int) -> Iterator[None]:
-        """Raises Problem (429) when so many more would be too many."""
+        """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
         if self.waiting + count > self._limit:
             detail = f"{self.waiting:,} things of {self._limit:,} are awaited here already; ask another peer"
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
@@ -251,41 +260,41 @@ class WaiterPool:
             self.waiting -= count
 
     async def wait_for_tasks(self, tasks: Sequence[TaskId], seconds: float) -> None:
-        """Until every task has ended or the time is over."""
+        """Wait until all tasks have finished, or for at most `seconds`."""
         if seconds <= 0:
             return
         with self.reserve(len(tasks)):
-            left = len(tasks)
+            remaining = len(tasks)
             done: asyncio.Future[None] = self._loop.create_future()
 
-            def woken(_task: Task) -> None:
-                nonlocal left
-                left -= 1
-                if not left:
+            def on_ended(_task: Task) -> None:
+                nonlocal remaining
+                remaining -= 1
+                if not remaining:
                     _resolve(done, None)
 
-            stops = [self._peer.wait(task, woken) for task in tasks]
-            guard = self._loop.call_later(seconds, _resolve, done, None)
+            unsubscribers = [self._peer.wait(task, on_ended) for task in tasks]
+            timer = self._loop.call_later(seconds, _resolve, done, None)
             try:
                 with self._shutdown.subscribe(lambda: _resolve(done, None)):
                     await done
             finally:
-                guard.cancel()
-                for stop in stops:
-                    stop()
+                timer.cancel()
+                for unsubscribe in unsubscribers:
+                    unsubscribe()
 
     async def wait_for_result(self, request: int, seconds: float) -> WaitResult | None:
-        """What became of a request for a lock; None: it still waits when the time is over."""
+        """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
         with self.reserve(1):
-            turned: asyncio.Future[WaitResult | None] = self._loop.create_future()
-            stop = self._peer.waiters.wait(request, lambda turn: _resolve(turned, turn))
-            guard = self._loop.call_later(max(0.0, seconds), _resolve, turned, None)
+            future: asyncio.Future[WaitResult | None] = self._loop.create_future()
+            unsubscribe = self._peer.waiters.wait(request, lambda result: _resolve(future, result))
+            timer = self._loop.call_later(max(0.0, seconds), _resolve, future, None)
             try:
-                with self._shutdown.subscribe(lambda: _resolve(turned, None)):
-                    return await turned
+                with self._shutdown.subscribe(lambda: _resolve(future, None)):
+                    return await future
             finally:
-                guard.cancel()
-                stop()
+                timer.cancel()
+                unsubscribe()
 
 
 MAX_GROUP_WAITERS = 10_000
@@ -293,6 +302,12 @@ _WAKE_PHASES = frozenset({"ended", "parked"})
 
 
 class GroupWaiters:
+    """Waits for groups, using one event subscription for all waiters.
+
+    Invariant: callers read the group again after waiting. An event lost to a snapshot install therefore delays the
+    response but cannot make it wrong.
+    """
+
     def __init__(self, peer: PeerPort, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
         self._shutdown = stopping
@@ -302,8 +317,9 @@ class GroupWaiters:
         self._subscribed = False
 
     async def wait(self, group: TaskId, wait_s: float) -> None:
-        known = self._peer.machine.groups.get(group)
-        if known is None or known.phase in _WAKE_PHASES or wait_s <= 0:
+        """Wait until the group finishes or needs intervention, or for at most `wait_s` seconds."""
+        record = self._peer.machine.groups.get(group)
+        if record is None or record.phase in _WAKE_PHASES or wait_s <= 0:
             return
         if self._count >= MAX_GROUP_WAITERS:
             detail = f"{self._count:,} requests await groups here already; ask another peer"
@@ -314,12 +330,12 @@ class GroupWaiters:
         ended: asyncio.Future[None] = self._loop.create_future()
         self._waiting.setdefault(group, []).append(ended)
         self._count += 1
-        guard = self._loop.call_later(wait_s, _wake_waiter, ended)
+        timer = self._loop.call_later(wait_s, _wake_waiter, ended)
         try:
             with self._shutdown.subscribe(lambda: _wake_waiter(ended)):
                 await ended
         finally:
-            guard.cancel()
+            timer.cancel()
             self._count -= 1
             waiting = self._waiting[group]
             waiting.remove(ended)

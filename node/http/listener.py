@@ -1,4 +1,4 @@
-"""Accepts connections, the door's word first: a place is taken before a handshake is begun or memory is spent."""
+"""Accepts TCP connections and consults the connection limiter before spending memory or starting a TLS handshake."""
 
 import asyncio
 import contextlib
@@ -15,30 +15,29 @@ from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlo
 from quorate.node.http.response import serialize_problem
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
-"""How long a TLS client may take to take leave."""
 BACKLOG: Final = 1024
 ACCEPT_BATCH_SIZE: Final = 64
 PAUSE_S: Final = 0.2
-"""After the system has run out of descriptors or memory."""
+"""Seconds to stop accepting after the system runs out of file descriptors or memory."""
 RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 log = structlog.get_logger(__name__)
 
 
 class HttpListener:
-    """`connection` makes the protocol of a visitor."""
+    """Listens on the HTTP port and creates a protocol object for each admitted connection."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        door: ConnectionLimiter,
-        connection: Callable[[ConnectionSlot], asyncio.Protocol],
+        limiter: ConnectionLimiter,
+        protocol_factory: Callable[[ConnectionSlot], asyncio.Protocol],
         tls: ssl.SSLContext | None,
         handshake_s: float,
     ) -> None:
         self._loop = loop
-        self._limiter = door
-        self._protocol_factory = connection
+        self._limiter = limiter
+        self._protocol_factory = protocol_factory
         self._tls = tls
         self._handshake_s = handshake_s
         self._sockets: list[socket.socket] = []
@@ -46,7 +45,7 @@ class HttpListener:
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
 
     async def listen(self, host: str, port: int) -> int:
-        """The port that was taken. Raises OSError naming the address."""
+        """Start listening and return the bound port. Raise an `OSError` that names the address on failure."""
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, _, _, _, address in dict.fromkeys(found):
             bound_port = self._sockets[0].getsockname()[1] if self._sockets else port
@@ -85,24 +84,24 @@ class HttpListener:
     def _admit(self, connected: socket.socket, address: str) -> None:
         connected.setblocking(False)
         try:
-            visitor = self._limiter.admit(address, self._loop.time())
-        except ProblemError as full:
+            slot = self._limiter.admit(address, self._loop.time())
+        except ProblemError as problem:
             if self._tls is None:
-                with contextlib.suppress(OSError):  # whoever does not take the words misses them
-                    connected.send(serialize_problem(full))
+                with contextlib.suppress(OSError):  # The response is best effort.
+                    connected.send(serialize_problem(problem))
             connected.close()
             return
-        task = self._loop.create_task(self._handshake(connected, visitor))
-        visitor.close = lambda _why: _cancel(task)
+        task = self._loop.create_task(self._handshake(connected, slot))
+        slot.close = lambda _problem: _cancel(task)
         self._handshakes.add(task)
         task.add_done_callback(self._handshakes.discard)
 
-    async def _handshake(self, connected: socket.socket, visitor: ConnectionSlot) -> None:
-        """The handshake, where there is one. From then on the connection speaks for itself."""
+    async def _handshake(self, connected: socket.socket, slot: ConnectionSlot) -> None:
+        """Perform the TLS handshake, if any, and hand the socket to its protocol."""
         secured = self._tls is not None
         try:
             await self._loop.connect_accepted_socket(
-                lambda: self._protocol_factory(visitor),
+                lambda: self._protocol_factory(slot),
                 connected,
                 ssl=self._tls,
                 ssl_handshake_timeout=self._handshake_s if secured else None,
@@ -111,9 +110,9 @@ class HttpListener:
         except (
             OSError,
             asyncio.CancelledError,
-        ):  # what strangers do in a handshake is no news (ssl.SSLError is an OSError)
+        ):  # Failed handshakes are routine and are not logged. `ssl.SSLError` is an `OSError`.
             connected.close()
-            self._limiter.release(visitor)
+            self._limiter.release(slot)
 
     def _pause(self, listening: socket.socket) -> None:
         self._loop.remove_reader(listening)
@@ -130,7 +129,7 @@ def _cancel(task: asyncio.Task[None]) -> None:
 
 
 def _bind(family: int, address: tuple[object, ...]) -> socket.socket | None:
-    """None if this machine has no such address. Raises OSError naming it when the port is taken or forbidden."""
+    """Bind a listening socket. Return None if the host lacks the address, and raise `OSError` on other failures."""
     listening = socket.socket(family, socket.SOCK_STREAM)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,8 +1,7 @@
-"""What HTTP needs of a peer: the interface `consensus.Peer` offers, no more.
+"""The interfaces through which the HTTP server uses a peer. `Peer` implements them, and tests substitute a fake.
 
-Law: HTTP decides nothing. It parses, asks the peer, and tells the answer. After any call that may have given the
-peer something to do,
-`wake` is called, so that the shell steps it once for all calls of this turn of the loop.
+Invariant: the server calls `Wake` after every call that may give the peer work. The driver then steps the peer once for
+all calls in that event loop iteration.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -35,14 +34,13 @@ from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 Reply = Callable[[Outcome, int], None]
 Wake = Callable[[], None]
 HistoryFloor = tuple[int, int]
-"""History keeps what ended after this (end_seq, wall ms)."""
+"""The retention boundary of history, as an end sequence number and a wall-clock time in milliseconds."""
 
 
 HistoryFilter = TaskFilter
-"""Which tasks a list or stream shows; None: all."""
 
 HistoryList = Callable[[HistoryFilter, SeqRange, int, HistoryFloor], Awaitable[Sequence[Task]]]
-"""(filter, window, limit, floor) -> ended tasks of the window, in its order."""
+"""Queries finished tasks, given a filter, a window, a limit and the retention boundary."""
 
 
 class HandlerView(Protocol):
@@ -111,7 +109,7 @@ class MachineView(Protocol):
 
     def expected_ms(self, handler: str) -> int: ...
 
-    def select_newest(self, wanted: TaskFilter, below: int, limit: int) -> TaskSelection: ...
+    def select_newest(self, task_filter: TaskFilter, below: int, limit: int) -> TaskSelection: ...
 
     @property
     def pauses(self) -> Mapping[tuple[str, str], PauseRecord]: ...
@@ -126,7 +124,7 @@ class MachineView(Protocol):
 
 
 class TimePort(Protocol):
-    """The wall clock and the time zones of a peer."""
+    """Access to a peer's wall clock and time zone database."""
 
     @property
     def clock(self) -> Clock: ...
@@ -142,7 +140,7 @@ class GroupPort(Protocol):
 
 
 class AcquisitionPort(Protocol):
-    def wait(self, request: int, woken: Callable[[WaitResult], None]) -> Callable[[], None]: ...
+    def wait(self, request: int, callback: Callable[[WaitResult], None]) -> Callable[[], None]: ...
 
 
 class KeepalivePort(Protocol):
@@ -236,7 +234,7 @@ class PeerPort(Protocol):
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None: ...
     def read(self, deadline: float, reply: Callable[[int | None], None]) -> None: ...
     def find(self, task: TaskId) -> Task | None: ...
-    def wait(self, task: TaskId, woken: Callable[[Task], None]) -> Callable[[], None]: ...
+    def wait(self, task: TaskId, callback: Callable[[Task], None]) -> Callable[[], None]: ...
     def subscribe(self, after: tuple[int, int] | None, sink: EventSink) -> "SubscriptionPort": ...
 
 
@@ -247,4 +245,4 @@ class SubscriptionPort(Protocol):
 
 
 CertificatePrincipal = Callable[[Mapping[str, object]], str | None]
-"""From a verified client certificate (as `ssl` tells it) to who that is; None: nobody who may ask here."""
+"""Maps a verified client certificate to its principal, or to None if it grants no access."""

@@ -1,10 +1,4 @@
-"""One request on its way to its handler: who asks, for what, and until when.
-
-Requests that may be repeated under a key.
-
-Law: the same `Idempotency-Key` by the same principal is the same wish: carried out once, and told the same again for an
-hour at least; with other contents it is refused (422).
-"""
+"""The request object that handlers receive: caller, parameters, deadline, idempotency key and body."""
 
 import asyncio
 import math
@@ -36,7 +30,7 @@ _WAIT: Final = re.compile(r'^wait\s*=\s*"?([^";]*)"?\s*(?:;.*)?$', re.IGNORECASE
 
 
 class Caller(NamedTuple):
-    """Who asks, with which rights, to do what."""
+    """An authenticated principal, its permissions, and the permission that the endpoint requires."""
 
     principal: str
     permissions: Permissions
@@ -44,8 +38,15 @@ class Caller(NamedTuple):
 
 
 class HttpRequest:
-    """`argument`: the part of the path that the route leaves open (an id or name), "" if none.
-    `part`: the same as it came, percent-encoded."""
+    """An authenticated request. Its parsing methods raise `ProblemError` on invalid input.
+
+    Attributes:
+        raw: The underlying aiohttp request.
+        path_param: The decoded ID or name in the path. Empty if the path has no parameter.
+        raw_path_param: The same parameter, still percent-encoded.
+        query: The query parameters, validated against the endpoint's declaration.
+        applied_preference: Value for the `Preference-Applied` header. Empty unless the caller sent `Prefer: wait`.
+    """
 
     __slots__ = (
         "_limits",
@@ -63,18 +64,16 @@ class HttpRequest:
     )
 
     def __init__(
-        self, request: BaseRequest, part: str, query: str, by: Caller, settings: HttpSettings, now: float
+        self, raw: BaseRequest, raw_path_param: str, query: str, caller: Caller, settings: HttpSettings, now: float
     ) -> None:
-        self.raw = request
-        self.raw_path_param = part
-        self.path_param = _percent_decode(part)
-        self.principal = by.principal
-        self.permissions = by.permissions
-        self.permission = by.permission
-        """What it is the principal does."""
-        self.connection = cast(HttpConnection, request.protocol)
+        self.raw = raw
+        self.raw_path_param = raw_path_param
+        self.path_param = _percent_decode(raw_path_param)
+        self.principal = caller.principal
+        self.permissions = caller.permissions
+        self.permission = caller.permission
+        self.connection = cast(HttpConnection, raw.protocol)
         self.applied_preference = ""
-        """The wait that was granted, for `Preference-Applied`; "" if none was asked for."""
         self._query = query
         self._settings = settings
         self._limits = settings.limits
@@ -85,21 +84,19 @@ class HttpRequest:
         return TaskId(self.path_param)
 
     def authorize(self, namespace: str | None, field: str = "namespace") -> None:
-        """Raises Problem (403) if the principal may not do this in that namespace; None: in all of them."""
+        """Raise `ProblemError` (403) unless the caller has permission in `namespace`. None means all namespaces."""
         if not self.permissions.is_namespace_scoped:
             return
         if namespace is None:
-            own = ", ".join(sorted(self.permissions.namespaces or ())) or "none"
-            detail = f"principal {self.principal!r} must name the namespace; it may {self.permission} in {own}"
+            allowed = ", ".join(sorted(self.permissions.namespaces or ())) or "none"
+            detail = f"principal {self.principal!r} must name the namespace; it may {self.permission} in {allowed}"
             raise ProblemError(403, "forbidden", detail, field=field)
-        refusal = self.permissions.denial_reason(self.principal, self.permission, namespace)
-        if refusal:
-            raise ProblemError(403, "forbidden", refusal, field=field)
-
-    # --- the query string -------------------------------------------------------------------------
+        denial = self.permissions.denial_reason(self.principal, self.permission, namespace)
+        if denial:
+            raise ProblemError(403, "forbidden", denial, field=field)
 
     def query(self, *allowed: str) -> dict[str, str]:
-        """Raises Problem for parameters that are not there, stand twice, or are not UTF-8."""
+        """Parse the query string, rejecting unknown, duplicate and non-UTF-8 parameters."""
         if not self._query:
             return {}
         try:
@@ -122,17 +119,15 @@ class HttpRequest:
             found[name] = value
         return found
 
-    # --- time -------------------------------------------------------------------------------------
-
     def timeout_s(self) -> float:
-        """Seconds the request has for the cluster's answer, waiting for ends of tasks not counted."""
+        """Return the time allowed for the cluster to respond, excluding any wait for tasks to finish."""
         text = self.raw.headers.get("Quorate-Timeout")
         if text is None:
             return self._settings.request_timeout_s
         return parse_seconds(text, "Quorate-Timeout", MIN_TIMEOUT_S, MAX_TIMEOUT_S)
 
     def preferred_wait_s(self) -> float:
-        """`Prefer: wait=30` (RFC 7240); 0 without. Other preferences are for others."""
+        """Return the seconds requested by `Prefer: wait=N` (RFC 7240), or 0. Other preferences are ignored."""
         if "Prefer" not in self.raw.headers:
             return 0.0
         for preference in ",".join(self.raw.headers.getall("Prefer")).split(","):
@@ -144,16 +139,14 @@ class HttpRequest:
         return 0.0
 
     def clamp_wait_s(self, wait_s: float) -> float:
-        """What of a wait is left within the request's own deadline, if it named one."""
+        """Limit `wait_s` to the time remaining of `Quorate-Timeout`, if the request has that header."""
         if "Quorate-Timeout" not in self.raw.headers:
             return wait_s
         spent_s = asyncio.get_running_loop().time() - self._started
         return min(wait_s, max(0.0, self.timeout_s() - spent_s))
 
-    # --- headers ----------------------------------------------------------------------------------
-
     def idempotency_key(self) -> str:
-        """The header's key, with or without the quotes of the draft standard; "" without. Raises Problem."""
+        """Return the `Idempotency-Key` header without its optional quotes, or an empty string."""
         text = self.raw.headers.get("Idempotency-Key")
         if text is None:
             return ""
@@ -164,12 +157,12 @@ class HttpRequest:
         return key
 
     def trace(self) -> str:
-        """W3C traceparent; what is not one is ignored, as the standard says."""
+        """Return the `traceparent` header. An invalid value is ignored, as W3C Trace Context requires."""
         text = self.raw.headers.get("traceparent")
         return text if text is not None and _TRACE.match(text) else ""
 
     def content_type(self) -> str:
-        """Lower case, without parameters. Raises Problem (415) for an encoding or a charset other than UTF-8."""
+        """Return the lowercase media type. Reject compressed bodies and charsets other than UTF-8 with 415."""
         headers = self.raw.headers
         kind, _, parameters = headers.get("Content-Type", "").partition(";")
         if parameters:
@@ -186,13 +179,11 @@ class HttpRequest:
         return kind.strip().lower()
 
     def mark_established(self) -> None:
-        """The request has come completely."""
+        """Record that the request has arrived, so that the connection no longer counts as pending."""
         self.connection.mark_established()
 
-    # --- the body ---------------------------------------------------------------------------------
-
     async def json_body(self) -> bytes:
-        """Raises Problem for another content type, a body too large, too slow or none."""
+        """Read the body, enforcing the JSON content type and the size and time limits."""
         kind = self.content_type()
         if kind != "application/json":
             detail = (
@@ -202,7 +193,7 @@ class HttpRequest:
         return await self.body()
 
     async def optional_json_body(self) -> bytes:
-        """As `json_body`, or `{}` when nothing was sent."""
+        """Read the body like `json_body`, but return `{}` if it is empty."""
         if not self.raw.body_exists or self.raw.headers.get("Content-Length") == "0":
             return b"{}"
         if not self.raw.headers.get("Content-Type"):
@@ -245,7 +236,7 @@ class HttpRequest:
         await self.send_continue()
 
     async def send_continue(self) -> None:
-        """Answer `Expect: 100-continue`, once it is clear that the body is wanted."""
+        """Send `100 Continue` if the client is waiting for it."""
         expected = self.raw.headers.get("Expect")
         if expected is None:
             return
@@ -254,10 +245,13 @@ class HttpRequest:
                 417, "bad_request", f"got {expected[:40]!r}, expected 100-continue or nothing", field="Expect"
             )
         await self.raw.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        self.raw.writer.output_size = 0  # an interim answer is not the answer
+        self.raw.writer.output_size = 0  # The interim response must not count as the start of the final one.
 
     async def next_chunk(self) -> bytes:
-        """The next bytes of the body, b"" at its end. Raises Problem for a stall or broken framing."""
+        """Read the next chunk of the body, or `b""` at the end.
+
+        Fail if the client stalls or the framing is invalid.
+        """
         content = self.raw.content
         try:
             async with asyncio.timeout(self._limits.body_stall_s):
@@ -270,13 +264,13 @@ class HttpRequest:
             ) from None
 
 
-def parse_seconds(text: str, field: str, least: float, most: float) -> float:
+def parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:
     try:
         value = float(text) if len(text) <= 32 and text.isascii() else math.nan
     except ValueError:
         value = math.nan
-    if not least <= value <= most:
-        raise invalid_field(field, f"got {text[:32]!r}, expected seconds from {least:g} to {most:g}")
+    if not minimum <= value <= maximum:
+        raise invalid_field(field, f"got {text[:32]!r}, expected seconds from {minimum:g} to {maximum:g}")
     return value
 
 
@@ -289,24 +283,31 @@ def _body_timeout(limit_s: float) -> ProblemError:
     return ProblemError(408, "late", f"the body did not come within {limit_s:g} s; send it in one go")
 
 
-def _percent_decode(part: str) -> str:
-    """`a%3Ab` is `a:b` (RFC 3986, 2.4). What no text stands behind stays as it came, which is nobody's name."""
-    if "%" not in part:
-        return part
+def _percent_decode(raw_path_param: str) -> str:
+    """Percent-decode a path segment (RFC 3986, section 2.4).
+
+    Keep it unchanged unless the result is printable UTF-8.
+    """
+    if "%" not in raw_path_param:
+        return raw_path_param
     try:
-        plain = unquote_to_bytes(part).decode()
+        decoded = unquote_to_bytes(raw_path_param).decode()
     except UnicodeDecodeError:
-        return part
-    return plain if plain.isprintable() else part
+        return raw_path_param
+    return decoded if decoded.isprintable() else raw_path_param
 
 
-def make_idempotent(call: HttpRequest, command: Command) -> Command:
-    """The command as it is if the request has no key. Raises Problem."""
-    key = scoped_idempotency_key(call)
+def make_idempotent(request: HttpRequest, command: Command) -> Command:
+    """Wrap a command with the request's idempotency key, if it has one.
+
+    For at least an hour, repeating the key returns the first outcome without applying the command again. Reusing the
+    key for a different command fails with 422.
+    """
+    key = scoped_idempotency_key(request)
     return IdempotentCommand(key, msgspec.msgpack.encode(command)) if key else command
 
 
-def scoped_idempotency_key(call: HttpRequest) -> str:
-    """Of the principal alone; "" if the request has none. Raises Problem."""
-    key = call.idempotency_key()
-    return f"{call.principal}/{key}" if key else ""
+def scoped_idempotency_key(request: HttpRequest) -> str:
+    """Return the idempotency key prefixed with the principal, or an empty string if the request has none."""
+    key = request.idempotency_key()
+    return f"{request.principal}/{key}" if key else ""

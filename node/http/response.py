@@ -1,4 +1,4 @@
-"""Responses, built with as little as possible: 3,000 of them a second leave half a core to everything else."""
+"""Builds HTTP responses. This code runs for every request, so it does as little work as possible."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
@@ -14,19 +14,23 @@ NDJSON: Final = "application/x-ndjson"
 TEXT: Final = "text/plain; charset=utf-8"
 
 ISLAND_HEADER: Final = "Quorate-Island"
-"""Only in answers of a peer that is cut off."""
+"""Lists the peers in the same minority partition. It is sent only while this peer has no quorum."""
 MEMBERS_HEADER: Final = "Quorate-Members"
-"""A number that rises when members come or go: a client that sees another than before asks who is there now."""
+"""Carries the membership version. A client refreshes its peer list when the version changes."""
 
 Headers = dict[str, str]
 
 
 class ResponseBuilder:
-    """What every answer of this peer carries."""
+    """Creates responses with the headers that identify this peer."""
 
     def __init__(self, peer_id: str, island: Callable[[], Sequence[str]], members: Callable[[], int]) -> None:
-        """`island`: the peers that are cut off together with this one; none as long as it reaches a majority.
-        `members`: the number of the configuration in force.
+        """Initialize the builder.
+
+        Args:
+            peer_id: ID of this peer.
+            island: Returns the peers in this peer's minority partition, or an empty sequence if it has quorum.
+            members: Returns the current membership version.
         """
         self._static_headers: Headers = {
             "Quorate-Peer": peer_id,
@@ -51,18 +55,18 @@ class ResponseBuilder:
     def build(
         self,
         body: bytes,
-        kind: str,
+        content_type: str,
         *,
         status: int = 200,
         index: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> web.Response:
-        told = {**self.common_headers, "Content-Type": kind}
+        all_headers = {**self.common_headers, "Content-Type": content_type}
         if index is not None:
-            told["Quorate-Index"] = str(index)
+            all_headers["Quorate-Index"] = str(index)
         if headers:
-            told.update(headers)
-        return web.Response(body=body, status=status, headers=told)
+            all_headers.update(headers)
+        return web.Response(body=body, status=status, headers=all_headers)
 
     def problem(self, problem: ProblemError) -> web.Response:
         headers = dict(problem.headers or {})
@@ -75,11 +79,11 @@ class ResponseBuilder:
 
 
 CLOSING_STATUSES: Final = frozenset({408, 413, 431})
-"""After these the rest of what the client sends is not read."""
+"""Statuses after which the server closes the connection without reading the rest of the request."""
 
 
 def serialize_problem(problem: ProblemError) -> bytes:
-    """A whole response, for a connection on which no request is being answered. It says that the connection ends."""
+    """Serialize a complete `Connection: close` response, to be written directly to a socket."""
     body = encode(problem.to_info())
     retry = f"Retry-After: {problem.retry_after_s}\r\n" if problem.retry_after_s else ""
     head = (

@@ -1,8 +1,9 @@
-"""The HTTP server of one peer: listens, admits, dispatches, answers.
+"""The HTTP server of a peer: accepts connections, authenticates and authorizes requests, and dispatches them.
 
-Laws: every request gets an answer or loses its connection; what goes wrong inside is a 500 and a line in the log,
-never a dead peer. Nothing of a
-request's contents is logged.
+Invariants:
+- Every request gets a response or a closed connection.
+- An unexpected exception is logged and returned as 500. It never stops the peer.
+- Request bodies are never logged.
 """
 
 import asyncio
@@ -36,9 +37,9 @@ from quorate.node.security.authorization import UNRESTRICTED, permissions_for
 
 SWEEP_INTERVAL_S: Final = 0.25
 MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
-"""aiohttp takes 0 for no limit."""
+"""aiohttp treats a timeout of 0 as unlimited."""
 UNMATCHED_OPERATION: Final = "other"
-"""What requests for no call are counted as."""
+"""Metric label for requests that match no endpoint."""
 
 log = structlog.get_logger(__name__)
 
@@ -53,31 +54,39 @@ def create_server(
     certificate_principal: CertificatePrincipal,
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
 ) -> "HttpServer":
-    """Within a running loop. `wake`: called after anything that may have given the peer something to do.
-    `registry`: this peer's own;
-    what HTTP counts is added to it. `more_checks`: readiness beyond the peer's own checks (disk, loop)."""
+    """Create the HTTP server of a peer. This requires a running event loop.
+
+    Args:
+        peer: The peer to serve.
+        settings: Authentication, task defaults and limits.
+        history: Queries finished tasks.
+        wake: Called whenever a request may have given the peer work.
+        registry: The peer's Prometheus registry, to which the server adds its collectors.
+        certificate_principal: Maps a client certificate to a principal.
+        extra_checks: Returns further readiness checks, such as disk space and event-loop lag.
+    """
     loop = asyncio.get_running_loop()
-    stopping = ShutdownSignal()
+    shutdown = ShutdownSignal()
     service = HttpService(
         peer=peer,
         settings=settings,
         history=history,
         gateway=PeerGateway(peer, wake, loop),
-        waiters=WaiterPool(peer, settings.limits.waiters, stopping, loop),
-        group_waiters=GroupWaiters(peer, stopping, loop),
+        waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
+        group_waiters=GroupWaiters(peer, shutdown, loop),
         responses=ResponseBuilder(peer.id, lambda: peer.island.members, lambda: peer.membership.version),
         registry=registry,
         extra_checks=extra_checks,
-        shutdown=stopping,
+        shutdown=shutdown,
     )
     return HttpServer(service, Authenticator(settings, certificate_principal), loop)
 
 
 class HttpServer:
-    def __init__(self, service: HttpService, guard: Authenticator, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, service: HttpService, authenticator: Authenticator, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
         self._settings = service.settings
-        self._authenticator = guard
+        self._authenticator = authenticator
         self._loop = loop
         self._router = Router()
         self._request_metrics = RequestMetrics()
@@ -87,19 +96,19 @@ class HttpServer:
         self._listener: HttpListener | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
-        figures = TaskMetrics(service.peer.id)
-        service.registry.register(figures)
-        self._task_subscription = service.peer.subscribe(None, figures.on_events)
-        occasions = OccurrenceMetrics()
-        service.registry.register(occasions)
-        self._occurrence_subscription = service.peer.subscribe(None, occasions.on_events)
+        task_metrics = TaskMetrics(service.peer.id)
+        service.registry.register(task_metrics)
+        self._task_subscription = service.peer.subscribe(None, task_metrics.on_events)
+        occurrence_metrics = OccurrenceMetrics()
+        service.registry.register(occurrence_metrics)
+        self._occurrence_subscription = service.peer.subscribe(None, occurrence_metrics.on_events)
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
-        """Listen; the port that was taken (0 asks for any). Raises OSError naming the address."""
+        """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
         limits = self._settings.limits
 
-        def connection(visitor: ConnectionSlot) -> HttpConnection:
-            return HttpConnection(self._server, self._loop, visitor, self._limiter, limits, self._service.responses)
+        def connection(slot: ConnectionSlot) -> HttpConnection:
+            return HttpConnection(self._server, self._loop, slot, self._limiter, limits, self._service.responses)
 
         self._listener = HttpListener(self._loop, self._limiter, connection, tls, limits.pre_auth_s)
         bound = await self._listener.listen(host, port)
@@ -107,7 +116,7 @@ class HttpServer:
         return bound
 
     async def stop(self, timeout_s: float) -> None:
-        """No new connections; requests at work have so long to end, waits and streams end now."""
+        """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""
         if self._sweeper is not None:
             self._sweeper.cancel()
         if self._listener is not None:
@@ -122,33 +131,31 @@ class HttpServer:
         self._limiter.sweep(self._loop.time())
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
-    # --- one request ------------------------------------------------------------------------------
-
-    async def _handle(self, request: BaseRequest) -> web.StreamResponse:
+    async def _handle(self, raw: BaseRequest) -> web.StreamResponse:
         started = self._loop.time()
-        connection = cast(HttpConnection, request.protocol)
+        connection = cast(HttpConnection, raw.protocol)
         self._limiter.mark_busy(connection.slot)
         name = UNMATCHED_OPERATION
         try:
-            connection.check_head(request.raw_headers)
-            routes, part, query = self._match_path(request)
-            route = self._match_method(routes, request.method)
+            connection.check_head(raw.raw_headers)
+            routes, path_param, query = self._match_path(raw)
+            route = self._match_method(routes, raw.method)
             name = route.name
-            response = await self._dispatch(route, request, part, query, started)
+            response = await self._dispatch(route, raw, path_param, query, started)
         except ProblemError as problem:
             response = self._service.responses.problem(problem)
         except (asyncio.CancelledError, ConnectionError):
             raise
-        except Exception:  # a fault of ours must not cost the peer: it is told, logged, and the next request is served
+        except Exception:  # A bug in one handler must not stop the peer.
             log.exception("http.internal_error", call=name)
             response = self._service.responses.problem(INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
         self._limiter.mark_idle(connection.slot)
         return response
 
-    def _match_path(self, request: BaseRequest) -> tuple[dict[str, Route], str, str]:
-        path, _, query = request.raw_path.partition("?")
-        if not path.startswith("/"):  # absolute form, as to a proxy
+    def _match_path(self, raw: BaseRequest) -> tuple[dict[str, Route], str, str]:
+        path, _, query = raw.raw_path.partition("?")
+        if not path.startswith("/"):  # Absolute-form target, as sent to a proxy.
             path = "/" + path.partition("://")[2].partition("/")[2]
         found = self._router.find(path)
         if found is None:
@@ -168,14 +175,14 @@ class HttpServer:
         return route
 
     async def _dispatch(
-        self, route: Route, request: BaseRequest, part: str, query: str, now: float
+        self, route: Route, raw: BaseRequest, path_param: str, query: str, now: float
     ) -> web.StreamResponse:
-        connection = cast(HttpConnection, request.protocol)
-        self._authenticator.check_origin(request.headers)
+        connection = cast(HttpConnection, raw.protocol)
+        self._authenticator.check_origin(raw.headers)
         principal = ANONYMOUS
         if not route.open_to_strangers or "verbose" in query:
-            principal = self._authenticator.authenticate(request.headers, connection)
-        asker = self._authorize(route, principal)
+            principal = self._authenticator.authenticate(raw.headers, connection)
+        caller = self._authorize(route, principal)
         if route.handler is None:
             raise ProblemError(
                 501, "not_built", f"{route.method} {route.path} ({route.summary.lower()}) is not built yet"
@@ -184,12 +191,12 @@ class HttpServer:
             raise ProblemError(
                 429, "too_many", "this peer works on as many requests as it may; ask again shortly", retry_after_s=1
             )
-        if principal != ANONYMOUS or not request.can_read_body:
+        if principal != ANONYMOUS or not raw.can_read_body:
             connection.mark_established()
-        call, status = HttpRequest(request, part, query, asker, self._settings, now), INTERNAL_ERROR.status
+        request, status = HttpRequest(raw, path_param, query, caller, self._settings, now), INTERNAL_ERROR.status
         self._in_flight += 1
         try:
-            response = await route.handler(self._service, call)
+            response = await route.handler(self._service, request)
             status = response.status
             return response
         except ProblemError as problem:
@@ -197,21 +204,21 @@ class HttpServer:
             raise
         finally:
             self._in_flight -= 1
-            audit.record(route, principal, call.path_param, status)
+            audit.record(route, principal, request.path_param, status)
 
     def _authorize(self, route: Route, principal: str) -> Caller:
-        """With its rights. Raises Problem (403) where they do not reach so far."""
+        """Look up the principal's permissions. Raise `ProblemError` (403) if they do not cover the endpoint."""
         principals = self._settings.principals
         if not principals or route.open_to_strangers or route.for_everybody:
             return Caller(principal, UNRESTRICTED, route.verb)
-        rights = permissions_for(principals, principal)
-        refusal = rights.denial_reason(principal, route.verb)
-        if not refusal and rights.is_namespace_scoped and not route.bounded:
-            refusal = f"principal {principal!r} is bounded to namespaces, and this call reaches beyond them"
-        if refusal:
+        permissions = permissions_for(principals, principal)
+        denial = permissions.denial_reason(principal, route.verb)
+        if not denial and permissions.is_namespace_scoped and not route.bounded:
+            denial = f"principal {principal!r} is bounded to namespaces, and this call reaches beyond them"
+        if denial:
             audit.record(route, principal, "", 403)
-            raise ProblemError(403, "forbidden", refusal, field="principal")
-        return Caller(principal, rights, route.verb)
+            raise ProblemError(403, "forbidden", denial, field="principal")
+        return Caller(principal, permissions, route.verb)
 
 
 INTERNAL_ERROR: Final = ProblemError(

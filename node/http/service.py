@@ -1,4 +1,4 @@
-"""What the calls share: the peer, the ways to ask it, the limits, and how answers look."""
+"""The dependencies and state that all request handlers share."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -35,29 +35,32 @@ class HttpService:
     responses: ResponseBuilder
     registry: CollectorRegistry
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]]
-    """What else decides about readiness: disk, loop."""
+    """Returns further readiness checks, such as disk space and event-loop lag."""
     shutdown: ShutdownSignal
     ndjson_streams: int = 0
     event_streams: int = 0
 
     @property
     def defaults(self) -> TaskDefaults:
-        """What fills in what a task leaves open, as this replica knows it."""
+        """The sources of default task options on this peer."""
         return TaskDefaults(self.find_declaration, self._namespace_retry, self.settings.retry, self.settings.queues)
 
     def find_declaration(self, handler: str) -> Declaration | None:
-        """What this peer serves itself it knows before anybody has heard of it, and in full while the feature level is
-        that of a version before; of others, what their peers told the cluster."""
-        own = self.settings.handlers.get(handler)
+        """Return a handler's declaration, preferring the local one to the replicated one.
+
+        The local declaration is available before the peer has registered, and is complete even at an older feature
+        level.
+        """
+        local = self.settings.handlers.get(handler)
         record = self.peer.machine.handlers.get(handler)
-        return own if own is not None or record is None else record.declared
+        return local if local is not None or record is None else record.declared
 
     def _namespace_retry(self, name: str) -> Retry | None:
         record = self.peer.machine.namespaces.get(name)
         return msgspec.msgpack.decode(record.retry, type=Retry) if record is not None and record.retry else None
 
     def require_task(self, task: TaskId) -> Task:
-        """Raises Problem (404)."""
+        """Return a live or finished task, or raise `ProblemError` (404)."""
         found = self.peer.find(task)
         if found is None:
             raise no_such_task(task)
@@ -67,8 +70,8 @@ class HttpService:
         return encode(render_task(task, self.peer.machine))
 
     def task_response(
-        self, task: Task, call: HttpRequest, index: int, *, status: int = 200, headers: dict[str, str] | None = None
+        self, task: Task, request: HttpRequest, index: int, *, status: int = 200, headers: dict[str, str] | None = None
     ) -> web.Response:
-        if call.applied_preference:
-            headers = {**(headers or {}), "Preference-Applied": call.applied_preference}
+        if request.applied_preference:
+            headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
         return self.responses.json(self.encode_task(task), status=status, index=index, headers=headers)

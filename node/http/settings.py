@@ -1,6 +1,6 @@
-"""What an HTTP server is told at start, with the limits that keep strangers from costing anybody else anything.
+"""Settings and resource limits of the HTTP server.
 
-Law: every limit has a clear answer at it (`problems.py`), and none is switched off by a missing value.
+Invariant: every limit has a finite default, and exceeding it produces a specific problem response.
 """
 
 from collections.abc import Mapping
@@ -25,19 +25,19 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     ndjson_lines: int = 1_000_000
     ndjson_streams: int = 32
     waiters: int = 100_000
-    """Awaited ends of tasks at once, over all requests."""
+    """Maximum number of tasks and acquisitions awaited by all requests together."""
     event_streams: int = 128
     event_buffer_bytes: int = 4 * MIB
-    """A reader of the event stream that is further behind is dropped."""
+    """An event stream is disconnected when its unsent events exceed this size."""
     requests: int = 2_048
-    """Requests being worked on at once, those that wait or stream not counted."""
+    """Maximum number of requests in progress."""
     connections: int = 2_000
     pending_per_address: int = 100
-    """Connections of one address that have not yet made a complete request (where login is wanted: logged in)."""
+    """Maximum connections per client address that have neither completed a request nor authenticated."""
     pre_auth_s: float = 5.0
-    """A stranger's deadline for handshake, head and body together."""
+    """Time that a new connection has for its TLS handshake and its first request."""
     head_s: float = 5.0
-    """From the first byte of a request's head to its last."""
+    """Time allowed from the first byte of a request's headers to the last."""
     body_stall_s: float = 5.0
     body_s: float = 30.0
     idle_s: float = 75.0
@@ -45,34 +45,34 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     header_bytes: int = 32 * KIB
     headers: int = 128
     write_stall_s: float = 30.0
-    """A reader who is behind (by the 64 KiB a connection buffers) for this long is dropped."""
+    """A client is disconnected when its 64 KiB write buffer stays full for this long."""
     page_bytes: int = 4 * MIB
-    """A page of a list ends earlier, with a cursor, when it would be larger."""
+    """A page of a listing ends early, with a cursor, when it would exceed this size."""
 
 
 class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     request_timeout_s: float = 10.0
-    """Deadline of a request that names none."""
+    """Timeout of requests without a `Quorate-Timeout` header."""
     attempt_timeout_s: float = 300.0
-    """`timeout` of a task that names none."""
+    """Default attempt timeout of tasks."""
     retry: Retry | None = None
-    """Of a task that has none, and whose handler and namespace say nothing."""
+    """Retry policy used when the task, its handler and its namespace have none."""
     handlers: Mapping[str, Declaration] = {}
-    """What this very peer serves: known here before its first session has told the cluster."""
+    """Declarations of this peer's own handlers, which are available before it registers them with the cluster."""
     queues: Mapping[str, IslandRule] = {}
-    """What becomes of tasks where no majority is reached, by queue."""
+    """Rules for running tasks without quorum, by queue."""
     host_names: frozenset[str] = frozenset()
-    """Host names (lower case, without port) this cluster is reached by. Addresses and `localhost` always are."""
+    """Accepted `Host` names, lowercase and without port. IP addresses and `localhost` are always accepted."""
     requires_auth: bool = False
-    """Every request must come with a client certificate or a bearer token."""
+    """Whether requests need a client certificate or a bearer token."""
     tokens: Mapping[str, str] = {}
-    """sha256 of a bearer token (hex, lower case) -> name of its holder."""
+    """Principal names, keyed by the lowercase hex SHA-256 of their bearer token."""
     principals: Mapping[str, Permissions] = {}
-    """Of those that may not do everything."""
+    """Permissions of restricted principals, by name."""
     region: str = ""
-    """Of this peer."""
+    """Region of this peer."""
     placement: PlacementPolicy = PlacementPolicy()
-    """How this peer ranks the peers for a task."""
+    """Policy for ranking peers for a task."""
     join_issuer: JoinBundleIssuer | None = None
-    """For peers that join with an invitation; None: this one lets nobody in."""
+    """Issues configuration to joining peers. If None, this peer rejects join requests."""
     limits: HttpLimits = HttpLimits()

@@ -26,14 +26,9 @@ Interval = Annotated[
 
 
 class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """How tasks and groups that name it are run. What is left out says nothing; what a submission asks for itself goes
-    before."""
-
     strategy: StrategyName | None = None
     mode: Mode | None = None
-    """Of groups: one of another mode is refused."""
     max_parallel: Parallel | None = None
-    """Of a group: members that run at once. Of tasks: how many that name it run at once."""
     timeout: Timeout | None = None
     retries: Retries | None = None
     failure_tolerance: Percent | None = None
@@ -41,22 +36,20 @@ class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     active: Annotated[bool, Meta(description="false: what names it is refused")] = True
 
 
-def build_config(asked: ConfigRequest) -> TaskConfig:
+def build_config(body: ConfigRequest) -> TaskConfig:
     return TaskConfig(
-        strategy=asked.strategy or "",
-        mode=asked.mode,
-        max_parallel=asked.max_parallel or 0,
-        timeout_ms=round((asked.timeout or 0) * 1000),
-        retries=asked.retries,
-        tolerance_percent=asked.failure_tolerance,
-        checkpoint_interval_ms=round((asked.checkpoint_interval or 0) * 1000),
-        active=asked.active,
+        strategy=body.strategy or "",
+        mode=body.mode,
+        max_parallel=body.max_parallel or 0,
+        timeout_ms=round((body.timeout or 0) * 1000),
+        retries=body.retries,
+        tolerance_percent=body.failure_tolerance,
+        checkpoint_interval_ms=round((body.checkpoint_interval or 0) * 1000),
+        active=body.active,
     )
 
 
 class ConfigInfo(msgspec.Struct):
-    """`version` rises with every change of it, also over a deletion."""
-
     name: str
     version: int
     strategy: str | None
@@ -72,6 +65,4 @@ class ConfigInfo(msgspec.Struct):
 
 
 class ConfigListInfo(msgspec.Struct):
-    """In the order of their names."""
-
     configs: list[ConfigInfo]

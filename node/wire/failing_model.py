@@ -15,12 +15,9 @@ MAX_RETRY_ERRORS = 50
 
 
 class RetryRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """When an attempt that failed with a handler error is tried again."""
-
     max: Annotated[int, Meta(ge=0, le=1_000, description="retries after handler errors, 0 to 1,000")] | UnsetType = (
         UNSET
     )
-    """Left out: as many as the preset has, or the schedule has rows; otherwise 0."""
     schedule: Annotated[
         tuple[Annotated[float, Meta(ge=0, le=MAX_DELAY_S)], ...],
         Meta(
@@ -44,24 +41,22 @@ class RetryRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 
 class FailureHandlerRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """What runs when the task has failed for good; the task ends `failed` whatever it returns."""
-
     handler: HandlerName
     args: Annotated[dict[str, Any] | list[Any], Meta(description="keywords (object) or positions (array)")] = {}
 
 
-def build_retry(asked: RetryRequest | None) -> Retry | None:
-    """The rule as it stands in the log: the rows of a preset written out. Raises Problem."""
-    if asked is None:
+def build_retry(request: RetryRequest | None) -> Retry | None:
+    """Convert a retry request to the stored policy, expanding any preset. Raise `ProblemError` if it is invalid."""
+    if request is None:
         return None
-    on = split_errors(asked.on) if isinstance(asked.on, str) else asked.on
+    on = split_errors(request.on) if isinstance(request.on, str) else request.on
     if len(on) > MAX_RETRY_ERRORS:
         raise invalid_field("retry.on", f"got {len(on)} errors, expected at most {MAX_RETRY_ERRORS}")
-    if asked.max == 0:
-        return Retry(schedule=asked.schedule, on=on)
-    given = Retry(0 if asked.max is UNSET else asked.max, asked.schedule, on, asked.preset)
+    if request.max == 0:
+        return Retry(schedule=request.schedule, on=on)
+    policy = Retry(0 if request.max is UNSET else request.max, request.schedule, on, request.preset)
     try:
-        return resolve_retry(given)
+        return resolve_retry(policy)
     except ValueError as error:
         field, _, problem = str(error).partition(": ")
         raise invalid_field(f"retry.{field}", problem) from None

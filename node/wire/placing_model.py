@@ -47,22 +47,21 @@ Where = Annotated[
 ]
 
 
-def parse_resources(asked: Mapping[str, float | str]) -> dict[str, int]:
-    """In thousandths, those of nothing left out. Raises Problem."""
-    exact: dict[str, int] = {}
-    for name in sorted(asked):
+def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
+    """Convert resource requests to exact thousandths of a unit, omitting zero amounts."""
+    amounts: dict[str, int] = {}
+    for name in sorted(requested):
         try:
-            amount = parse_amount(name, asked[name])
-        except InvalidAmountError as wrong:
-            raise invalid_field(f"requires.{name}", str(wrong)) from None
+            amount = parse_amount(name, requested[name])
+        except InvalidAmountError as error:
+            raise invalid_field(f"requires.{name}", str(error)) from None
         if amount:
-            exact[name] = amount
-    return exact
+            amounts[name] = amount
+    return amounts
 
 
-def parse_constraint_field(field: str, asked: Mapping[str, Any]) -> tuple[Constraint, ...]:
-    """Raises Problem."""
+def parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
     try:
-        return parse_constraints(asked)
-    except InvalidConstraintError as wrong:
-        raise invalid_field(f"{field}.{wrong.field}" if wrong.field else field, wrong.message) from None
+        return parse_constraints(requested)
+    except InvalidConstraintError as error:
+        raise invalid_field(f"{field}.{error.field}" if error.field else field, error.message) from None

@@ -1,7 +1,7 @@
-"""`GET /v1/snapshot`: a copy of the whole cluster, as one file.
+"""`GET /v1/snapshot`: streams a backup of the cluster as one file.
 
-Law: everything acknowledged before it was asked for is in it. A copy that breaks off is seen to be incomplete by
-whoever reads it (`consensus/storage/backup_format.py`).
+Invariant: the backup contains every write acknowledged before the request. The file format lets a reader detect
+truncation.
 """
 
 import asyncio
@@ -14,40 +14,40 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 
 BACKUP_TIMEOUT_S = 300.0
-"""A large state is written to the disk first."""
+"""The timeout is long because the whole state is written to disk before streaming starts."""
 
 
-async def get_snapshot(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
+async def get_snapshot(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
     if not service.peer.status().history_complete:
         detail = "this peer is still fetching history from another one; ask another, or later"
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
-    await service.gateway.read_index(call.timeout_s())
-    copy = await service.gateway.open_backup(BACKUP_TIMEOUT_S)
-    if copy is None:
+    await service.gateway.read_index(request.timeout_s())
+    backup = await service.gateway.open_backup(BACKUP_TIMEOUT_S)
+    if backup is None:
         raise ProblemError(
             503, "overloaded", "too many copies are being read here, or none was ready", retry_after_s=10
         )
     try:
-        return await _send(service, call, copy)
+        return await _send(service, request, backup)
     finally:
-        copy.close()
+        backup.close()
 
 
-async def _send(service: HttpService, call: HttpRequest, copy: BackupStream) -> web.StreamResponse:
-    name = f"{copy.header.cluster}-{copy.header.index}.saved"
+async def _send(service: HttpService, request: HttpRequest, backup: BackupStream) -> web.StreamResponse:
+    name = f"{backup.header.cluster}-{backup.header.index}.saved"
     response = web.StreamResponse(
         headers={
             **service.responses.common_headers,
             "Content-Type": "application/octet-stream",
             "Content-Disposition": f'attachment; filename="{name}"',
-            "Quorate-Index": str(copy.header.index),
+            "Quorate-Index": str(backup.header.index),
         }
     )
-    call.mark_established()
-    await response.prepare(call.raw)
-    for piece in copy.chunks():
-        await response.write(piece)
-        await asyncio.sleep(0)  # a piece is read from the disk: others get their turn between two
+    request.mark_established()
+    await response.prepare(request.raw)
+    for chunk in backup.chunks():
+        await response.write(chunk)
+        await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
     await response.write_eof()
     return response

@@ -1,7 +1,7 @@
-"""`/ui`: the cluster on one page, as this peer sees it: who leads, who is cut off, what is committed and what runs.
+"""`/ui`: a one-page dashboard of the leader, peers, queues and running tasks, as seen by this peer.
 
-Law: written here, whole, from the same state as every other answer; the page runs no script, fetches nothing and asks
-again every few seconds. Whatever users named is escaped, and arguments and results are not shown.
+Invariant: the page is rendered on the server, runs no scripts and loads no other resources. User-supplied names are
+escaped, and task arguments and results are never shown.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,7 +21,6 @@ from quorate.scheduling.model.task import State, Task
 
 REFRESH_S: Final = 3
 MAX_LISTED_TASKS: Final = 50
-"""Running tasks, the newest."""
 HEADERS: Final = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'",
@@ -36,8 +35,8 @@ th, td { text-align: left; padding: .25rem .75rem .25rem 0; border-bottom: 1px s
 """
 
 
-async def get_ui(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
+async def get_ui(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
     page = render_page(service.peer.status(), service.peer.machine)
     return service.responses.build(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 
@@ -53,7 +52,7 @@ def render_page(status: PeerStatus, machine: MachineView) -> str:
             "<h2>Peers</h2>",
             _render_table(
                 ("peer", "duty", "region", "role", "behind", "running", "version"),
-                [_peer_row(one, status) for one in status.members],
+                [_peer_row(member, status) for member in status.members],
             ),
             "<h2>Live tasks</h2>",
             _render_table(("queue", *_LIVE_STATES), _queue_rows(machine)),
@@ -71,24 +70,24 @@ _LIVE_STATES: Final = (State.READY, State.RUNNING, State.SCHEDULED, State.BLOCKE
 
 
 def _render_summary(status: PeerStatus, machine: MachineView) -> str:
-    cut_off = [member.id for member in status.members if not member.connected]
+    unreachable = [member.id for member in status.members if not member.connected]
     leader = escape(status.leader) if status.leader else _highlight("nobody")
-    reached = _highlight(f"cannot reach {', '.join(cut_off)}") if cut_off else "reaches all peers"
+    connectivity = _highlight(f"cannot reach {', '.join(unreachable)}") if unreachable else "reaches all peers"
     failed = [f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok]
-    words = [
+    parts = [
         f"Leader: <b>{leader}</b>, term {status.term}",
         f"last commit: entry {status.commit_index} ({format_hlc(machine.stamp)})",
-        reached,
+        connectivity,
         *map(_highlight, failed),
     ]
-    return f"<p>{'; '.join(words)}.</p>"
+    return f"<p>{'; '.join(parts)}.</p>"
 
 
 def _peer_row(member: MemberStatus, status: PeerStatus) -> Sequence[str]:
-    standing = "leads" if member.id == status.leader else member.duty
+    state = "leads" if member.id == status.leader else member.duty
     return (
         escape(member.id),
-        escape(standing) if member.connected else _highlight("not reached"),
+        escape(state) if member.connected else _highlight("not reached"),
         escape(member.region),
         escape(member.role),
         "" if member.behind is None else str(member.behind),
@@ -103,10 +102,9 @@ def _queue_rows(machine: MachineView) -> Iterable[Sequence[str]]:
 
 
 def _task_row(task: Task, machine: MachineView) -> Sequence[str]:
-    """Every attempt but the first is a replay."""
     ran_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
-    again = f"{task.attempt} (again)" if task.attempt > 1 else str(task.attempt)
-    return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), again, f"{ran_s:.1f} s"
+    attempt = f"{task.attempt} (again)" if task.attempt > 1 else str(task.attempt)
+    return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), attempt, f"{ran_s:.1f} s"
 
 
 def _render_table(columns: Iterable[str], rows: Iterable[Sequence[str]]) -> str:
@@ -115,5 +113,5 @@ def _render_table(columns: Iterable[str], rows: Iterable[Sequence[str]]) -> str:
     return f"<table><tr>{head}</tr>{body}</table>"
 
 
-def _highlight(words: str) -> str:
-    return f'<span class="bad">{escape(words)}</span>'
+def _highlight(text: str) -> str:
+    return f'<span class="bad">{escape(text)}</span>'

@@ -1,4 +1,4 @@
-"""How events are told on the stream: a name, and a JSON object."""
+"""Converts state machine events to the names and JSON bodies of the event stream."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -26,8 +26,6 @@ from quorate.scheduling.model.task import State
 
 
 class TaskEventInfo(msgspec.Struct, omit_defaults=True):
-    """A task came to `state`. `data`: of an `event`, whose name is the `detail`. `meaning`: of the kind, in words."""
-
     kind: str
     task: str
     namespace: str
@@ -44,8 +42,6 @@ class TaskEventInfo(msgspec.Struct, omit_defaults=True):
 
 
 class PeerSessionEventInfo(msgspec.Struct):
-    """A peer's life sign began, changed or ended."""
-
     kind: str
     peer: str
     incarnation: int
@@ -53,9 +49,6 @@ class PeerSessionEventInfo(msgspec.Struct):
 
 
 class PeerFailureEventInfo(msgspec.Struct):
-    """The failure of a peer was `assessed`; all it was running has `recovered`; it has `returned`. `GET /v1/failures`
-    has the record."""
-
     kind: str
     failure: int
     peer: str
@@ -64,8 +57,6 @@ class PeerFailureEventInfo(msgspec.Struct):
 
 
 class GroupEventInfo(msgspec.Struct):
-    """A group came to `phase`."""
-
     kind: str
     group: str
     namespace: str
@@ -76,8 +67,6 @@ class GroupEventInfo(msgspec.Struct):
 
 
 class BreakerEventInfo(msgspec.Struct):
-    """A circuit breaker `opened`, became `half_open`, `closed`, or was `reset`. breaker: `handler` or `peer`."""
-
     kind: str
     breaker: str
     name: str
@@ -85,9 +74,6 @@ class BreakerEventInfo(msgspec.Struct):
 
 
 class RolloutEventInfo(msgspec.Struct):
-    """A rollout was `started`, `changed`, `promoted`, `rolled_back` or `deleted`. principal: null if its own rule did
-    it, or nobody had logged in."""
-
     kind: str
     rollout: str
     name: str
@@ -98,9 +84,6 @@ class RolloutEventInfo(msgspec.Struct):
 
 
 class OccurrenceEventInfo(msgspec.Struct):
-    """Occasions of a recurring task that created no task: `skipped` or `missed`, so many. occasion: the first of them;
-    null for one that was triggered."""
-
     kind: str
     namespace: str
     schedule: str
@@ -110,8 +93,6 @@ class OccurrenceEventInfo(msgspec.Struct):
 
 
 class ClientSessionEventInfo(msgspec.Struct):
-    """The life sign of an outside client `opened`, `closed` or `expired`. label: what it calls itself."""
-
     kind: str
     session: str
     label: str
@@ -119,10 +100,6 @@ class ClientSessionEventInfo(msgspec.Struct):
 
 
 class LockEventInfo(msgspec.Struct):
-    """Somebody was `granted` what it waited for, `proclaimed` something with it, or has it no more: `released`, `lost`
-    (its life sign ended), `given_up` (it waited long enough), `overdue` (it held it for as long as it may), `deadlock`,
-    `broken` (by a person). primitive: `lock`, `semaphore`, `election`, `ring`. fence: 0 if it still waited."""
-
     kind: str
     primitive: str
     namespace: str
@@ -136,9 +113,6 @@ class LockEventInfo(msgspec.Struct):
 
 
 class BarrierEventInfo(msgspec.Struct):
-    """A round at a barrier or a latch has `passed`, `broken`, `timed_out`, or was `cleared`; a vote was `accepted`,
-    `rejected` or left `undecided`. present: how many of the parties were there, or have voted."""
-
     kind: str
     primitive: str
     namespace: str
@@ -151,9 +125,6 @@ class BarrierEventInfo(msgspec.Struct):
 
 
 class KeyValueEventInfo(msgspec.Struct):
-    """A kept value was `put`, `deleted`, or has `expired` (in time, or with its session). value: null if it is gone, or
-    over 4 KiB: then read it."""
-
     kind: str
     namespace: str
     name: str
@@ -163,9 +134,9 @@ class KeyValueEventInfo(msgspec.Struct):
 
 
 def encode_event(event: Event) -> tuple[bytes, bytes]:
-    """(name, JSON)."""
-    name, told = _RENDERERS[type(event)]
-    return name, encode(told(event))
+    """Return the event's name and its JSON body."""
+    name, render = _RENDERERS[type(event)]
+    return name, encode(render(event))
 
 
 def _task_event(event: TaskEvent) -> TaskEventInfo:
@@ -186,9 +157,9 @@ def _task_event(event: TaskEvent) -> TaskEventInfo:
 
 
 def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
-    occasion = format_rfc3339(event.occasion_ms) if event.occasion_ms else None
+    occurrence = format_rfc3339(event.occasion_ms) if event.occasion_ms else None
     return OccurrenceEventInfo(
-        event.kind, event.namespace, event.schedule, occasion, event.count, format_hlc(event.stamp)
+        event.kind, event.namespace, event.schedule, occurrence, event.count, format_hlc(event.stamp)
     )
 
 
@@ -274,4 +245,3 @@ _RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
     BarrierEvent: (b"gathering", _barrier_event),
     ValueEvent: (b"value", _value_event),
 }
-"""By the kind of event."""

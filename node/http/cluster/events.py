@@ -1,12 +1,10 @@
-"""The two forms of a stream of events: server-sent events, and one JSON document a line for whoever exports them.
+"""`GET /v1/events`: streams cluster events as server-sent events or NDJSON.
 
-Law: the same events with the same ids in both.
-
-`GET /v1/events`: what happens, as server-sent events.
-
-Laws: the id of an event is its address in the log, `index.n`, equal on all peers, so a reader may go on at another
-one. Who asks for more than is kept is told so first, by a `gap` event, and so is, in between, who reads on where a
-snapshot stood for events. A reader that falls behind further than the buffer is dropped; it can resume.
+Invariants:
+- An event's ID is its log position, `index.n`. It is the same on all peers and in both formats, so a client can resume
+  on any peer.
+- A `gap` event reports missing events, whether they are no longer retained or were skipped by a snapshot install.
+- A client that falls behind by more than the buffer size is disconnected and can resume.
 """
 
 import asyncio
@@ -32,7 +30,7 @@ RECONNECT_MS: Final = 1_000
 
 
 class StreamFormat(NamedTuple):
-    """`frame(id, name, data)`: an event, `data` a JSON object, the id empty for what was not replicated."""
+    """The framing of an event stream. `frame` takes the event's ID (empty for a gap), name and JSON body."""
 
     content_type: str
     preamble: bytes
@@ -40,52 +38,49 @@ class StreamFormat(NamedTuple):
     frame: Callable[[bytes, bytes, bytes], bytes]
 
 
-def _sse_frame(address: bytes, name: bytes, data: bytes) -> bytes:
-    head = b"id: %b\n" % address if address else b""
+def _sse_frame(event_id: bytes, name: bytes, data: bytes) -> bytes:
+    head = b"id: %b\n" % event_id if event_id else b""
     return head + b"event: %b\ndata: %b\n\n" % (name, data)
 
 
-def _ndjson_frame(address: bytes, name: bytes, data: bytes) -> bytes:
-    return b'{"id":"%b","event":"%b",%b\n' % (address, name, data[1:])
+def _ndjson_frame(event_id: bytes, name: bytes, data: bytes) -> bytes:
+    return b'{"id":"%b","event":"%b",%b\n' % (event_id, name, data[1:])
 
 
 SSE_FORMAT: Final = StreamFormat("text/event-stream", b"retry: %d\n\n" % RECONNECT_MS, b": still here\n\n", _sse_frame)
 NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 
 
-def negotiate_format(call: HttpRequest) -> StreamFormat:
-    """As `Accept` asks."""
-    return NDJSON_FORMAT if NDJSON in call.raw.headers.get("Accept", "") else SSE_FORMAT
+def negotiate_format(request: HttpRequest) -> StreamFormat:
+    """Choose NDJSON if the `Accept` header requests it, and server-sent events otherwise."""
+    return NDJSON_FORMAT if NDJSON in request.raw.headers.get("Accept", "") else SSE_FORMAT
 
 
 WATCH_PARAMETERS: Final = ("primitive", "name")
-"""A lock or its like, to watch instead of tasks."""
 HEARTBEAT_S: Final = 15.0
 WRITE_BYTES: Final = 256 * 1024
 _EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
 
 
 class WatchTarget(NamedTuple):
-    """What is watched instead of tasks. kind: `lock`, `election`, `value` ...; name: None for all of that kind."""
+    """The primitive or key to watch instead of tasks. A `name` of None matches everything of that kind."""
 
     kind: str
     name: str | None
 
 
 class GapInfo(msgspec.Struct):
-    """Events after `after` are missing here. List what matters, then go on."""
-
     after: str
     detail: str
 
 
-async def get_events(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query(*EVENT_FILTERS, *WATCH_PARAMETERS, "after")
-    wanted = parse_filter(asked)
-    thing = _parse_target(asked)
-    call.authorize(wanted.namespace)
-    after = _parse_event_id(call.raw.headers.get("Last-Event-ID"), "Last-Event-ID") or _parse_event_id(
-        asked.get("after"), "after"
+async def get_events(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query(*EVENT_FILTERS, *WATCH_PARAMETERS, "after")
+    task_filter = parse_filter(query)
+    target = _parse_target(query)
+    request.authorize(task_filter.namespace)
+    after = _parse_event_id(request.raw.headers.get("Last-Event-ID"), "Last-Event-ID") or _parse_event_id(
+        query.get("after"), "after"
     )
     limit = service.settings.limits.event_streams
     if service.event_streams >= limit:
@@ -94,34 +89,33 @@ async def get_events(service: HttpService, call: HttpRequest) -> web.StreamRespo
         )
     service.event_streams += 1
     try:
-        stream = _EventStream(service, call, wanted, thing)
-        if after is not None and await _is_beyond_log(service, call, after):
+        stream = _EventStream(service, request, task_filter, target)
+        if after is not None and await _is_beyond_log(service, request, after):
             return await stream.run(None, stream.encode_gap(after, "the cluster was restored from before this event"))
         return await stream.run(after)
     finally:
         service.event_streams -= 1
 
 
-async def _is_beyond_log(service: HttpService, call: HttpRequest, after: tuple[int, int]) -> bool:
-    """Whether no log has come so far. Whoever waited for that would wait long, and hear nothing."""
+async def _is_beyond_log(service: HttpService, request: HttpRequest, after: tuple[int, int]) -> bool:
+    """Return whether the event ID is past the end of the log, which happens after restoring an older backup."""
     machine = service.peer.machine
     if after[0] <= machine.index:
         return False
     try:
-        await service.gateway.read_index(call.timeout_s())
-    except ProblemError:  # this peer may only be behind
+        await service.gateway.read_index(request.timeout_s())
+    except ProblemError:  # Without quorum, this peer cannot rule out that it is lagging.
         return False
     return after[0] > machine.index
 
 
-def _parse_target(asked: Mapping[str, str]) -> WatchTarget | None:
-    """Raises Problem."""
-    kind, name = asked.get("primitive"), asked.get("name")
+def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
+    kind, name = query.get("primitive"), query.get("name")
     if kind is None and name is None:
         return None
     if kind is None:
         raise invalid_field("primitive", "the name of what? send `primitive` too, e.g. primitive=lock")
-    others = sorted(asked.keys() - {"primitive", "name", "namespace", "after"})
+    others = sorted(query.keys() - {"primitive", "name", "namespace", "after"})
     if others:
         raise invalid_field(others[0], "this is asked of tasks; leave it out, or `primitive`")
     return WatchTarget(kind, name)
@@ -137,18 +131,20 @@ def _parse_event_id(text: str | None, field: str) -> tuple[int, int] | None:
 
 
 class _EventStream:
-    def __init__(self, service: HttpService, call: HttpRequest, wanted: TaskFilter, thing: WatchTarget | None) -> None:
+    def __init__(
+        self, service: HttpService, request: HttpRequest, task_filter: TaskFilter, target: WatchTarget | None
+    ) -> None:
         self._service = service
-        self._request = call
-        self._filter = wanted
-        self._target = thing
-        self._unfiltered = wanted == TaskFilter() and thing is None
+        self._request = request
+        self._filter = task_filter
+        self._target = target
+        self._unfiltered = task_filter == TaskFilter() and target is None
         self._limit = service.settings.limits.event_buffer_bytes
         self._buffer: list[bytes] = []
         self._size = 0
-        self._format = negotiate_format(call)
+        self._format = negotiate_format(request)
         self._last_id = (0, 0)
-        """Address of the last event that came by, also of one that was not wanted."""
+        """ID of the latest event, including events that the filter excluded."""
         self._wakeup = asyncio.Event()
         headers = {
             **service.responses.common_headers,
@@ -162,10 +158,10 @@ class _EventStream:
         subscription = self._service.peer.subscribe(after, self._on_events)
         try:
             await self._response.prepare(self._request.raw)
-            opening = self._format.preamble + first
+            preamble = self._format.preamble + first
             if subscription.gap and after is not None:
-                opening += self.encode_gap(after, "events after this one are no longer kept here; some are missing")
-            await self._response.write(opening)
+                preamble += self.encode_gap(after, "events after this one are no longer kept here; some are missing")
+            await self._response.write(preamble)
             with self._service.shutdown.subscribe(self._wakeup.set):
                 while not self._service.shutdown.is_set:
                     await self._wait()
@@ -185,17 +181,17 @@ class _EventStream:
 
     async def _flush(self) -> None:
         while self._buffer:
-            taken: list[bytes] = []
+            frames: list[bytes] = []
             size = 0
-            while size < WRITE_BYTES and len(taken) < len(self._buffer):
-                size += len(self._buffer[len(taken)])
-                taken.append(self._buffer[len(taken)])
-            del self._buffer[: len(taken)]
-            await self._response.write(b"".join(taken))
+            while size < WRITE_BYTES and len(frames) < len(self._buffer):
+                size += len(self._buffer[len(frames)])
+                frames.append(self._buffer[len(frames)])
+            del self._buffer[: len(frames)]
+            await self._response.write(b"".join(frames))
             self._size -= size
 
     def _on_events(self, events: Sequence[IndexedEvent]) -> None:
-        """From the peer, in its step: rendered at once, because records change; never waits."""
+        """Buffer events without blocking the peer's step. They are encoded now because their records are mutable."""
         if not events:
             self._add(self.encode_gap(self._last_id, "a snapshot stood for events after this one; some are missing"))
         for index, n, event in events:
@@ -220,20 +216,20 @@ class _EventStream:
         self._buffer.append(text)
 
     def _matches(self, event: Event) -> bool:
-        wanted = self._filter
+        task_filter = self._filter
         if self._target is not None:
             return (
                 isinstance(event, LockEvent | BarrierEvent | ValueEvent)
                 and self._target.kind == event.primitive
                 and self._target.name in (None, event.name)
-                and wanted.namespace in (None, event.namespace)
+                and task_filter.namespace in (None, event.namespace)
             )
         if not isinstance(event, TaskEvent):
             return False
         return (
-            wanted.namespace in (None, event.namespace)
-            and wanted.queue in (None, event.queue)
-            and wanted.state in (None, event.state)
-            and wanted.handler in (None, event.handler)
-            and (wanted.is_simple or msgspec.structs.replace(wanted, state=None).matches(event.record))
+            task_filter.namespace in (None, event.namespace)
+            and task_filter.queue in (None, event.queue)
+            and task_filter.state in (None, event.state)
+            and task_filter.handler in (None, event.handler)
+            and (task_filter.is_simple or msgspec.structs.replace(task_filter, state=None).matches(event.record))
         )

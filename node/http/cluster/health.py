@@ -1,11 +1,8 @@
-"""How far the peers of each region are behind the leader's log, as every peer hears it from him.
+"""`/livez`, `/readyz` and `/v1/cluster`: health checks and cluster status.
 
-Law: told, never judged: a region that lags is no reason to send nobody to this peer.
-
-`/livez`, `/readyz` and `/v1/cluster`: how this peer is, and how it sees the others.
-
-Laws: readiness tests progress, not mere life. These answers are this peer's own view and need no quorum: they are
-asked when there is none.
+Invariants:
+- Readiness requires progress, not just a running process.
+- These endpoints report the local view and work without quorum.
 """
 
 from collections import Counter
@@ -24,9 +21,6 @@ from quorate.scheduling.model.task import State
 
 
 class RegionInfo(msgspec.Struct):
-    """`connected`: of its `peers`, those that this peer reaches. `behind`: entries that the last of them lacks; null:
-    the leader has not said."""
-
     region: str
     peers: int
     connected: int
@@ -34,65 +28,61 @@ class RegionInfo(msgspec.Struct):
 
 
 def summarize_regions(members: Iterable[MemberStatus]) -> Sequence[RegionInfo]:
-    """By name; peers that say no region are in none."""
+    """Summarize connectivity and replication lag by region. Peers without a region are omitted."""
     by_name: dict[str, list[MemberStatus]] = {}
     for member in members:
         if member.region:
             by_name.setdefault(member.region, []).append(member)
-    told = []
-    for region, there in sorted(by_name.items()):
-        known = [member.behind for member in there if member.behind is not None]
-        told.append(RegionInfo(region, len(there), sum(m.connected for m in there), max(known) if known else None))
-    return told
+    regions = []
+    for region, peers in sorted(by_name.items()):
+        lags = [member.behind for member in peers if member.behind is not None]
+        regions.append(RegionInfo(region, len(peers), sum(m.connected for m in peers), max(lags) if lags else None))
+    return regions
 
 
 def check_regions(members: Iterable[MemberStatus]) -> ReadinessCheck:
-    words = [
-        f"{one.region} {one.connected} of {one.peers} connected, "
-        + ("lag not known" if one.behind is None else f"{one.behind} entries behind")
-        for one in summarize_regions(members)
+    """Report the lag of each region. This check always passes, because remote lag does not make this peer unready."""
+    summaries = [
+        f"{region.region} {region.connected} of {region.peers} connected, "
+        + ("lag not known" if region.behind is None else f"{region.behind} entries behind")
+        for region in summarize_regions(members)
     ]
-    return ReadinessCheck(True, "; ".join(words) or "none named in the cluster file")
+    return ReadinessCheck(True, "; ".join(summaries) or "none named in the cluster file")
 
 
-async def get_livez(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """That this is answered shows that the loop turns."""
-    asked = call.query("verbose", "exclude")
-    return _health_response(service, {"loop": ReadinessCheck(True, "turning")}, asked)
+async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Report liveness. Any response shows that the event loop is running."""
+    query = request.query("verbose", "exclude")
+    return _health_response(service, {"loop": ReadinessCheck(True, "turning")}, query)
 
 
-async def get_readyz(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("verbose", "exclude")
+async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("verbose", "exclude")
     status = service.peer.status()
     checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
-    return _health_response(service, checks, asked)
+    return _health_response(service, checks, query)
 
 
 def _health_response(
-    service: HttpService, checks: Mapping[str, ReadinessCheck], asked: Mapping[str, str]
+    service: HttpService, checks: Mapping[str, ReadinessCheck], query: Mapping[str, str]
 ) -> web.StreamResponse:
-    left_out = asked.get("exclude")
-    if left_out is not None and left_out not in checks:
-        raise invalid_field("exclude", f"got {left_out[:40]!r}, expected one of {', '.join(checks)}")
-    counted = {name: check for name, check in checks.items() if name != left_out}
-    healthy = all(check.ok for check in counted.values())
+    excluded = query.get("exclude")
+    if excluded is not None and excluded not in checks:
+        raise invalid_field("exclude", f"got {excluded[:40]!r}, expected one of {', '.join(checks)}")
+    included = {name: check for name, check in checks.items() if name != excluded}
+    healthy = all(check.ok for check in included.values())
     lines = [
         f"[{'+' if check.ok else '-'}]{name} {'ok' if check.ok else 'failed'}: {check.detail}"
-        for name, check in counted.items()
+        for name, check in included.items()
     ]
     verdict = "ok" if healthy else "not ready"
-    told = [*lines, verdict] if "verbose" in asked or not healthy else [verdict]
+    output = [*lines, verdict] if "verbose" in query or not healthy else [verdict]
     return service.responses.build(
-        ("\n".join(told) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
+        ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
     )
 
 
 class MemberInfo(msgspec.Struct):
-    """`role`: `voter`, `learner` (about to be one), `nonvoter`. `behind`: entries of the leader's log that it lacks.
-    `duty`: `serving`, `paused`, `draining`, `drained` or, without a session, `away`. `levels`: the lowest and highest
-    feature level that its version knows, as it said when it connected last.
-    """
-
     id: str
     role: str | None
     voter: bool
@@ -111,11 +101,6 @@ class MemberInfo(msgspec.Struct):
 
 
 class ClusterInfo(msgspec.Struct):
-    """The cluster as this peer sees it now. `skew_ms`: its wall clock minus the voters' median. `partitions`: voters
-    it cannot reach. `island`: while it is cut off from the majority, the peers that see each other, itself included.
-    `level`: the feature level of the cluster; `next_level`: to which it can be raised now (0: not all voters are
-    connected). `accepted`, `ended`: tasks since the cluster was founded. `tasks`: the live ones by state."""
-
     cluster: str
     peer: str
     role: str
@@ -143,33 +128,33 @@ class ClusterInfo(msgspec.Struct):
     regions: Sequence[RegionInfo]
 
 
-async def get_cluster(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
+async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
     status, machine = service.peer.status(), service.peer.machine
     by_state: Counter[State] = Counter()
     for counts in machine.counts().values():
         by_state.update(counts)
     peers = [
         MemberInfo(
-            m.id,
-            m.role or None,
-            m.voter,
-            m.connected,
-            bool(m.session),
-            m.incarnation,
-            m.http or None,
-            m.region or None,
-            m.slots,
-            m.running,
-            m.version or None,
-            m.address or None,
-            m.behind,
-            m.duty,
-            m.levels,
+            member.id,
+            member.role or None,
+            member.voter,
+            member.connected,
+            bool(member.session),
+            member.incarnation,
+            member.http or None,
+            member.region or None,
+            member.slots,
+            member.running,
+            member.version or None,
+            member.address or None,
+            member.behind,
+            member.duty,
+            member.levels,
         )
-        for m in status.members
+        for member in status.members
     ]
-    told = ClusterInfo(
+    info = ClusterInfo(
         cluster=status.cluster,
         peer=status.peer,
         role=status.role,
@@ -197,4 +182,4 @@ async def get_cluster(service: HttpService, call: HttpRequest) -> web.StreamResp
         regions=summarize_regions(status.members),
     )
     headers = {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
-    return service.responses.json(encode(told), index=status.applied_index, headers=headers)
+    return service.responses.json(encode(info), index=status.applied_index, headers=headers)

@@ -1,7 +1,9 @@
-"""`/v1/cluster/invitations` and `/v1/cluster/join`: how a peer comes in that nobody has named.
+"""`/v1/cluster/join-tokens` and `/v1/cluster/join`: lets new peers join with a token.
 
-Laws: a token is told once, and only what it hashes to is kept. A guess never reaches the log. A joining that was
-interrupted at any moment is repeated with the same `newcomer` and told the same.
+Invariants:
+- A token is returned once, and only its hash is stored.
+- An invalid token never reaches the log.
+- An interrupted join can be repeated with the same `peer_secret` and has the same result.
 """
 
 import hmac
@@ -28,25 +30,21 @@ from quorate.node.http.tasks.get import prepare_read
 from quorate.node.http.tasks.task_info import encode, format_time
 
 TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?:\.([A-Za-z0-9_-]{43}))?")
-"""Name, secret, and fingerprint of the cluster's certificate authorities."""
+"""Matches a token's ID, its secret, and the optional fingerprint of the cluster's CA certificates."""
 ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
-"""Without those that are mistaken for one another."""
+"""Omits characters that are easily confused."""
 INVALID_JOIN_TOKEN: Final = ProblemError(
     403, "no_invitation", "no such invitation; ask for another: quorate members invite", field="token"
 )
 
 
 class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """`uses`: newcomers that may come with it. `ttl`: seconds. `role`: a `voter` learns first."""
-
     uses: Annotated[int, Meta(ge=1, le=64, description="a whole number from 1 to 64")] = 1
     ttl: Annotated[float, Meta(ge=1, le=2_592_000, description="seconds from 1 to 2,592,000")] = 3_600.0
     role: Literal["voter", "nonvoter"] = "nonvoter"
 
 
 class NewJoinTokenInfo(msgspec.Struct):
-    """`token`: told this once. `join`: where newcomers ask. `certificates`: that peer can make them."""
-
     id: str
     token: str
     join: str
@@ -57,8 +55,6 @@ class NewJoinTokenInfo(msgspec.Struct):
 
 
 class JoinTokenInfo(msgspec.Struct):
-    """`joined`: the peers that have come with it."""
-
     id: str
     role: str
     uses: int
@@ -72,10 +68,6 @@ class JoinTokenListInfo(msgspec.Struct):
 
 
 class JoinRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """`newcomer`: a secret of its own, the same in every try. `id`: "" for one that is made up. `request`: to sign a
-    certificate (PEM); "" if it has one, or the cluster has none.
-    """
-
     token: Annotated[str, Meta(max_length=200)]
     newcomer: Annotated[str, Meta(min_length=43, max_length=128, description="43 to 128 characters")]
     raft: Annotated[str, Meta(pattern=ADDRESS, min_length=3, max_length=260, description="host:port")]
@@ -90,107 +82,109 @@ class JoinInfo(msgspec.Struct):
     given: JoinBundle
 
 
-async def create_join_token(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.optional_json_body(), JoinTokenRequest)
-    welcome = _require_issuer(service)
+async def create_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.optional_json_body(), JoinTokenRequest)
+    issuer = _require_issuer(service)
     name = "".join(secrets.choice(ID_ALPHABET) for _ in range(8))
     secret = secrets.token_urlsafe(32)
     command = CreateJoinToken(
-        name, _hash_secret(secret), asked.uses, round(asked.ttl * 1_000), asked.role, call.principal
+        name, _hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal
     )
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    fingerprint = welcome.fingerprint()
-    made = NewJoinTokenInfo(
+    fingerprint = issuer.fingerprint()
+    info = NewJoinTokenInfo(
         id=name,
         token=f"quorate_join_{name}.{secret}" + (f".{fingerprint}" if fingerprint else ""),
-        join=welcome.url,
+        join=issuer.url,
         expires_at=format_time(int(outcome.value[0])),
-        role=asked.role,
-        uses=asked.uses,
-        certificates=welcome.issues_certificates,
+        role=body.role,
+        uses=body.uses,
+        certificates=issuer.issues_certificates,
     )
-    return service.responses.json(encode(made), status=201, headers={"Cache-Control": "no-store"})
+    return service.responses.json(encode(info), status=201, headers={"Cache-Control": "no-store"})
 
 
-async def list_join_tokens(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, call, call.query("consistency").get("consistency"))
-    known = service.peer.machine.join_tokens
-    told = [
-        JoinTokenInfo(one.name, one.role, one.uses, sorted(one.joined), format_time(one.until_ms), one.by)
-        for one in sorted(known.values(), key=lambda one: (one.until_ms, one.name))
+async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    index, headers = await prepare_read(service, request, request.query("consistency").get("consistency"))
+    records = service.peer.machine.join_tokens
+    tokens = [
+        JoinTokenInfo(token.name, token.role, token.uses, sorted(token.joined), format_time(token.until_ms), token.by)
+        for token in sorted(records.values(), key=lambda token: (token.until_ms, token.name))
     ]
-    return service.responses.json(encode(JoinTokenListInfo(told)), index=index, headers=headers)
+    return service.responses.json(encode(JoinTokenListInfo(tokens)), index=index, headers=headers)
 
 
-async def revoke_join_token(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    if call.path_param not in service.peer.machine.join_tokens:
-        await service.gateway.read_index(call.timeout_s())
-    if call.path_param not in service.peer.machine.join_tokens:
+async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    if request.path_param not in service.peer.machine.join_tokens:
+        await service.gateway.read_index(request.timeout_s())
+    if request.path_param not in service.peer.machine.join_tokens:
         raise ProblemError(
-            404, "no_invitation", f"no invitation {call.path_param[:40]!r}; look at the list", field="id"
+            404, "no_invitation", f"no invitation {request.path_param[:40]!r}; look at the list", field="id"
         )
-    index = await service.gateway.propose(RevokeJoinToken(call.path_param), call.timeout_s())
+    index = await service.gateway.propose(RevokeJoinToken(request.path_param), request.timeout_s())
     return service.responses.build(b"", "text/plain", status=204, index=index)
 
 
-async def get_authorities(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
+async def get_authorities(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
     found = _require_issuer(service).ca_certificates()
     if not found:
         raise ProblemError(404, "not_found", "this cluster has no TLS, and so no certificate authority", field="path")
     return service.responses.build(found, "application/x-pem-file")
 
 
-async def join(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.json_body(), JoinRequest)
-    welcome, newcomer = _require_issuer(service), _hash_secret(asked.newcomer)
-    if not TOKEN.fullmatch(asked.token):
+async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.json_body(), JoinRequest)
+    issuer, peer_hash = _require_issuer(service), _hash_secret(body.newcomer)
+    if not TOKEN.fullmatch(body.token):
         raise INVALID_JOIN_TOKEN
-    await service.gateway.read_index(call.timeout_s())
-    name, secret = _verify_token(service, asked.token)
-    wanted = asked.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
+    await service.gateway.read_index(request.timeout_s())
+    name, secret = _verify_token(service, body.token)
+    requested_id = body.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
     members = {member.id: member for member in service.peer.status().members}
-    before = service.peer.machine.join_tokens[name].joined
-    if wanted in members and before.get(wanted) != newcomer:
-        raise ProblemError(409, "peer_exists", f"another peer is called {wanted!r}; choose another id", field="id")
-    try:  # what cannot work is told before anything is changed
-        welcome.issue(wanted, asked.raft, asked.http, asked.request, members.values())
-    except JoinRejectedError as unfit:
-        raise ProblemError(400, "bad_field", str(unfit), field=unfit.field) from unfit
-    outcome = await service.gateway.try_propose(Join(name, secret, newcomer, wanted), call.timeout_s())
+    joined = service.peer.machine.join_tokens[name].joined
+    if requested_id in members and joined.get(requested_id) != peer_hash:
+        raise ProblemError(
+            409, "peer_exists", f"another peer is called {requested_id!r}; choose another id", field="id"
+        )
+    try:  # Validate the request before changing anything.
+        issuer.issue(requested_id, body.raft, body.http, body.request, members.values())
+    except JoinRejectedError as error:
+        raise ProblemError(400, "bad_field", str(error), field=error.field) from error
+    outcome = await service.gateway.try_propose(Join(name, secret, peer_hash, requested_id), request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     peer, role = outcome.value
-    member = members.get(peer)  # there already if it was interrupted; somebody may have given it another role since
+    member = members.get(peer)  # On a retry the peer is already a member, and its role may have changed.
     role = role if member is None else member.role
-    change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", asked.raft)
-    index = await service.gateway.change_member(change, call.timeout_s())
-    given = welcome.issue(peer, asked.raft, asked.http, asked.request, members.values())
+    change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
+    index = await service.gateway.change_member(change, request.timeout_s())
+    bundle = issuer.issue(peer, body.raft, body.http, body.request, members.values())
     headers = {"Cache-Control": "no-store"}
-    return service.responses.json(encode(JoinInfo(peer, role, given)), index=index, headers=headers)
+    return service.responses.json(encode(JoinInfo(peer, role, bundle)), index=index, headers=headers)
 
 
 def _require_issuer(service: HttpService) -> JoinBundleIssuer:
-    welcome = service.settings.join_issuer
-    if welcome is None:
+    issuer = service.settings.join_issuer
+    if issuer is None:
         raise ProblemError(
             409, "no_welcome", "this peer was started without a cluster file, and lets nobody in; ask another"
         )
-    return welcome
+    return issuer
 
 
 def _verify_token(service: HttpService, token: str) -> tuple[str, bytes]:
-    """(its name, the hash of its secret). Raises Problem."""
+    """Return the token's ID and the hash of its secret, or raise `ProblemError` (403)."""
     found = TOKEN.fullmatch(token)
-    known: JoinTokenRecord | None = service.peer.machine.join_tokens.get(found[1]) if found else None
-    if found is None or known is None or not hmac.compare_digest(known.secret, _hash_secret(found[2])):
+    record: JoinTokenRecord | None = service.peer.machine.join_tokens.get(found[1]) if found else None
+    if found is None or record is None or not hmac.compare_digest(record.secret, _hash_secret(found[2])):
         raise INVALID_JOIN_TOKEN
-    return known.name, known.secret
+    return record.name, record.secret
 
 
 def _hash_secret(secret: str) -> bytes:

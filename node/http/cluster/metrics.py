@@ -1,8 +1,8 @@
-"""`/metrics`: what this peer counts, for Prometheus.
+"""`/metrics`: Prometheus metrics for the HTTP server and the cluster.
 
-Law: a request costs two additions; names, labels and texts are made when somebody scrapes. No ids in labels: a
-series per task would grow without
-end.
+Invariants:
+- Recording a request only increments counters. Metric families are built during a scrape.
+- Labels never contain task IDs, which would make the number of series unbounded.
 """
 
 from bisect import bisect_left
@@ -24,63 +24,69 @@ BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 
 
 class RequestMetrics:
-    """Counts per call of the contract: its name, never the path that was asked."""
+    """Request counts and durations by operation name. Paths are not used, because they contain IDs."""
 
     def __init__(self) -> None:
         self.by_status: dict[tuple[str, int], int] = {}
         self.by_duration: dict[str, list[int]] = {}
         self.seconds: dict[str, float] = {}
 
-    def observe(self, call: str, status: int, took_s: float) -> None:
-        key = (call, status)
+    def observe(self, operation: str, status: int, duration_s: float) -> None:
+        key = (operation, status)
         self.by_status[key] = self.by_status.get(key, 0) + 1
-        buckets = self.by_duration.get(call)
+        buckets = self.by_duration.get(operation)
         if buckets is None:
-            buckets = self.by_duration[call] = [0] * (len(BUCKETS_S) + 1)
-        buckets[bisect_left(BUCKETS_S, took_s)] += 1
-        self.seconds[call] = self.seconds.get(call, 0.0) + took_s
+            buckets = self.by_duration[operation] = [0] * (len(BUCKETS_S) + 1)
+        buckets[bisect_left(BUCKETS_S, duration_s)] += 1
+        self.seconds[operation] = self.seconds.get(operation, 0.0) + duration_s
 
 
 class PeerCollector(Collector):
-    def __init__(self, peer: PeerPort, requests: RequestMetrics, service: HttpService, door: ConnectionLimiter) -> None:
+    def __init__(
+        self, peer: PeerPort, requests: RequestMetrics, service: HttpService, limiter: ConnectionLimiter
+    ) -> None:
         self._peer = peer
         self._requests = requests
         self._service = service
-        self._limiter = door
+        self._limiter = limiter
 
     def collect(self) -> Iterator[Metric]:
         yield from self._http()
         yield from self._cluster()
 
     def describe(self) -> list[Metric]:
-        """Nothing is looked up when the collector is registered."""
+        """Return no descriptions, so that registration does not trigger a collection."""
         return []
 
     def _http(self) -> Iterator[Metric]:
-        answered = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["call", "status"])
-        for (call, status), count in self._requests.by_status.items():
-            answered.add_metric([call, str(status)], count)
-        yield answered
-        took = HistogramMetricFamily(
+        requests = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["call", "status"])
+        for (operation, status), count in self._requests.by_status.items():
+            requests.add_metric([operation, str(status)], count)
+        yield requests
+        durations = HistogramMetricFamily(
             "quorate_http_request_seconds", "Time from head to answer, waits included", labels=["call"]
         )
-        for call, counts in self._requests.by_duration.items():
+        for operation, counts in self._requests.by_duration.items():
             buckets, total = [], 0
             for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), counts, strict=True):
                 total += count
                 buckets.append((bound, total))
-            took.add_metric([call], buckets, self._requests.seconds[call])
-        yield took
-        door = self._limiter
-        yield GaugeMetricFamily("quorate_http_connections", "Open connections", value=len(door))
+            durations.add_metric([operation], buckets, self._requests.seconds[operation])
+        yield durations
+        limiter = self._limiter
+        yield GaugeMetricFamily("quorate_http_connections", "Open connections", value=len(limiter))
         yield GaugeMetricFamily(
-            "quorate_http_strangers", "Open connections without a complete request", value=door.pending
+            "quorate_http_strangers", "Open connections without a complete request", value=limiter.pending
         )
-        yield CounterMetricFamily("quorate_http_evicted", "Connections that gave way to newer ones", value=door.evicted)
         yield CounterMetricFamily(
-            "quorate_http_turned_away", "Connections for which there was no place", value=door.rejected
+            "quorate_http_evicted", "Connections that gave way to newer ones", value=limiter.evicted
         )
-        yield CounterMetricFamily("quorate_http_late", "Connections that missed their deadline", value=door.timed_out)
+        yield CounterMetricFamily(
+            "quorate_http_turned_away", "Connections for which there was no place", value=limiter.rejected
+        )
+        yield CounterMetricFamily(
+            "quorate_http_late", "Connections that missed their deadline", value=limiter.timed_out
+        )
         yield GaugeMetricFamily(
             "quorate_http_waiting", "Ends of tasks awaited by requests", value=self._service.waiters.waiting
         )
@@ -148,12 +154,12 @@ class PeerCollector(Collector):
         yield self._breakers()
         yield from self._coordination()
         running = GaugeMetricFamily("quorate_attempts_running", "Attempts held by each live peer", labels=["peer"])
-        places = GaugeMetricFamily("quorate_attempt_slots", "Attempts each live peer may hold", labels=["peer"])
+        slots = GaugeMetricFamily("quorate_attempt_slots", "Attempts each live peer may hold", labels=["peer"])
         for peer, session in self._peer.machine.sessions.items():
             running.add_metric([peer], session.running)
-            places.add_metric([peer], session.slots)
+            slots.add_metric([peer], session.slots)
         yield running
-        yield places
+        yield slots
         yield from self._placement()
         tasks = GaugeMetricFamily("quorate_tasks", "Live tasks by queue and state", labels=["queue", "state"])
         for queue, states in self._peer.machine.counts().items():
@@ -165,20 +171,20 @@ class PeerCollector(Collector):
         coordination = self._peer.machine.coordination
         sessions = len(coordination.sessions)
         yield GaugeMetricFamily("quorate_client_sessions", "Life signs of outside clients", value=sessions)
-        places = GaugeMetricFamily("quorate_places", "At locks, semaphores, elections", labels=["kind", "state"])
+        tickets = GaugeMetricFamily("quorate_places", "At locks, semaphores, elections", labels=["kind", "state"])
         for (kind, is_held), count in sorted(coordination.ticket_counts.items()):
-            places.add_metric([kind, "held" if is_held else "waiting"], count)
-        yield places
+            tickets.add_metric([kind, "held" if is_held else "waiting"], count)
+        yield tickets
 
     def _breakers(self) -> Metric:
-        """Only those that are not closed: a series per handler that once failed would grow without end."""
-        shut = GaugeMetricFamily(
+        """Report only breakers that are not closed, to bound the number of series."""
+        breakers = GaugeMetricFamily(
             "quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", labels=["kind", "name"]
         )
         for (kind, name), breaker in sorted(self._peer.machine.breakers.items()):
             if breaker.state != "closed":
-                shut.add_metric([kind, name], 1.0 if breaker.state == "open" else 0.5)
-        return shut
+                breakers.add_metric([kind, name], 1.0 if breaker.state == "open" else 0.5)
+        return breakers
 
     def _placement(self) -> Iterator[Metric]:
         machine = self._peer.machine
@@ -189,7 +195,7 @@ class PeerCollector(Collector):
         for reason in sorted(counts.keys() - {""}):
             waiting.add_metric([reason], counts[reason])
         yield waiting
-        has = GaugeMetricFamily("quorate_resource", "What each live peer has", labels=["peer", "resource"])
+        capacity = GaugeMetricFamily("quorate_resource", "What each live peer has", labels=["peer", "resource"])
         held = GaugeMetricFamily(
             "quorate_resource_held", "Of it, what running attempts hold", labels=["peer", "resource"]
         )
@@ -200,17 +206,17 @@ class PeerCollector(Collector):
         for peer, session in machine.sessions.items():
             load, holds = session.load, machine.held_by(peer)
             for name, amount in session.info.resources.items():
-                has.add_metric([peer, name], amount / SCALE)
+                capacity.add_metric([peer, name], amount / SCALE)
                 held.add_metric([peer, name], holds.get(name, 0) / SCALE)
             busy.add_metric([peer], load.cpu / 1000)
             rate.add_metric([peer], load.per_minute)
             failed.add_metric([peer], load.failed / 1000)
             mean.add_metric([peer], load.mean_ms / 1000)
-        yield from (has, held, busy, rate, failed, mean)
+        yield from (capacity, held, busy, rate, failed, mean)
 
 
-async def get_metrics(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """In the format the scraper prefers."""
-    call.query()
-    encoder, kind = choose_encoder(call.raw.headers.get("Accept", ""))
+async def get_metrics(service: HttpService, operation: HttpRequest) -> web.StreamResponse:
+    """Respond in the exposition format that the `Accept` header requests."""
+    operation.query()
+    encoder, kind = choose_encoder(operation.raw.headers.get("Accept", ""))
     return service.responses.build(encoder(service.registry), kind)

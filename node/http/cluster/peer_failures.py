@@ -1,4 +1,4 @@
-"""`/v1/failures`: which peers have failed, what that meant, and what became of it."""
+"""`/v1/failures`: lists peer failures with their impact and recovery."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -15,12 +15,6 @@ from quorate.node.http.tasks.task_info import encode, format_hlc
 
 
 class FailureAssessmentInfo(msgspec.Struct):
-    """`kind`: `silent` (dead, hanging or cut off: from outside these look the same) or `restarted` (back without what
-    it had held). `together`: with another peer, as one calamity. `running`: attempts that were lost with it.
-    `quarantined`: of these, held as suspected of killing peers. `waiting_behind`: tasks that wait for them. `unserved`:
-    their handlers that no other peer has.
-    """
-
     kind: str
     together: bool
     running: int
@@ -30,17 +24,11 @@ class FailureAssessmentInfo(msgspec.Struct):
 
 
 class PeerRecoveryPlanInfo(msgspec.Struct):
-    """`action`: `none` (it held nothing), `elsewhere` (other peers run it again), `await` (a peer has to come that has
-    the handlers). `expected_s`: until all of it runs again; null if nobody can say."""
-
     action: str
     expected_s: float | None
 
 
 class PeerRecoveryInfo(msgspec.Struct):
-    """`recovered_s`, `returned_s`: after so long all of it ran again or had ended, and the peer was back; null: not
-    yet. `left`: what does not run again yet."""
-
     recovered_s: float | None
     returned_s: float | None
     left: int
@@ -60,11 +48,11 @@ class PeerFailureListInfo(msgspec.Struct):
     failures: Sequence[PeerFailureInfo]
 
 
-async def list_failures(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, call, call.query("consistency").get("consistency"))
-    known: Mapping[int, PeerFailure] = service.peer.machine.failures
-    told = [render_failure(known[number]) for number in sorted(known, reverse=True)]
-    return service.responses.json(encode(PeerFailureListInfo(told)), index=index, headers=headers)
+async def list_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    index, headers = await prepare_read(service, request, request.query("consistency").get("consistency"))
+    records: Mapping[int, PeerFailure] = service.peer.machine.failures
+    info = [render_failure(records[number]) for number in sorted(records, reverse=True)]
+    return service.responses.json(encode(PeerFailureListInfo(info)), index=index, headers=headers)
 
 
 def render_failure(failure: PeerFailure) -> PeerFailureInfo:

@@ -1,12 +1,7 @@
-"""What became of the occasions of recurring tasks, for Prometheus.
+"""Prometheus metrics derived from task and schedule events.
 
-Law: told by every peer alike, as it follows the log, from its start on: to be read from any one, not summed over peers.
-
-What the attempts of this peer took, for Prometheus.
-
-Laws: an event of another peer costs a comparison, one of our own a few additions. The sum over all peers is that of the
-cluster: each attempt is counted by the peer that ran it. Cardinality is bounded: at most `MOST_SERIES` combinations of
-namespace, queue and handler, and `MOST_ERRORS` types of errors; all further ones are counted as `other`.
+Invariant: cardinality is bounded by `MAX_SERIES` combinations of namespace, queue and handler, and by `MAX_ERROR_TYPES`
+error types. Further values are counted as `other`.
 """
 
 from bisect import bisect_left
@@ -23,7 +18,10 @@ OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
 
 
 class OccurrenceMetrics(Collector):
-    """`take` is the sink of a subscription to all events."""
+    """Counts schedule occurrences by outcome.
+
+    Every peer counts all occurrences since it started, so read this metric from one peer instead of summing it.
+    """
 
     def __init__(self) -> None:
         self._counts = dict.fromkeys(OUTCOMES, 0)
@@ -45,7 +43,7 @@ class OccurrenceMetrics(Collector):
         yield family
 
     def describe(self) -> list[Metric]:
-        """Nothing is looked up when the collector is registered."""
+        """Return no descriptions, so that registration does not trigger a collection."""
         return []
 
 
@@ -57,9 +55,7 @@ _OTHERS: Final = (OTHER, OTHER, OTHER)
 _LABELS: Final = ("namespace", "queue", "handler")
 
 FAILURE_EVENTS: Final = frozenset({"retrying", "failed", "failing", "parked"})
-"""Moments in which an attempt of ours has failed."""
 ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {"succeeded", "snoozed", "cancelled", "handed_back"}
-"""Moments that end an attempt of ours."""
 
 Series = tuple[str, str, str]
 
@@ -76,18 +72,18 @@ class Histogram:
         self.seconds += seconds
 
     def buckets(self) -> list[tuple[str, float]]:
-        total, told = 0, []
+        total, buckets = 0, []
         for bound, count in zip((*map(str, BUCKETS_S), "+Inf"), self.counts, strict=True):
             total += count
-            told.append((bound, float(total)))
-        return told
+            buckets.append((bound, float(total)))
+        return buckets
 
 
 class TaskMetrics(Collector):
-    """`take` is the sink of a subscription to all events."""
+    """Measures the attempts that this peer runs. Sum over all peers to get cluster totals."""
 
-    def __init__(self, me: str) -> None:
-        self._peer_id = me
+    def __init__(self, peer_id: str) -> None:
+        self._peer_id = peer_id
         self._wait_times: dict[Series, Histogram] = {}
         self._run_times: dict[Series, Histogram] = {}
         self._failures: dict[str, int] = {}
@@ -95,9 +91,9 @@ class TaskMetrics(Collector):
         self._series: dict[Series, Series] = {}
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
-        me = self._peer_id
+        peer_id = self._peer_id
         for _, _, event in events:
-            if type(event) is TaskEvent and event.peer == me:
+            if type(event) is TaskEvent and event.peer == peer_id:
                 self._observe(event)
 
     def _observe(self, event: TaskEvent) -> None:
@@ -139,11 +135,11 @@ class TaskMetrics(Collector):
         return known
 
     def collect(self) -> Iterator[Metric]:
-        for name, words, histograms in (
+        for name, description, histograms in (
             ("quorate_task_wait_seconds", "From ready to running, of attempts of this peer", self._wait_times),
             ("quorate_task_run_seconds", "From running to their end, of attempts of this peer", self._run_times),
         ):
-            family = HistogramMetricFamily(name, words, labels=_LABELS)
+            family = HistogramMetricFamily(name, description, labels=_LABELS)
             for series, histogram in histograms.items():
                 family.add_metric(series, histogram.buckets(), histogram.seconds)
             yield family
@@ -159,5 +155,5 @@ class TaskMetrics(Collector):
         yield retries
 
     def describe(self) -> list[Metric]:
-        """Nothing is looked up when the collector is registered."""
+        """Return no descriptions, so that registration does not trigger a collection."""
         return []

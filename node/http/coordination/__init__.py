@@ -1,4 +1,4 @@
-"""Life signs of outside clients, locks, semaphores and elections over HTTP.
+"""HTTP handlers for sessions, locks, semaphores, elections, barriers, votes and rate limiters.
 
-Law: whoever waits has his place in the log, not at the peer he asked: the same request at another peer finds it.
+Invariant: wait queues are replicated. A client that repeats its request on another peer keeps its position.
 """

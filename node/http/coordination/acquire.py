@@ -1,8 +1,8 @@
-"""Getting a lock, permits of a semaphore, or an election: the answer comes when the turn comes or the wait is over.
+"""Acquires a lock, semaphore, election, membership or ring, and responds when it is granted or the wait ends.
 
-Laws:
-- The place in line is in the log. Who loses his peer asks another under the same key, and keeps it.
-- For an owner without a session of his own making, the open request is the life sign while he waits.
+Invariants:
+- The queue position is replicated. A client keeps it by repeating the request with the same key on any peer.
+- While an owner with an implicit session waits, the server renews that session for as long as the request is open.
 """
 
 import asyncio
@@ -36,13 +36,13 @@ from quorate.node.wire.lock_model import (
 from quorate.node.wire.model import MAX_WAIT_S
 
 RENEWAL_FRACTION: Final = 1 / 3
-"""Of the TTL, while an owner without a session of his own making waits."""
+"""Renewal interval of a waiting owner's implicit session, as a fraction of its TTL."""
 READER_SHARE: Final = 1
-"""The share of one who reads beside others."""
+"""Number of permits that a shared holder takes."""
 
 
 class AcquireOptions(NamedTuple):
-    """What of a request is the primitive's own."""
+    """The parts of an acquisition that depend on the kind of primitive."""
 
     share: int = EXCLUSIVE
     limit: int = UNLIMITED
@@ -52,26 +52,26 @@ class AcquireOptions(NamedTuple):
     hold_s: float = 0
 
 
-def _lock_options(asked: LockRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE if asked.shared else EXCLUSIVE, delay_s=asked.delay, also=tuple(asked.also))
+def _lock_options(body: LockRequest) -> AcquireOptions:
+    return AcquireOptions(READER_SHARE if body.shared else EXCLUSIVE, delay_s=body.delay, also=tuple(body.also))
 
 
-def _semaphore_options(asked: SemaphoreRequest) -> AcquireOptions:
-    if asked.permits > asked.limit:
-        raise invalid_field("permits", f"got {asked.permits}, expected at most the limit, {asked.limit}")
-    return AcquireOptions(asked.permits, asked.limit)
+def _semaphore_options(body: SemaphoreRequest) -> AcquireOptions:
+    if body.permits > body.limit:
+        raise invalid_field("permits", f"got {body.permits}, expected at most the limit, {body.limit}")
+    return AcquireOptions(body.permits, body.limit)
 
 
-def _election_options(asked: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(data=encode_value(asked.value))
+def _election_options(body: CampaignRequest) -> AcquireOptions:
+    return AcquireOptions(data=encode_value(body.value))
 
 
-def _membership_options(asked: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE, MEMBERS_MAX, data=encode_value(asked.value))
+def _membership_options(body: CampaignRequest) -> AcquireOptions:
+    return AcquireOptions(READER_SHARE, MEMBERS_MAX, data=encode_value(body.value))
 
 
-def _ring_options(asked: RingRequest) -> AcquireOptions:
-    return AcquireOptions(hold_s=asked.hold)
+def _ring_options(body: RingRequest) -> AcquireOptions:
+    return AcquireOptions(hold_s=body.hold)
 
 
 REQUEST_TYPES: Final[dict[PrimitiveKind, tuple[type[AcquireRequest], Callable[[Any], AcquireOptions]]]] = {
@@ -84,152 +84,154 @@ REQUEST_TYPES: Final[dict[PrimitiveKind, tuple[type[AcquireRequest], Callable[[A
 
 
 def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
-    """JSON without its blanks. Raises Problem."""
+    """Return `value` as compact JSON. Raise `ProblemError` if it is too large or nested too deeply."""
     if isinstance(value, msgspec.UnsetType):
         return b""
-    told = msgspec.json.format(bytes(value), indent=-1)
-    if len(told) > MAX_VALUE_BYTES:
-        raise too_large("value", f"got {len(told):,} bytes, expected at most {MAX_VALUE_BYTES:,}")
+    encoded = msgspec.json.format(bytes(value), indent=-1)
+    if len(encoded) > MAX_VALUE_BYTES:
+        raise too_large("value", f"got {len(encoded):,} bytes, expected at most {MAX_VALUE_BYTES:,}")
     try:
-        check_depth(msgspec.json.decode(told), MAX_DEPTH, "value")
+        check_depth(msgspec.json.decode(encoded), MAX_DEPTH, "value")
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise invalid_field("value", f"it could not be read back: {error}") from None
-    return told
+    return encoded
 
 
 def parse_acquire(kind: PrimitiveKind, body: bytes) -> tuple[AcquireRequest, AcquireOptions]:
-    """Raises Problem."""
-    form, terms_of = REQUEST_TYPES[kind]
-    asked = decode(body, form)
-    return asked, terms_of(asked)
+    """Decode and validate the request body for a kind of primitive."""
+    request_type, to_options = REQUEST_TYPES[kind]
+    request = decode(body, request_type)
+    return request, to_options(request)
 
 
 def build_acquire(
     kind: PrimitiveKind,
     address: Address,
-    asked: AcquireRequest,
-    terms: AcquireOptions,
-    party: RecordedParty,
+    body: AcquireRequest,
+    options: AcquireOptions,
+    owner: RecordedParty,
     key: str,
-    by: str,
+    principal: str,
 ) -> Acquire:
-    """by: the principal."""
+    """Build the log command for an acquisition."""
     return Acquire(
         kind,
         address[1],
-        (address[2], *terms.also),
-        *party,
+        (address[2], *options.also),
+        *owner,
         key,
-        terms.share,
-        terms.limit,
-        asked.priority,
-        round(asked.wait * 1000),
-        round(terms.delay_s * 1000),
-        terms.data,
-        by,
-        round(terms.hold_s * 1000),
+        options.share,
+        options.limit,
+        body.priority,
+        round(body.wait * 1000),
+        round(options.delay_s * 1000),
+        options.data,
+        principal,
+        round(options.hold_s * 1000),
     )
 
 
-async def acquire(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    address = parse_address(call, kind, call.query("namespace"))
-    asked, terms = parse_acquire(kind, await call.json_body())
-    party = await resolve_owner(service, call, asked)
-    key = call.idempotency_key() or NO_KEY
-    command = build_acquire(kind, address, asked, terms, (party.session, party.name), key, call.principal)
-    outcome = await _propose_acquire(service, call, party, asked, command)
+async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    address = parse_address(request, kind, request.query("namespace"))
+    body, options = parse_acquire(kind, await request.json_body())
+    owner = await resolve_owner(service, request, body)
+    key = request.idempotency_key() or NO_KEY
+    command = build_acquire(kind, address, body, options, (owner.session, owner.name), key, request.principal)
+    outcome = await _propose_acquire(service, request, owner, body, command)
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    request, *fences = map(int, outcome.value)
+    request_id, *fences = map(int, outcome.value)
     if fences:
-        held = service.peer.machine.coordination.tickets_of(request)
-        return _grant_response(service, party, dict(zip(command.names, fences, strict=True)), held)
-    wait_s = call.preferred_wait_s()
-    if not call.applied_preference:
-        wait_s = asked.wait + call.timeout_s()  # that the wait is over is for the log to say, a little later
-    wait_s = call.clamp_wait_s(min(wait_s, MAX_WAIT_S))
-    return await _PendingAcquisition(service, call, party, address, request).run(wait_s)
+        held = service.peer.machine.coordination.tickets_of(request_id)
+        return _grant_response(service, owner, dict(zip(command.names, fences, strict=True)), held)
+    wait_s = request.preferred_wait_s()
+    if not request.applied_preference:
+        wait_s = body.wait + request.timeout_s()  # Allow extra time for the timeout to be committed.
+    wait_s = request.clamp_wait_s(min(wait_s, MAX_WAIT_S))
+    return await _PendingAcquisition(service, request, owner, address, request_id).run(wait_s)
 
 
 async def _propose_acquire(
-    service: HttpService, call: HttpRequest, party: ResolvedOwner, asked: AcquireRequest, command: Acquire
+    service: HttpService, request: HttpRequest, owner: ResolvedOwner, body: AcquireRequest, command: Acquire
 ) -> Outcome:
-    """An owner without a session gets one in the same entry, if it can be."""
-    timeout_s = call.timeout_s()
-    if not party.has_implicit_session:
-        if asked.ttl is not None:
+    """Propose the acquisition. An implicit session is opened concurrently, so both can share one log entry."""
+    timeout_s = request.timeout_s()
+    if not owner.has_implicit_session:
+        if body.ttl is not None:
             raise invalid_field("ttl", "the session has one already; send `session`, or `owner` and `ttl`")
         if service.peer.machine.coordination.waiting_request(command):
-            # Who comes again costs the log nothing. That this peer is not cut off is made sure of.
+            # A repeated request needs no log entry. The read confirms that this peer still has quorum.
             await service.gateway.read_index(timeout_s)
-            if request := service.peer.machine.coordination.waiting_request(command):
-                return Done([str(request)])
+            if request_id := service.peer.machine.coordination.waiting_request(command):
+                return Done([str(request_id)])
         return await service.gateway.try_propose(command, timeout_s)
-    if asked.ttl is None:
+    if body.ttl is None:
         raise invalid_field("ttl", "for how many seconds does an owner without a session live, if he does not renew?")
-    begin = OpenClientSession(party.session, round(asked.ttl * 1000), party.name, call.principal)
-    begun, outcome = await asyncio.gather(
+    begin = OpenClientSession(owner.session, round(body.ttl * 1000), owner.name, request.principal)
+    opened, outcome = await asyncio.gather(
         service.gateway.try_propose(begin, timeout_s), service.gateway.try_propose(command, timeout_s)
     )
-    if not isinstance(begun, Done):
-        return begun
-    if isinstance(outcome, Refused) and outcome.reason == "no_session":  # it came before its session
+    if not isinstance(opened, Done):
+        return opened
+    if isinstance(outcome, Refused) and outcome.reason == "no_session":  # Applied before the session was opened.
         return await service.gateway.try_propose(command, timeout_s)
     return outcome
 
 
 def _grant_response(
-    service: HttpService, party: ResolvedOwner, fences: dict[str, int], held: list[LockTicket]
+    service: HttpService, owner: ResolvedOwner, fences: dict[str, int], held: list[LockTicket]
 ) -> web.Response:
-    session = service.peer.machine.coordination.sessions.get(party.session)
+    session = service.peer.machine.coordination.sessions.get(owner.session)
     if session is None:
-        raise no_session(party.session)
+        raise no_session(owner.session)
     name, fence = next(iter(fences.items()))
-    expires_s = expires_in(service, session, held) if held else 0.0  # none: its time is over already
-    told = GrantInfo(name, fence, fences, party.session, party.name, expires_s)
-    return service.responses.json(encode(told), index=service.peer.machine.index)
+    expires_s = expires_in(service, session, held) if held else 0.0  # No ticket means that the grant has expired.
+    info = GrantInfo(name, fence, fences, owner.session, owner.name, expires_s)
+    return service.responses.json(encode(info), index=service.peer.machine.index)
 
 
-def require_fences(service: HttpService, request: int, turn: WaitResult, address: Address, life: str) -> dict[str, int]:
-    """By name, of what was granted. Raises Problem: how its place came to an end."""
-    if turn.kind == "granted":
-        places = service.peer.machine.coordination.tickets_of(request)
-        if places:
-            return {place.name: place.fence for place in places}
-    if turn.kind == "lost":
-        raise no_session(life)
+def require_fences(
+    service: HttpService, request_id: int, result: WaitResult, address: Address, session: str
+) -> dict[str, int]:
+    """Return the fencing tokens by name, or raise a `ProblemError` that explains why nothing is held."""
+    if result.kind == "granted":
+        tickets = service.peer.machine.coordination.tickets_of(request_id)
+        if tickets:
+            return {ticket.name: ticket.fence for ticket in tickets}
+    if result.kind == "lost":
+        raise no_session(session)
     kind, _, name = address
-    reason, words = _FAILURES.get(turn.kind, _FAILURES["released"])
-    detail = f"{kind} {name!r}: {words}" + (f": {turn.detail}" if turn.kind in _FAILURES_WITH_DETAIL else "")
+    reason, message = _FAILURES.get(result.kind, _FAILURES["released"])
+    detail = f"{kind} {name!r}: {message}" + (f": {result.detail}" if result.kind in _FAILURES_WITH_DETAIL else "")
     raise ProblemError(409, reason, detail)
 
 
 class _PendingAcquisition:
-    """One request that waits for its turn."""
+    """An HTTP request whose acquisition is in the wait queue."""
 
     def __init__(
-        self, service: HttpService, call: HttpRequest, party: ResolvedOwner, address: Address, request: int
+        self, service: HttpService, request: HttpRequest, owner: ResolvedOwner, address: Address, request_id: int
     ) -> None:
         self._service = service
-        self._request = call
-        self._owner = party
+        self._request = request
+        self._owner = owner
         self._address = address
-        self._request_id = request
+        self._request_id = request_id
 
     async def run(self, wait_s: float) -> web.Response:
-        """The grant, or, when `wait_s` are over, its place in line (202). Raises Problem if it has neither."""
+        """Respond with the grant, or with 202 after `wait_s`. Raise `ProblemError` if the acquisition fails."""
         loop = asyncio.get_running_loop()
-        until = loop.time() + wait_s
-        every_s = self._renewal_interval_s()
-        turn: WaitResult | None = None
-        while turn is None:
-            left_s = until - loop.time()
-            turn = await self._service.waiters.wait_for_result(self._request_id, min(left_s, every_s))
-            if turn is None and (left_s <= every_s or self._service.shutdown.is_set):
+        deadline = loop.time() + wait_s
+        interval_s = self._renewal_interval_s()
+        result: WaitResult | None = None
+        while result is None:
+            remaining_s = deadline - loop.time()
+            result = await self._service.waiters.wait_for_result(self._request_id, min(remaining_s, interval_s))
+            if result is None and (remaining_s <= interval_s or self._service.shutdown.is_set):
                 return self._waiting_response()
-            if turn is None:
+            if result is None:
                 await self._renew()
-        fences = require_fences(self._service, self._request_id, turn, self._address, self._owner.session)
+        fences = require_fences(self._service, self._request_id, result, self._address, self._owner.session)
         held = self._service.peer.machine.coordination.tickets_of(self._request_id)
         return _grant_response(self._service, self._owner, fences, held)
 
@@ -240,7 +242,7 @@ class _PendingAcquisition:
         return session.ttl_ms / 1000 * RENEWAL_FRACTION
 
     async def _renew(self) -> None:
-        """Without a quorum nothing ends either, so whoever waits waits on."""
+        """Renew the implicit session. Quorum errors are ignored, because sessions cannot expire without quorum."""
         try:
             await self._service.gateway.renew_session(self._owner.session, self._request.timeout_s())
         except ProblemError as problem:
@@ -248,25 +250,25 @@ class _PendingAcquisition:
                 raise
 
     def _waiting_response(self) -> web.Response:
-        """It has its place, and is to ask again under the same key."""
+        """Respond with 202 and the queue position."""
         coordination = self._service.peer.machine.coordination
-        places = coordination.tickets_of(self._request_id)
+        tickets = coordination.tickets_of(self._request_id)
         session = coordination.sessions.get(self._owner.session)
-        if not places or session is None:
+        if not tickets or session is None:
             raise no_session(self._owner.session)
-        place = places[-1]
-        told = GrantInfo(
+        ticket = tickets[-1]
+        info = GrantInfo(
             self._address[2],
             None,
             {},
             self._owner.session,
             self._owner.name,
             expires_in(self._service, session),
-            coordination.ahead_of(place),
+            coordination.ahead_of(ticket),
         )
         headers = {"Preference-Applied": self._request.applied_preference} if self._request.applied_preference else None
         return self._service.responses.json(
-            encode(told), status=202, index=self._service.peer.machine.index, headers=headers
+            encode(info), status=202, index=self._service.peer.machine.index, headers=headers
         )
 
 
@@ -277,5 +279,5 @@ _FAILURES: Final = {
     "broken": ("broken", "somebody took it away"),
     "released": ("withdrawn", "the request was taken back"),
 }
-"""How a place ends that was never granted, or no longer is, when its turn is told: (reason, in words)."""
+"""Problem type and message for each way in which an acquisition can fail."""
 _FAILURES_WITH_DETAIL: Final = frozenset({"deadlock", "broken"})

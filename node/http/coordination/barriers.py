@@ -1,9 +1,7 @@
-"""Who is at a barrier, and how far a latch has been counted down.
+"""HTTP handlers for barriers and countdown latches.
 
-Arriving at a barrier, counting a latch down, and waiting for the others.
-
-Law: that a party is there stands in the log. Whoever loses his peer while he waits asks another under the same key, and
-is told how the same round ended.
+Invariant: arrivals are replicated. A client that repeats its request with the same key on another peer gets the outcome
+of the same generation.
 """
 
 from itertools import islice
@@ -41,28 +39,28 @@ from quorate.scheduling.model.barrier import BarrierKind
 MAX_LISTED_ARRIVALS: Final = 100
 
 
-async def get_barrier(kind: BarrierKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Also of one where nobody is."""
-    asked = call.query("namespace", "consistency")
-    address = parse_address(call, kind, asked)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_barrier(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Respond with the state of a barrier or latch. An unused name is reported as idle."""
+    query = request.query("namespace", "consistency")
+    address = parse_address(request, kind, query)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     return service.responses.json(
         encode(_render_barrier(service, address, MAX_LISTED_ARRIVALS)), index=index, headers=headers
     )
 
 
-async def list_barriers(kind: BarrierKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(call, asked), asked.get("prefix", "")
-    limit, after = parse_limit(asked.get("limit")), decode_name_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_barriers(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
+    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     found = list(islice(service.peer.machine.coordination.barrier_addresses(kind, namespace, prefix, after), limit + 1))
     page = [_render_barrier(service, address, 0) for address in found[:limit]]
     cursor = encode_name_cursor(page[-1].name) if len(found) > limit else None
     return service.responses.json(encode(BarrierListInfo(page, cursor)), index=index, headers=headers)
 
 
-def _render_barrier(service: HttpService, address: Address, who: int) -> BarrierInfo:
+def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -> BarrierInfo:
     machine = service.peer.machine
     current = machine.coordination.current_generation(address)
     if current is None:
@@ -77,7 +75,7 @@ def _render_barrier(service: HttpService, address: Address, who: int) -> Barrier
         current.on_death,
         current.style,
         max(0, current.until - machine.elapsed) / 1000,
-        [_render_arrival(arrival) for arrival in machine.coordination.arrivals(current.number, who)],
+        [_render_arrival(arrival) for arrival in machine.coordination.arrivals(current.number, max_arrivals)],
     )
 
 
@@ -92,84 +90,82 @@ def _render_arrival(arrival: BarrierArrival) -> ArrivalInfo:
 
 
 class _GenerationStatus(NamedTuple):
-    """How a round stands."""
-
     number: int
     state: str
     detail: str
 
 
-async def arrive(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "barrier", call.query("namespace"))
-    asked = decode(await call.json_body(), BarrierArriveRequest)
-    if asked.session is not None:
-        await authorize_session(service, call, asked.session)
+async def arrive(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "barrier", request.query("namespace"))
+    body = decode(await request.json_body(), BarrierArriveRequest)
+    if body.session is not None:
+        await authorize_session(service, request, body.session)
     command = Arrive(
         "barrier",
         namespace,
         name,
-        asked.party,
-        _arrival_key(service, call),
-        asked.session or "",
-        asked.parties,
-        _to_ms(asked.timeout),
-        asked.on_death,
-        asked.style,
-        _to_ms(asked.keep),
-        call.principal,
+        body.party,
+        _arrival_key(service, request),
+        body.session or "",
+        body.parties,
+        _to_ms(body.timeout),
+        body.on_death,
+        body.style,
+        _to_ms(body.keep),
+        request.principal,
     )
-    return await _propose_and_wait(service, call, command, asked.timeout)
+    return await _propose_and_wait(service, request, command, body.timeout)
 
 
-async def leave(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "barrier", call.query("namespace"))
-    asked = decode(await call.json_body(), BarrierLeaveRequest)
-    command = Depart(namespace, name, asked.party, _arrival_key(service, call), _to_ms(asked.timeout))
-    return await _propose_and_wait(service, call, command, asked.timeout)
+async def leave(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "barrier", request.query("namespace"))
+    body = decode(await request.json_body(), BarrierLeaveRequest)
+    command = Depart(namespace, name, body.party, _arrival_key(service, request), _to_ms(body.timeout))
+    return await _propose_and_wait(service, request, command, body.timeout)
 
 
-async def count_down(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Nobody waits here."""
-    _, namespace, name = parse_address(call, "latch", call.query("namespace"))
-    asked = decode(await call.json_body(), LatchCountDownRequest)
-    key = _arrival_key(service, call)
-    lasts_ms, kept_ms = _to_ms(asked.lasts), _to_ms(asked.keep)
-    party = asked.party or key
+async def count_down(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Count a latch down without waiting for it to open."""
+    _, namespace, name = parse_address(request, "latch", request.query("namespace"))
+    body = decode(await request.json_body(), LatchCountDownRequest)
+    key = _arrival_key(service, request)
+    ttl_ms, retention_ms = _to_ms(body.lasts), _to_ms(body.keep)
+    party = body.party or key
     command = Arrive(
-        "latch", namespace, name, party, key, "", asked.count, lasts_ms, "shrink", "once", kept_ms, call.principal
+        "latch", namespace, name, party, key, "", body.count, ttl_ms, "shrink", "once", retention_ms, request.principal
     )
-    return _respond(service, name, await _propose(service, call, command), asked.count, is_waiting=False)
+    return _respond(service, name, await _propose(service, request, command), body.count, is_waiting=False)
 
 
-async def wait_for_latch(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "latch", call.query("namespace"))
-    asked = decode(await call.json_body(), LatchWaitRequest)
-    command = CreateLatch(namespace, name, asked.count, _to_ms(asked.lasts), _to_ms(asked.keep), call.principal)
-    return await _propose_and_wait(service, call, command, asked.timeout)
+async def wait_for_latch(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "latch", request.query("namespace"))
+    body = decode(await request.json_body(), LatchWaitRequest)
+    command = CreateLatch(namespace, name, body.count, _to_ms(body.lasts), _to_ms(body.keep), request.principal)
+    return await _propose_and_wait(service, request, command, body.timeout)
 
 
-async def release(kind: BarrierKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, kind, call.query("namespace"))
-    asked = decode(await call.optional_json_body(), BarrierReleaseRequest)
-    command = ResolveBarrier(kind, namespace, name, asked.outcome, asked.why, call.principal)
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+async def release(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    body = decode(await request.optional_json_body(), BarrierReleaseRequest)
+    command = ResolveBarrier(kind, namespace, name, body.outcome, body.why, request.principal)
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    told = BarrierReleaseInfo(int(outcome.value[0]))
-    return service.responses.json(encode(told), index=service.peer.machine.index)
+    info = BarrierReleaseInfo(int(outcome.value[0]))
+    return service.responses.json(encode(info), index=service.peer.machine.index)
 
 
-def _arrival_key(service: HttpService, call: HttpRequest) -> str:
-    """Without one, every request is an arrival of its own."""
-    return call.idempotency_key() or str(service.peer.new_id())
+def _arrival_key(service: HttpService, request: HttpRequest) -> str:
+    """Return the idempotency key, or a new ID so that a request without a key counts as a separate arrival."""
+    return request.idempotency_key() or str(service.peer.new_id())
 
 
 def _to_ms(seconds: float) -> int:
     return round(seconds * 1000)
 
 
-async def _propose(service: HttpService, call: HttpRequest, command: Command) -> _GenerationStatus:
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+async def _propose(service: HttpService, request: HttpRequest, command: Command) -> _GenerationStatus:
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     number, state, detail = outcome.value
@@ -177,37 +173,37 @@ async def _propose(service: HttpService, call: HttpRequest, command: Command) ->
 
 
 async def _propose_and_wait(
-    service: HttpService, call: HttpRequest, command: Arrive | Depart | CreateLatch, timeout_s: float
+    service: HttpService, request: HttpRequest, command: Arrive | Depart | CreateLatch, timeout_s: float
 ) -> web.StreamResponse:
-    """Until the round is over, or as long as `Prefer: wait=5` says."""
-    stand = await _propose(service, call, command)
+    """Propose the command, then wait until the generation ends or `Prefer: wait` expires."""
+    generation = await _propose(service, request, command)
     parties = 0 if isinstance(command, Depart) else command.parties
-    if stand.state == "open":
-        wait_s = call.preferred_wait_s()
-        if not call.applied_preference:
-            wait_s = timeout_s + call.timeout_s()  # that the time is over is for the log to say, a little later
-        wait_s = call.clamp_wait_s(min(wait_s, MAX_WAIT_S))
-        turn = await service.waiters.wait_for_result(stand.number, wait_s)
-        if turn is not None:
-            stand = _GenerationStatus(stand.number, turn.kind, turn.detail)
-    headers = {"Preference-Applied": call.applied_preference} if call.applied_preference else None
-    return _respond(service, command.name, stand, parties, is_waiting=True, headers=headers)
+    if generation.state == "open":
+        wait_s = request.preferred_wait_s()
+        if not request.applied_preference:
+            wait_s = timeout_s + request.timeout_s()  # Allow extra time for the timeout to be committed.
+        wait_s = request.clamp_wait_s(min(wait_s, MAX_WAIT_S))
+        result = await service.waiters.wait_for_result(generation.number, wait_s)
+        if result is not None:
+            generation = _GenerationStatus(generation.number, result.kind, result.detail)
+    headers = {"Preference-Applied": request.applied_preference} if request.applied_preference else None
+    return _respond(service, command.name, generation, parties, is_waiting=True, headers=headers)
 
 
 def _respond(
     service: HttpService,
     name: str,
-    stand: _GenerationStatus,
+    generation: _GenerationStatus,
     parties: int,
     *,
     is_waiting: bool,
     headers: dict[str, str] | None = None,
 ) -> web.Response:
-    """Raises Problem (409) if none passed."""
-    if stand.state not in ("passed", "open"):
-        raise ProblemError(409, stand.state, f"none passed {name!r}: {stand.detail}")
-    known = service.peer.machine.coordination.generation(stand.number)
-    present, parties = (parties, parties) if known is None else (known.present, known.parties)
-    told = GenerationInfo(name, stand.number, stand.state, present, parties, stand.detail)
-    status = 202 if stand.state == "open" and is_waiting else 200
-    return service.responses.json(encode(told), status=status, index=service.peer.machine.index, headers=headers)
+    """Respond with the generation's status. Raise `ProblemError` (409) if it broke or timed out."""
+    if generation.state not in ("passed", "open"):
+        raise ProblemError(409, generation.state, f"none passed {name!r}: {generation.detail}")
+    record = service.peer.machine.coordination.generation(generation.number)
+    present, parties = (parties, parties) if record is None else (record.present, record.parties)
+    info = GenerationInfo(name, generation.number, generation.state, present, parties, generation.detail)
+    status = 202 if generation.state == "open" and is_waiting else 200
+    return service.responses.json(encode(info), status=status, index=service.peer.machine.index, headers=headers)

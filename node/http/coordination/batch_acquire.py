@@ -1,10 +1,9 @@
-"""Many places asked for at once, and all their turns told on one connection.
+"""`POST /v1/sessions/{id}/acquire`: requests many acquisitions and streams their results on one connection.
 
-Laws:
-- Each request has a line at once: it holds what it asked for, it waits, or why it has no place. Who waits has a second
-  line when its turn comes. Whose second line has not come when the answer ends still waits, and asks again under its
-  key.
-- What a request costs does not depend on how many others wait: one operation when it comes, one line when it is served.
+Invariants:
+- Each acquisition gets a line immediately: granted, waiting or failed. A waiting one gets a second line with its
+  result. If the response ends first, it stays queued and the client repeats it with the same key.
+- Each acquisition costs one command and at most two lines, regardless of how many others are waiting.
 """
 
 import asyncio
@@ -29,10 +28,12 @@ from quorate.node.wire.lock_model import BatchAcquireRequest, BatchItemInfo, Bat
 GRANTED = 200
 WAITING = 202
 BATCH_SIZE = 200
-"""A thousand must not hold up the loop: it gets its turn after so many."""
+"""Number of acquisitions to process before yielding to the event loop."""
 PEER_REJECTIONS = frozenset({"overloaded", "window"})
-"""Refusals that say nothing of what was asked for, beside all that no peer without a majority can do: the whole request
-is refused then, and asked again elsewhere."""
+"""Rejections caused by this peer's load.
+
+Like 5xx errors, they fail the whole batch so that it is retried elsewhere.
+"""
 
 
 class _BatchItem(NamedTuple):
@@ -40,114 +41,110 @@ class _BatchItem(NamedTuple):
     command: Acquire
 
 
-async def acquire_many(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.json_body(), BatchAcquireRequest)
-    if len({one.key for one in asked.requests}) < len(asked.requests):
+async def acquire_many(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.json_body(), BatchAcquireRequest)
+    if len({item.key for item in body.requests}) < len(body.requests):
         raise invalid_field("requests", "a key stands here twice; give every request one of its own")
-    session = await resolve_session(service, call, call.path_param)
-    turns = _BatchAcquisition(service, call, session)
-    with service.waiters.reserve(len(asked.requests)):
+    session = await resolve_session(service, request, request.path_param)
+    batch = _BatchAcquisition(service, request, session)
+    with service.waiters.reserve(len(body.requests)):
         try:
-            for start in range(0, len(asked.requests), BATCH_SIZE):
-                await turns.submit(asked.requests[start : start + BATCH_SIZE])
-            return await turns.respond(call.clamp_wait_s(asked.wait))
+            for start in range(0, len(body.requests), BATCH_SIZE):
+                await batch.submit(body.requests[start : start + BATCH_SIZE])
+            return await batch.respond(request.clamp_wait_s(body.wait))
         finally:
-            turns.close()
+            batch.close()
 
 
 class _BatchAcquisition:
-    def __init__(self, service: HttpService, call: HttpRequest, session: str) -> None:
+    def __init__(self, service: HttpService, request: HttpRequest, session: str) -> None:
         self._service = service
-        self._request = call
+        self._request = request
         self._session = session
         self._lines: list[bytes] = []
-        """Not written yet."""
         self._wakeup = asyncio.Event()
         self._waiting: dict[int, Callable[[], None]] = {}
-        """How to stop waiting, by the number of the request."""
+        """Unsubscribe functions, by ID of the waiting request."""
         self._batch_problem: ProblemError | None = None
-        """Of the whole."""
 
     async def submit(self, requests: Sequence[BatchItemRequest]) -> None:
-        """Until each has its place, or cannot have one. Raises Problem."""
-        asked = [one for request in requests if (one := self._parse(request))]
+        """Propose the acquisitions and return once each is granted, queued or rejected."""
+        items = [item for entry in requests if (item := self._parse(entry))]
         coordination, timeout_s = self._service.peer.machine.coordination, self._request.timeout_s()
-        if any(coordination.waiting_request(one.command) for one in asked):
-            # Who comes again costs the log nothing. That this peer is not cut off is made sure of.
+        if any(coordination.waiting_request(item.command) for item in items):
+            # A repeated request needs no log entry. The read confirms that this peer still has quorum.
             await self._service.gateway.read_index(timeout_s)
         new = []
-        for one in asked:
-            if number := self._service.peer.machine.coordination.waiting_request(one.command):
-                self._wait(one, number)
+        for item in items:
+            if number := self._service.peer.machine.coordination.waiting_request(item.command):
+                self._wait(item, number)
             else:
-                new.append(one)
+                new.append(item)
         await self._service.gateway.propose_many(
-            [one.command for one in new], lambda number, outcome: self._on_outcome(new[number], outcome), timeout_s
+            [item.command for item in new], lambda number, outcome: self._on_outcome(new[number], outcome), timeout_s
         )
         if self._batch_problem is not None:
             raise self._batch_problem
 
-    def _parse(self, request: BatchItemRequest) -> _BatchItem | None:
-        """None: it is told what is wrong with it."""
+    def _parse(self, entry: BatchItemRequest) -> _BatchItem | None:
+        """Parse one acquisition. If it is invalid, emit a problem line and return None."""
         try:
-            self._request.authorize(request.namespace)
-            asked, terms = parse_acquire(request.kind, bytes(request.body))
-            if asked.session is not None or asked.ttl is not None:
+            self._request.authorize(entry.namespace)
+            body, options = parse_acquire(entry.kind, bytes(entry.body))
+            if body.session is not None or body.ttl is not None:
                 raise invalid_field("session", "it stands in the path, and has its ttl; leave both out")
         except ProblemError as problem:
-            self._reject(request.key, problem)
+            self._reject(entry.key, problem)
             return None
-        address = (request.kind, request.namespace, request.name)
-        party = (self._session, asked.owner or "")
+        address = (entry.kind, entry.namespace, entry.name)
+        owner = (self._session, body.owner or "")
         return _BatchItem(
-            request.key, build_acquire(request.kind, address, asked, terms, party, request.key, self._request.principal)
+            entry.key, build_acquire(entry.kind, address, body, options, owner, entry.key, self._request.principal)
         )
 
-    def _on_outcome(self, asked: _BatchItem, outcome: Outcome) -> None:
-        """In the step of the peer that has carried it out."""
+    def _on_outcome(self, item: _BatchItem, outcome: Outcome) -> None:
+        """Handle an outcome within the peer step that applied the command."""
         if isinstance(outcome, Done):
             number, *fences = map(int, outcome.value)
             if fences:
-                self._emit(BatchItemInfo(asked.key, GRANTED, dict(zip(asked.command.names, fences, strict=True))))
+                self._emit(BatchItemInfo(item.key, GRANTED, dict(zip(item.command.names, fences, strict=True))))
             else:
-                self._wait(asked, number)
+                self._wait(item, number)
             return
         problem = problem_from_outcome(outcome)
         if problem.status >= 500 or problem.kind in PEER_REJECTIONS:
             self._batch_problem = problem
         else:
-            self._reject(asked.key, problem)
+            self._reject(item.key, problem)
 
-    def _wait(self, asked: _BatchItem, number: int) -> None:
-        self._emit(BatchItemInfo(asked.key, WAITING))
-        self._waiting[number] = lambda: None  # its turn may have come already
-        stop = self._service.peer.waiters.wait(number, partial(self._on_result, asked, number))
+    def _wait(self, item: _BatchItem, number: int) -> None:
+        self._emit(BatchItemInfo(item.key, WAITING))
+        self._waiting[number] = lambda: None  # Placeholder, because the callback may run immediately.
+        unsubscribe = self._service.peer.waiters.wait(number, partial(self._on_result, item, number))
         if number in self._waiting:
-            self._waiting[number] = stop
+            self._waiting[number] = unsubscribe
 
-    def _on_result(self, asked: _BatchItem, number: int, turn: WaitResult) -> None:
+    def _on_result(self, item: _BatchItem, number: int, result: WaitResult) -> None:
         del self._waiting[number]
-        if turn is GONE:  # nobody can say how; who asks again under its key is told how things are
+        if result is GONE:  # The result is unknown. The client learns it by repeating the request.
             self._wakeup.set()
             return
-        command = asked.command
+        command = item.command
         address = (command.kind, command.namespace, command.names[0])
         try:
-            fences = require_fences(self._service, number, turn, address, self._session)
+            fences = require_fences(self._service, number, result, address, self._session)
         except ProblemError as problem:
-            self._reject(asked.key, problem)
+            self._reject(item.key, problem)
         else:
-            self._emit(BatchItemInfo(asked.key, GRANTED, fences))
+            self._emit(BatchItemInfo(item.key, GRANTED, fences))
 
     def _reject(self, key: str, problem: ProblemError) -> None:
         self._emit(BatchItemInfo(key, problem.status, problem=problem.to_info()))
 
-    def _emit(self, told: BatchItemInfo) -> None:
-        self._lines.append(encode(told) + b"\n")
+    def _emit(self, info: BatchItemInfo) -> None:
+        self._lines.append(encode(info) + b"\n")
         self._wakeup.set()
-
-    # --- telling ------------------------------------------------------------------------------------------------------
 
     async def respond(self, wait_s: float) -> web.StreamResponse:
         index = self._service.peer.machine.index
@@ -157,25 +154,24 @@ class _BatchAcquisition:
         response = web.StreamResponse(headers=headers)
         await response.prepare(self._request.raw)
         loop = asyncio.get_running_loop()
-        until = loop.time() + wait_s
-        over = loop.call_later(wait_s, self._wakeup.set)
-        stopping = self._service.shutdown
+        deadline = loop.time() + wait_s
+        timer = loop.call_later(wait_s, self._wakeup.set)
+        shutdown = self._service.shutdown
         try:
-            with stopping.subscribe(self._wakeup.set):
-                while self._waiting and loop.time() < until and not stopping.is_set:
+            with shutdown.subscribe(self._wakeup.set):
+                while self._waiting and loop.time() < deadline and not shutdown.is_set:
                     await self._wakeup.wait()
                     self._wakeup.clear()
                     await response.write(self._drain())
         finally:
-            over.cancel()
+            timer.cancel()
         await response.write_eof(self._drain())
         return response
 
     def _drain(self) -> bytes:
-        """Lines to be written now."""
-        taken, self._lines = b"".join(self._lines), []
-        return taken
+        data, self._lines = b"".join(self._lines), []
+        return data
 
     def close(self) -> None:
-        for stop in self._waiting.values():
-            stop()
+        for unsubscribe in self._waiting.values():
+            unsubscribe()

@@ -1,6 +1,7 @@
-"""What a holder does with what it has, and what an operator does to a holder.
+"""Handlers that renew, release, update and revoke grants.
 
-Law: only the owner lets go or proclaims, under the fence it was given; who breaks a lock is remembered with it.
+Invariant: only the owner can release a grant or update its value, and only with the grant's fencing token. A forced
+release records the principal that requested it.
 """
 
 from aiohttp import web
@@ -33,80 +34,80 @@ from quorate.node.wire.lock_model import (
 )
 
 
-async def renew(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """The session, with all that hangs on it; refused if the grant is not among that any more."""
-    address = parse_address(call, kind, call.query("namespace"))
-    asked = decode(await call.json_body(), RenewRequest)
-    party = await resolve_owner(service, call, asked)
-    index = await service.gateway.renew_session(party.session, call.timeout_s())
+async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Renew the owning session, and fail with 409 if it no longer holds the grant."""
+    address = parse_address(request, kind, request.query("namespace"))
+    body = decode(await request.json_body(), RenewRequest)
+    owner = await resolve_owner(service, request, body)
+    index = await service.gateway.renew_session(owner.session, request.timeout_s())
     coordination = service.peer.machine.coordination
-    session = coordination.sessions.get(party.session)
+    session = coordination.sessions.get(owner.session)
     if session is None:
-        raise no_session(party.session)
+        raise no_session(owner.session)
     held = [
-        place
-        for place in coordination.holders(address)
-        if place.party == (party.session, party.name) and asked.fence in (None, place.fence)
+        ticket
+        for ticket in coordination.holders(address)
+        if ticket.party == (owner.session, owner.name) and body.fence in (None, ticket.fence)
     ]
     if not held:
-        which = "" if asked.fence is None else f" with fence {asked.fence}"
+        fence_text = "" if body.fence is None else f" with fence {body.fence}"
         raise ProblemError(
-            409, "not_held", f"{kind} {address[2]!r} is not held by you{which} (any more)", field="fence"
+            409, "not_held", f"{kind} {address[2]!r} is not held by you{fence_text} (any more)", field="fence"
         )
-    place = held[0]
+    ticket = held[0]
     expires_in_s = expires_in(service, session, held)
-    told = GrantInfo(address[2], place.fence, {address[2]: place.fence}, party.session, party.name, expires_in_s)
-    return service.responses.json(encode(told), index=index)
+    info = GrantInfo(address[2], ticket.fence, {address[2]: ticket.fence}, owner.session, owner.name, expires_in_s)
+    return service.responses.json(encode(info), index=index)
 
 
-async def release(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """With a fence what was granted under it; without, the request is taken back, whether it waits or was granted."""
-    _, namespace, name = parse_address(call, kind, call.query("namespace"))
-    asked = decode(await call.json_body(), ReleaseRequest)
-    party = await resolve_owner(service, call, asked)
+async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Release the grant with the given fencing token. Without a token, withdraw the acquisition, granted or not."""
+    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    body = decode(await request.json_body(), ReleaseRequest)
+    owner = await resolve_owner(service, request, body)
     command: Command
-    if asked.fence is None:
-        names = (name, *asked.also)
-        command = Withdraw(kind, namespace, names, party.session, party.name, asked.key or "")
-    elif asked.also:
+    if body.fence is None:
+        names = (name, *body.also)
+        command = Withdraw(kind, namespace, names, owner.session, owner.name, body.key or "")
+    elif body.also:
         raise invalid_field("also", "locks taken together are released one by one, each under its fence")
     else:
-        command = Release(kind, namespace, name, party.session, party.name, asked.fence, asked.key or "")
-    return await _propose_release(service, call, party, command)
+        command = Release(kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
+    return await _propose_release(service, request, owner, command)
 
 
 async def _propose_release(
-    service: HttpService, call: HttpRequest, party: ResolvedOwner, command: Command
+    service: HttpService, request: HttpRequest, owner: ResolvedOwner, command: Command
 ) -> web.StreamResponse:
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
         detail = f"{command.kind} {command.names[0]!r} is neither held nor waited for by you"
         raise ProblemError(409, "not_held", detail, field="owner")
     index = service.peer.machine.index
-    if party.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(party.session):
-        # Nobody waits for this: should it fail, the session ends by itself.
-        service.gateway.propose_nowait(CloseClientSession(party.session, only_idle=True), call.timeout_s())
+    if owner.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(owner.session):
+        # Best effort: if this fails, the idle session expires.
+        service.gateway.propose_nowait(CloseClientSession(owner.session, only_idle=True), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
 
-async def proclaim(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, kind, call.query("namespace"))
-    asked = decode(await call.json_body(), ProclaimRequest)
-    party = await resolve_owner(service, call, asked)
-    value = encode_value(asked.value)
-    command = Proclaim(kind, namespace, name, party.session, party.name, asked.fence, value)
-    index = await service.gateway.propose(command, call.timeout_s())
+async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    body = decode(await request.json_body(), ProclaimRequest)
+    owner = await resolve_owner(service, request, body)
+    value = encode_value(body.value)
+    command = Proclaim(kind, namespace, name, owner.session, owner.name, body.fence, value)
+    index = await service.gateway.propose(command, request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
 
-async def force_release(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, kind, call.query("namespace"))
-    asked = decode(await call.optional_json_body(), BreakRequest)
-    command = ForceRelease(kind, namespace, name, asked.fence or 0, asked.why, call.principal)
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+async def force_release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    body = decode(await request.optional_json_body(), BreakRequest)
+    command = ForceRelease(kind, namespace, name, body.fence or 0, body.why, request.principal)
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    told = RevokedFencesInfo([int(fence) for fence in outcome.value])
-    return service.responses.json(encode(told), index=service.peer.machine.index)
+    info = RevokedFencesInfo([int(fence) for fence in outcome.value])
+    return service.responses.json(encode(info), index=service.peer.machine.index)

@@ -1,7 +1,7 @@
-"""`POST /v1/limiters/{name}/take`: so many deeds in a span, for everybody together.
+"""`POST /v1/limiters/{name}/acquire`: cluster-wide rate limiting.
 
-Law: the answer comes when it may be done. Who does not want to wait so long is told so at once (409), and has taken
-nothing.
+The response is delayed until the permits are available. If that would take longer than `wait`, the request fails
+immediately with 409 and consumes no permits.
 """
 
 import asyncio
@@ -25,9 +25,6 @@ PermitCount = Annotated[int, Meta(ge=1, le=MAX_RATE, description=f"a whole numbe
 
 
 class RateLimitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`count` deeds, of which `rate` are let through in `per` seconds, and `burst` at once (as many as `rate` if it is
-    not said). Everybody who uses the limiter names the same. `wait`: seconds."""
-
     rate: PermitCount
     per: Annotated[float, Meta(ge=0.001, le=86_400, description="seconds, 0.001 to 86,400")] = 1
     burst: PermitCount | None = None
@@ -36,19 +33,17 @@ class RateLimitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class RateLimitInfo(msgspec.Struct):
-    """`waited`: seconds that the answer was held back."""
-
     name: str
     waited: float
 
 
-async def acquire_permits(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "limiter", call.query("namespace"))
-    asked = decode(await call.json_body(), RateLimitRequest)
-    burst = asked.burst or asked.rate
-    wait_ms = round(asked.wait * 1_000)
-    command = ReservePermits(namespace, name, asked.count, asked.rate, round(asked.per * 1_000), burst, wait_ms)
-    outcome = await service.gateway.try_propose(make_idempotent(call, command), call.timeout_s())
+async def acquire_permits(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "limiter", request.query("namespace"))
+    body = decode(await request.json_body(), RateLimitRequest)
+    burst = body.burst or body.rate
+    wait_ms = round(body.wait * 1_000)
+    command = ReservePermits(namespace, name, body.count, body.rate, round(body.per * 1_000), burst, wait_ms)
+    outcome = await service.gateway.try_propose(make_idempotent(request, command), request.timeout_s())
     if isinstance(outcome, Refused) and outcome.reason == "too_fast":
         detail = f"{name!r} would let it through in {int(outcome.detail) / 1_000:g} s; wait for it, or come back then"
         raise ProblemError(409, "too_fast", detail, field="wait")

@@ -1,7 +1,8 @@
-"""Who asks for a place, and for which thing: read from a request.
+"""Determines which primitive a request addresses and which owner it acts for.
 
-Laws: a session is used only by the principal that opened it. An owner without one has a session of his own, whose id
-follows from principal and owner, so that whichever peer he asks finds the same.
+Invariants:
+- Only the principal that opened a session can use it.
+- The ID of an implicit session is derived from the principal and the owner name, so every peer computes the same ID.
 """
 
 from hashlib import blake2b
@@ -19,74 +20,72 @@ from quorate.node.wire.names import Identifier
 
 DEFAULT_NAMESPACE: Final = "default"
 NO_KEY: Final = " "
-"""Of requests without one: the same owner asking again is then the same request. No Idempotency-Key looks so."""
 
 
 class ResolvedOwner(NamedTuple):
-    """`is_own`: the session is that of the owner alone."""
+    """An owner and its session. The session is implicit if the request named only an owner."""
 
     session: str
     name: str
     has_implicit_session: bool
 
 
-def parse_address(call: HttpRequest, kind: str, asked: dict[str, str]) -> Address:
-    """Raises Problem."""
-    return kind, parse_namespace(call, asked), parse_name(call)
+def parse_address(request: HttpRequest, kind: str, query: dict[str, str]) -> Address:
+    """Return the kind, namespace and name of the primitive, after checking access to the namespace."""
+    return kind, parse_namespace(request, query), parse_name(request)
 
 
-def parse_namespace(call: HttpRequest, asked: dict[str, str]) -> str:
-    namespace = asked.get("namespace", DEFAULT_NAMESPACE)
+def parse_namespace(request: HttpRequest, query: dict[str, str]) -> str:
+    namespace = query.get("namespace", DEFAULT_NAMESPACE)
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:
         raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
-    call.authorize(namespace)
+    request.authorize(namespace)
     return namespace
 
 
-def parse_name(call: HttpRequest) -> str:
-    """Of any alphabet, percent-encoded as UTF-8."""
+def parse_name(request: HttpRequest) -> str:
+    """Decode the primitive's name from the path, as percent-encoded UTF-8."""
     try:
-        return msgspec.convert(unquote_to_bytes(call.raw_path_param).decode(), PrimitiveName)
+        return msgspec.convert(unquote_to_bytes(request.raw_path_param).decode(), PrimitiveName)
     except UnicodeDecodeError:
         raise invalid_field(
-            "name", f"got {call.raw_path_param[:100]!r}, expected a name in UTF-8, percent-encoded"
+            "name", f"got {request.raw_path_param[:100]!r}, expected a name in UTF-8, percent-encoded"
         ) from None
     except msgspec.ValidationError:
         detail = "expected 1 to 256 characters of any alphabet, no control characters"
-        raise invalid_field("name", f"got {call.raw_path_param[:100]!r}, {detail}") from None
+        raise invalid_field("name", f"got {request.raw_path_param[:100]!r}, {detail}") from None
 
 
-async def resolve_owner(service: HttpService, call: HttpRequest, asked: OwnerRequest) -> ResolvedOwner:
-    """Raises Problem."""
-    if asked.session is not None:
-        await authorize_session(service, call, asked.session)
-        return ResolvedOwner(asked.session, asked.owner or "", False)
-    if asked.owner is None:
+async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerRequest) -> ResolvedOwner:
+    if body.session is not None:
+        await authorize_session(service, request, body.session)
+        return ResolvedOwner(body.session, body.owner or "", False)
+    if body.owner is None:
         raise invalid_field("owner", "who asks? send `session`, or `owner` with a name of your own")
-    return ResolvedOwner(implicit_session_id(call.principal, asked.owner), asked.owner, True)
+    return ResolvedOwner(implicit_session_id(request.principal, body.owner), body.owner, True)
 
 
-async def resolve_session(service: HttpService, call: HttpRequest, text: str) -> str:
-    """The id of a session of who asks, from a path or a query. Raises Problem."""
+async def resolve_session(service: HttpService, request: HttpRequest, text: str) -> str:
+    """Validate a session ID from the path or query, and check that it belongs to the caller."""
     try:
         session = msgspec.convert(text, SessionId)
     except msgspec.ValidationError:
         detail = f"got {text[:100]!r}, expected the id that POST /v1/sessions answered with"
         raise invalid_field("session", detail) from None
-    await authorize_session(service, call, session)
+    await authorize_session(service, request, session)
     return session
 
 
-async def authorize_session(service: HttpService, call: HttpRequest, session: str) -> None:
-    """Raises Problem (403) if somebody else opened it. That there is none is for the log to say."""
+async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> None:
+    """Raise `ProblemError` (403) if another principal opened the session. The state machine rejects unknown IDs."""
     sessions = service.peer.machine.coordination.sessions
     if session not in sessions:
-        await service.gateway.read_index(call.timeout_s())
-    known = sessions.get(session)
-    if known is not None and known.principal != call.principal:
-        detail = f"principal {call.principal!r} did not open this session; use one of your own"
+        await service.gateway.read_index(request.timeout_s())
+    record = sessions.get(session)
+    if record is not None and record.principal != request.principal:
+        detail = f"principal {request.principal!r} did not open this session; use one of your own"
         raise ProblemError(403, "forbidden", detail, field="session")
 
 
@@ -95,7 +94,7 @@ def implicit_session_id(principal: str, owner: str) -> str:
 
 
 def keyed_session_id(principal: str, key: str) -> str:
-    """Of `POST /v1/sessions` under an Idempotency-Key."""
+    """Derive the ID of a session that is opened with an idempotency key."""
     return f"key-{_digest(principal, key)}"
 
 

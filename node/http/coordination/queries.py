@@ -1,4 +1,4 @@
-"""Who holds what, and who waits."""
+"""Handlers that show the holders and waiters of locks, semaphores, elections, memberships and rings."""
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -24,59 +24,59 @@ MAX_LISTED_WAITERS: Final = 100
 MAX_LISTED_HOLDERS: Final = MEMBERS_MAX
 
 
-async def get_primitive(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Also of one that nobody uses: it is free."""
-    asked = call.query("namespace", "consistency")
-    address = parse_address(call, kind, asked)
-    _, headers = await prepare_read(service, call, asked.get("consistency"))
-    # Exactly what it shows: whoever watches goes on with the events after it.
+async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Respond with the state of a primitive. An unused name is reported as free."""
+    query = request.query("namespace", "consistency")
+    address = parse_address(request, kind, query)
+    _, headers = await prepare_read(service, request, query.get("consistency"))
+    # Return the exact index of this state, so that a watcher can continue with the events after it.
     index = service.peer.machine.index
     return service.responses.json(
         encode(_render_primitive(service, address, MAX_LISTED_WAITERS)), index=index, headers=headers
     )
 
 
-async def list_primitives(kind: PrimitiveKind, service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(call, asked), asked.get("prefix", "")
-    limit, after = parse_limit(asked.get("limit")), decode_name_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_primitives(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
+    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     found = list(islice(service.peer.machine.coordination.addresses(kind, namespace, prefix, after), limit + 1))
     page = [_render_primitive(service, address, 0) for address in found[:limit]]
     cursor = encode_name_cursor(page[-1].name) if len(found) > limit else None
     return service.responses.json(encode(PrimitiveListInfo(page, cursor)), index=index, headers=headers)
 
 
-def _render_primitive(service: HttpService, address: Address, line: int) -> PrimitiveInfo:
+def _render_primitive(service: HttpService, address: Address, max_waiters: int) -> PrimitiveInfo:
     machine = service.peer.machine
     coordination = machine.coordination
-    known = coordination.primitive(address)
-    limit, rests_until, broken = (0, 0, None) if known is None else (known.limit, known.delayed_until, known.broken)
+    record = coordination.primitive(address)
+    limit, delay_until, broken = (0, 0, None) if record is None else (record.limit, record.delayed_until, record.broken)
     return PrimitiveInfo(
         address[1],
         address[2],
-        [_render_holder(coordination, place) for place in coordination.holders(address)[:MAX_LISTED_HOLDERS]],
+        [_render_holder(coordination, ticket) for ticket in coordination.holders(address)[:MAX_LISTED_HOLDERS]],
         coordination.waiting_count(address),
-        [_render_holder(coordination, place) for place in coordination.waiting(address, line)],
+        [_render_holder(coordination, ticket) for ticket in coordination.waiting(address, max_waiters)],
         limit if 0 < limit < UNLIMITED else None,
-        max(0, rests_until - machine.elapsed) / 1000,
+        max(0, delay_until - machine.elapsed) / 1000,
         None
         if broken is None
         else BreakInfo(format_hlc(broken.stamp), broken.principal, broken.reason, broken.owner, broken.fence),
     )
 
 
-def _render_holder(coordination: CoordinationQueries, place: LockTicket) -> HolderInfo:
-    session = coordination.sessions.get(place.lease)
+def _render_holder(coordination: CoordinationQueries, ticket: LockTicket) -> HolderInfo:
+    session = coordination.sessions.get(ticket.lease)
     return HolderInfo(
-        place.lease,
-        place.owner,
-        place.fence or None,
-        place.share or None,
-        place.priority,
-        format_hlc(place.since),
-        place.principal,
-        msgspec.Raw(place.data) if place.data else None,
+        ticket.lease,
+        ticket.owner,
+        ticket.fence or None,
+        ticket.share or None,
+        ticket.priority,
+        format_hlc(ticket.since),
+        ticket.principal,
+        msgspec.Raw(ticket.data) if ticket.data else None,
         "" if session is None else session.label,
     )
 

@@ -1,7 +1,7 @@
-"""`/v1/sessions`: the life signs of outside clients.
+"""`/v1/sessions`: opens, renews and closes client sessions.
 
-Law: what a client holds, it holds as long as its session lives. Trust in it is counted by the client's own clock from
-before it asked, less 5 %: the cluster counts from later.
+Invariant: a client holds its locks only while its session is live. The client measures the TTL from before it sent the
+request and subtracts 5% for clock drift, so it gives up before the cluster expires the session.
 """
 
 from collections.abc import Sequence
@@ -25,19 +25,19 @@ from quorate.node.wire.model import EmptyRequest
 MAX_LISTED_ACQUISITIONS: Final = 1_000
 
 
-async def open_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """The same Idempotency-Key is the same session, renewed; 404 once it has ended.
+async def open_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Open a session. Repeating an idempotency key renews the same session, or fails with 404 if it has ended.
 
-    A copy that reaches the log late must not open it again: the next renewal would be done, and its client would trust
-    locks that others hold by then.
+    A delayed duplicate must not reopen the session. The next renewal would succeed, and the client would rely on locks
+    that others have acquired in the meantime.
     """
-    call.query()
-    asked = decode(await call.json_body(), SessionRequest)
-    key = call.idempotency_key()
-    session = keyed_session_id(call.principal, key) if key else str(service.peer.new_id())
-    command = OpenClientSession(session, round(asked.ttl * 1000), asked.label, call.principal)
-    deadline = service.peer.now() + call.timeout_s()
-    index = await service.gateway.propose(make_idempotent(call, command), call.timeout_s())
+    request.query()
+    body = decode(await request.json_body(), SessionRequest)
+    key = request.idempotency_key()
+    session = keyed_session_id(request.principal, key) if key else str(service.peer.new_id())
+    command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal)
+    deadline = service.peer.now() + request.timeout_s()
+    index = await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
     if key:
         index = await _renew_after_open(service, session, deadline)
     headers = {"Location": f"/v1/sessions/{session}"}
@@ -45,7 +45,7 @@ async def open_session(service: HttpService, call: HttpRequest) -> web.StreamRes
 
 
 async def _renew_after_open(service: HttpService, session: str, deadline: float) -> int:
-    """It has been opened, so no answer may say that nothing was done."""
+    """Renew a session that was just opened. A failure is an unknown outcome, because the session already exists."""
     try:
         return await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
     except ProblemError as problem:
@@ -54,53 +54,55 @@ async def _renew_after_open(service: HttpService, session: str, deadline: float)
         raise problem_from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
 
 
-async def get_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    session = await _session_from_path(service, call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    told = _render_session(service, session)
-    holds = [
-        AcquisitionInfo(place.kind, place.namespace, place.name, place.owner, place.fence or None, place.keys)
-        for place in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
+async def get_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    session = await _session_from_path(service, request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    info = _render_session(service, session)
+    acquisitions = [
+        AcquisitionInfo(ticket.kind, ticket.namespace, ticket.name, ticket.owner, ticket.fence or None, ticket.keys)
+        for ticket in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    whole = SessionDetailInfo(told.id, told.ttl, told.label, told.expires_in, told.places, holds)
-    return service.responses.json(encode(whole), index=index, headers=headers)
+    details = SessionDetailInfo(info.id, info.ttl, info.label, info.expires_in, info.places, acquisitions)
+    return service.responses.json(encode(details), index=index, headers=headers)
 
 
-async def renew_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    decode(await call.optional_json_body(), EmptyRequest)
-    session = await _session_from_path(service, call)
-    index = await service.gateway.renew_session(session, call.timeout_s())
+async def renew_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    decode(await request.optional_json_body(), EmptyRequest)
+    session = await _session_from_path(service, request)
+    index = await service.gateway.renew_session(session, request.timeout_s())
     return service.responses.json(encode(_render_session(service, session)), index=index)
 
 
-async def close_session(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Whether or not it was there. All that it holds is free."""
-    call.query()
-    index = await service.gateway.propose(CloseClientSession(await _session_from_path(service, call)), call.timeout_s())
+async def close_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Close a session and release everything that it holds. Closing an unknown session succeeds."""
+    request.query()
+    index = await service.gateway.propose(
+        CloseClientSession(await _session_from_path(service, request)), request.timeout_s()
+    )
     return service.responses.json(b"", status=204, index=index)
 
 
-async def _session_from_path(service: HttpService, call: HttpRequest) -> str:
-    return await resolve_session(service, call, call.path_param)
+async def _session_from_path(service: HttpService, request: HttpRequest) -> str:
+    return await resolve_session(service, request, request.path_param)
 
 
 def _render_session(service: HttpService, session: str) -> SessionInfo:
     coordination = service.peer.machine.coordination
-    known = coordination.sessions.get(session)
-    if known is None or known.state != "live":
+    record = coordination.sessions.get(session)
+    if record is None or record.state != "live":
         raise no_session(session)
     return SessionInfo(
-        session, known.ttl_ms / 1000, known.label, expires_in(service, known), coordination.ticket_count_of(session)
+        session, record.ttl_ms / 1000, record.label, expires_in(service, record), coordination.ticket_count_of(session)
     )
 
 
 def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
-    """Seconds, unless it is renewed; no longer than each of `held` may be held at all."""
+    """Return the seconds until the session expires or a grant in `held` reaches its maximum hold time."""
     machine = service.peer.machine
-    ends = [machine.coordination.expires_at(session), *[place.until for place in held if place.hold_ms]]
-    return max(0, min(ends) - machine.elapsed) / 1000
+    deadlines = [machine.coordination.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
+    return max(0, min(deadlines) - machine.elapsed) / 1000
 
 
 def no_session(session: str) -> ProblemError:

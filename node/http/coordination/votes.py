@@ -1,6 +1,6 @@
-"""Proposing, voting, and hearing the result.
+"""`/v1/votes`: proposals, ballots and results.
 
-Law: a vote is in the log. Who asks for its result may do so at any peer, and until it is forgotten.
+Invariant: votes are replicated, so every peer can return a result until its retention ends.
 """
 
 from itertools import islice
@@ -25,66 +25,68 @@ from quorate.node.wire.model import MAX_WAIT_S, EmptyRequest
 from quorate.node.wire.voting_model import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo
 
 
-async def propose(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "vote", call.query("namespace"))
-    asked = decode(await call.json_body(), ProposalRequest)
-    strangers = sorted(set(asked.veto) - asked.voters.keys())
-    if strangers:
-        raise invalid_field("veto", f"{strangers[0]!r} is not among the voters")
-    total = sum(asked.voters.values()) if asked.rule == "weighted" else len(asked.voters)
-    if (asked.quorum or 0) > total:
-        raise invalid_field("quorum", f"got {asked.quorum}, but all voters together have {total}")
-    voters = tuple([Voter(voter, weight, voter in asked.veto) for voter, weight in sorted(asked.voters.items())])
-    value, patience_ms, kept_ms = encode_value(asked.value), round(asked.timeout * 1000), round(asked.keep * 1000)
+async def propose(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    body = decode(await request.json_body(), ProposalRequest)
+    unknown_voters = sorted(set(body.veto) - body.voters.keys())
+    if unknown_voters:
+        raise invalid_field("veto", f"{unknown_voters[0]!r} is not among the voters")
+    total = sum(body.voters.values()) if body.rule == "weighted" else len(body.voters)
+    if (body.quorum or 0) > total:
+        raise invalid_field("quorum", f"got {body.quorum}, but all voters together have {total}")
+    voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
+    value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.keep * 1000)
     command = OpenVote(
-        namespace, name, value, voters, asked.rule, asked.quorum or 0, patience_ms, kept_ms, call.principal
+        namespace, name, value, voters, body.rule, body.quorum or 0, timeout_ms, retention_ms, request.principal
     )
-    return await _apply_and_respond(service, call, command)
+    return await _apply_and_respond(service, request, command)
 
 
-async def cast(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "vote", call.query("namespace"))
-    asked = decode(await call.json_body(), BallotRequest)
-    return await _apply_and_respond(service, call, CastVote(namespace, name, asked.voter, asked.choice, call.principal))
+async def cast(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    body = decode(await request.json_body(), BallotRequest)
+    return await _apply_and_respond(
+        service, request, CastVote(namespace, name, body.voter, body.choice, request.principal)
+    )
 
 
-async def close(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(call, "vote", call.query("namespace"))
-    decode(await call.optional_json_body(), EmptyRequest)
-    return await _apply_and_respond(service, call, CloseVote(namespace, name, call.principal))
+async def close(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    decode(await request.optional_json_body(), EmptyRequest)
+    return await _apply_and_respond(service, request, CloseVote(namespace, name, request.principal))
 
 
-async def _apply_and_respond(service: HttpService, call: HttpRequest, command: Command) -> web.StreamResponse:
-    """The vote as it stands then; with `Prefer: wait=5` the answer waits for the decision."""
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> web.StreamResponse:
+    """Propose the command and respond with the vote. With `Prefer: wait`, wait for the decision first."""
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    number, wait_s = int(outcome.value[0]), call.preferred_wait_s()
+    number, wait_s = int(outcome.value[0]), request.preferred_wait_s()
     if wait_s and outcome.value[1] == OPEN:
-        await service.waiters.wait_for_result(number, call.clamp_wait_s(wait_s))
-    headers = {"Preference-Applied": call.applied_preference} if call.applied_preference else None
+        await service.waiters.wait_for_result(number, request.clamp_wait_s(wait_s))
+    headers = {"Preference-Applied": request.applied_preference} if request.applied_preference else None
     body = encode(_render_vote(service, service.peer.machine.coordination.votes.get(number)))
     return service.responses.json(body, index=service.peer.machine.index, headers=headers)
 
 
-async def get_vote(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "wait", "consistency")
-    _, namespace, name = parse_address(call, "vote", asked)
-    wait_s = parse_seconds(asked["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in asked else call.preferred_wait_s()
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_vote(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "wait", "consistency")
+    _, namespace, name = parse_address(request, "vote", query)
+    wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     coordination = service.peer.machine.coordination
     vote = coordination.vote(namespace, name)
     if vote is not None and vote.state == OPEN and wait_s:
-        await service.waiters.wait_for_result(vote.number, call.clamp_wait_s(wait_s))
+        await service.waiters.wait_for_result(vote.number, request.clamp_wait_s(wait_s))
         vote, index = coordination.votes.get(vote.number), service.peer.machine.index
     return service.responses.json(encode(_render_vote(service, vote)), index=index, headers=headers)
 
 
-async def list_votes(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(call, asked), asked.get("prefix", "")
-    limit, after = parse_limit(asked.get("limit")), decode_name_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_votes(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
+    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     coordination = service.peer.machine.coordination
     found = list(islice(coordination.vote_addresses(namespace, prefix, after), limit + 1))
     page = [_render_vote(service, coordination.vote(*address[1:])) for address in found[:limit]]
@@ -93,7 +95,6 @@ async def list_votes(service: HttpService, call: HttpRequest) -> web.StreamRespo
 
 
 def _render_vote(service: HttpService, vote: VoteRecord | None) -> VoteInfo:
-    """Raises Problem (404)."""
     if vote is None:
         raise ProblemError(404, "not_found", "there is no such vote (any more)", field="name")
     return VoteInfo(

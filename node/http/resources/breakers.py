@@ -1,4 +1,4 @@
-"""`/v1/breakers`: the circuit breakers that have something to tell, and how a person closes one."""
+"""`/v1/breakers`: lists and resets circuit breakers."""
 
 from typing import Annotated, Literal
 
@@ -19,9 +19,6 @@ CLOSED = "closed"
 
 
 class BreakerInfo(msgspec.Struct):
-    """`succeeded`, `failed`: ends in its window, while it is closed. `probes`: under way, while it is half-open.
-    `opened`: how often in a row. `half_open_in`: seconds, null unless it is open."""
-
     kind: str
     name: str
     state: str
@@ -35,9 +32,6 @@ class BreakerInfo(msgspec.Struct):
 
 
 class BreakerRuleInfo(msgspec.Struct):
-    """So many failures that are so great a share of what ended in the window open it, for so long; then so many
-    probes have to succeed. Times in seconds."""
-
     failures: int
     percent: int
     window: float
@@ -46,14 +40,10 @@ class BreakerRuleInfo(msgspec.Struct):
 
 
 class BreakerListInfo(msgspec.Struct):
-    """Those with a failure in their window, or not closed; all others are closed and at rest."""
-
     breakers: list[BreakerInfo]
 
 
 class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Close a breaker now, with a clean slate."""
-
     kind: Literal["handler", "peer"]
     name: Annotated[str, Meta(min_length=1, max_length=128, description="of the handler or the peer")]
 
@@ -64,32 +54,32 @@ class BreakerResetInfo(msgspec.Struct):
     state: str
 
 
-async def list_breakers(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_breakers(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
-    shown = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
-    told = BreakerListInfo([render_breaker(breaker, machine.elapsed) for breaker in shown])
-    return service.responses.json(encode(told), index=index, headers=headers)
+    breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
+    info = BreakerListInfo([render_breaker(breaker, machine.elapsed) for breaker in breakers])
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def reset_breaker(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.json_body(), BreakerResetRequest)
-    index = await service.gateway.propose(ResetBreaker(asked.kind, asked.name), call.timeout_s())
-    return service.responses.json(encode(BreakerResetInfo(asked.kind, asked.name, CLOSED)), index=index)
+async def reset_breaker(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.json_body(), BreakerResetRequest)
+    index = await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
+    return service.responses.json(encode(BreakerResetInfo(body.kind, body.name, CLOSED)), index=index)
 
 
 def render_breaker(breaker: Breaker, elapsed: int) -> BreakerInfo:
     rule = breaker.rule
-    counted = window_totals(breaker.slots, rule, elapsed)
+    totals = window_totals(breaker.slots, rule, elapsed)
     return BreakerInfo(
         kind=breaker.kind,
         name=breaker.name,
         state=breaker.state,
         since=format_hlc(breaker.since),
-        succeeded=counted.succeeded,
-        failed=counted.failed,
+        succeeded=totals.succeeded,
+        failed=totals.failed,
         probes=len(breaker.probe_fences),
         opened=breaker.opened,
         half_open_in=max(0, breaker.due - elapsed) / 1000 if breaker.state == "open" else None,

@@ -1,11 +1,9 @@
-"""What is told of groups.
+"""Converts groups to responses: status, members and the dependency graph.
 
-Law: rendered from one look at the state; what is told of a member that has ended comes from its group, which keeps it
-longer than the state keeps the task.
-
-A group as a graph: who waits for whom, as it stands now.
-
-Law: text of users stands in Mermaid only between quotes and without any, so that a name cannot draw.
+Invariants:
+- Each response is rendered from one consistent view of the state.
+- Finished members are read from the group's records, which outlive the tasks in the state machine.
+- User-supplied text in Mermaid output is quoted and escaped, so it cannot inject diagram syntax.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +20,6 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State
 
 MAX_LISTED_STEPS: Final = 100
-"""Steps of a parked saga that are named."""
 
 
 class GroupPeerInfo(msgspec.Struct):
@@ -37,8 +34,6 @@ class SagaStepInfo(msgspec.Struct):
 
 
 class InterventionInfo(msgspec.Struct):
-    """What a person has to decide: the step that could not be undone, and those still to be undone after it."""
-
     step: SagaStepInfo
     compensation: str
     error: str
@@ -53,15 +48,11 @@ class SagaInfo(msgspec.Struct):
 
 
 class WorkQueueInfo(msgspec.Struct):
-    """Items of a worker pool."""
-
     items: int
     done: int
 
 
 class GroupInfo(msgspec.Struct):
-    """A group. Times are RFC 3339; `progress` in percent of the members that have ended."""
-
     id: str
     name: str
     mode: str
@@ -91,15 +82,11 @@ class GroupInfo(msgspec.Struct):
 
 
 class GroupListInfo(msgspec.Struct):
-    """Newest first. `cursor`: ask with it for what comes next; null at the end."""
-
     groups: list[GroupInfo]
     cursor: str | None
 
 
 class GroupMemberInfo(msgspec.Struct):
-    """A member. `state`: of its task. `undo`: of a step of a saga, `owed`, `undone` or `resolved`."""
-
     id: str
     number: int
     ref: str
@@ -114,8 +101,6 @@ class GroupMemberInfo(msgspec.Struct):
 
 
 class GroupMemberListInfo(msgspec.Struct):
-    """In the order of acceptance. `cursor`: ask with it for what comes next; null at the end."""
-
     tasks: list[GroupMemberInfo]
     cursor: str | None
 
@@ -124,15 +109,15 @@ def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
     groups = machine.groups
     states = groups.live_counts(group.id)
     counts = {str(state): count for state, count in sorted(states.items())}
-    ends = {"succeeded": group.succeeded, "failed": group.failed, "cancelled": group.cancelled}
-    counts.update({name: count for name, count in ends.items() if count})
-    troubles = group.failed + group.failovers + states.get(State.HELD, 0)
+    finished = {"succeeded": group.succeeded, "failed": group.failed, "cancelled": group.cancelled}
+    counts.update({name: count for name, count in finished.items() if count})
+    incidents = group.failed + group.failovers + states.get(State.HELD, 0)
     return GroupInfo(
         id=group.id,
         name=group.name,
         mode=group.mode,
         namespace=group.namespace,
-        verdict=verdict_of(group.phase, group.outcome, troubles),
+        verdict=verdict_of(group.phase, group.outcome, incidents),
         phase=group.phase,
         outcome=group.outcome or None,
         cause=group.cause or None,
@@ -158,7 +143,7 @@ def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
 
 
 def _progress(group: GroupRecord) -> float:
-    """Of a worker pool: of its items; otherwise of its members."""
+    """Return the percentage of finished members, or of finished items for a running worker pool."""
     if group.mode == "worker_pool" and group.phase != "ended" and group.items:
         return round(100 * group.items_done / group.items, 1)
     ended = group.succeeded + group.failed + group.cancelled
@@ -166,11 +151,11 @@ def _progress(group: GroupRecord) -> float:
 
 
 def _count_by_peer(group: GroupRecord, groups: GroupQueries) -> dict[str, GroupPeerInfo]:
-    told = {peer: GroupPeerInfo(0, well, badly) for peer, (well, badly) in sorted(group.by_peer.items())}
+    counts = {peer: GroupPeerInfo(0, succeeded, failed) for peer, (succeeded, failed) in sorted(group.by_peer.items())}
     if group.phase != "ended":
         for peer, running in groups.running_by_peer(group.id).items():
-            told.setdefault(peer, GroupPeerInfo()).running = running
-    return told
+            counts.setdefault(peer, GroupPeerInfo()).running = running
+    return counts
 
 
 def _mean_run_ms(group: GroupRecord) -> float:
@@ -178,25 +163,27 @@ def _mean_run_ms(group: GroupRecord) -> float:
 
 
 def _estimated_end(group: GroupRecord, running: int, machine: MachineView) -> str | None:
-    """If what is left runs as long as what has succeeded, as many at once as now (one at least)."""
-    left = group.members - group.succeeded - group.failed - group.cancelled
-    if group.phase != "running" or not group.succeeded or not left:
+    """Estimate the completion time from the mean run time and the current concurrency."""
+    remaining = group.members - group.succeeded - group.failed - group.cancelled
+    if group.phase != "running" or not group.succeeded or not remaining:
         return None
-    rounds = -(-left // max(1, running))
-    return format_time(wall_ms_of(machine.stamp) + round(rounds * _mean_run_ms(group)))
+    waves = -(-remaining // max(1, running))
+    return format_time(wall_ms_of(machine.stamp) + round(waves * _mean_run_ms(group)))
 
 
 def _render_saga(group: GroupRecord, groups: GroupQueries) -> SagaInfo:
-    owed = groups.pending_compensations(group.id) if group.phase in ("undoing", "parked") else []
-    return SagaInfo(group.compensated, group.resolved, len(owed), _render_intervention(group, groups, owed))
+    pending = groups.pending_compensations(group.id) if group.phase in ("undoing", "parked") else []
+    return SagaInfo(group.compensated, group.resolved, len(pending), _render_intervention(group, groups, pending))
 
 
-def _render_intervention(group: GroupRecord, groups: GroupQueries, owed: list[GroupMember]) -> InterventionInfo | None:
+def _render_intervention(
+    group: GroupRecord, groups: GroupQueries, pending: list[GroupMember]
+) -> InterventionInfo | None:
     compensation = groups.member(group.compensation_task) if group.phase == "parked" else None
-    if compensation is None or not owed:
+    if compensation is None or not pending:
         return None
-    stuck, *left = [SagaStepInfo(step.ref, step.task) for step in owed[: MAX_LISTED_STEPS + 1]]
-    return InterventionInfo(stuck, compensation.task, compensation.error, left)
+    stuck, *remaining = [SagaStepInfo(step.ref, step.task) for step in pending[: MAX_LISTED_STEPS + 1]]
+    return InterventionInfo(stuck, compensation.task, compensation.error, remaining)
 
 
 def render_member(member: GroupMember, machine: MachineView) -> GroupMemberInfo:
@@ -228,8 +215,6 @@ class GraphNodeInfo(msgspec.Struct):
 
 
 class GraphEdgeInfo(msgspec.Struct):
-    """`after` begins when `before` has ended. kind: `after`, `undoes`."""
-
     before: str
     after: str
     kind: str
@@ -240,32 +225,36 @@ class GraphInfo(msgspec.Struct):
     nodes: list[GraphNodeInfo]
     edges: list[GraphEdgeInfo]
     left_out: int
-    """Members beyond the first 2,000."""
 
 
 def render_graph(
-    group: str, members: Sequence[GroupMember], told: Sequence[GroupMemberInfo], left_out: int
+    group: str, members: Sequence[GroupMember], infos: Sequence[GroupMemberInfo], omitted: int
 ) -> GraphInfo:
-    nodes = [GraphNodeInfo(one.id, one.ref, one.stage, one.handler, one.state) for one in told]
-    edges = [GraphEdgeInfo(before, one.task, "after") for one in members if not one.compensates for before in one.after]
-    edges += [GraphEdgeInfo(one.compensates, one.task, "undoes") for one in members if one.compensates]
-    return GraphInfo(group, nodes, edges, left_out)
+    nodes = [GraphNodeInfo(member.id, member.ref, member.stage, member.handler, member.state) for member in infos]
+    edges = [
+        GraphEdgeInfo(before, member.task, "after")
+        for member in members
+        if not member.compensates
+        for before in member.after
+    ]
+    edges += [GraphEdgeInfo(member.compensates, member.task, "undoes") for member in members if member.compensates]
+    return GraphInfo(group, nodes, edges, omitted)
 
 
 def render_mermaid(graph: GraphInfo) -> str:
-    """A flowchart; the state is the class of a node."""
-    places = {node.id: f"n{n}" for n, node in enumerate(graph.nodes)}
+    """Render the graph as a Mermaid flowchart, with each node styled by its state."""
+    node_ids = {node.id: f"n{n}" for n, node in enumerate(graph.nodes)}
     lines = ["flowchart TD"]
     lines += [
-        f'    {places[node.id]}["{_escape(node.ref)}<br/>{_escape(node.handler)}"]:::{node.state}'
+        f'    {node_ids[node.id]}["{_escape(node.ref)}<br/>{_escape(node.handler)}"]:::{node.state}'
         for node in graph.nodes
     ]
     for edge in graph.edges:
-        before = places.get(edge.before)
+        before = node_ids.get(edge.before)
         if before is None:
-            continue  # a task outside the group
+            continue  # The dependency is outside the group.
         arrow = "-->" if edge.kind == "after" else "-. undone by .->"
-        lines.append(f"    {before} {arrow} {places[edge.after]}")
+        lines.append(f"    {before} {arrow} {node_ids[edge.after]}")
     if graph.left_out:
         lines.append(f'    more["{graph.left_out} more"]')
     lines += [f"    classDef {state} {style}" for state, style in _STYLES.items()]

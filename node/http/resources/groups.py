@@ -1,7 +1,4 @@
-"""`/v1/groups`: groups of tasks, submitted, looked at, awaited, cancelled, tried again.
-
-Law: HTTP decides nothing; a group is told as the state has it at the index the answer names.
-"""
+"""`/v1/groups`: submits, reads, extends, cancels and retries task groups."""
 
 import asyncio
 from typing import Final
@@ -46,231 +43,229 @@ FORMATS: Final = ("json", "mermaid")
 FIRST_PAGE: Final = 1 << 62
 
 
-# --- submitting -----------------------------------------------------------------------------------
-
-
-async def post_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    timeout_s, wait_s, header_key = call.timeout_s(), call.preferred_wait_s(), call.idempotency_key()
-    asked = decode(await call.json_body(), GroupRequest)
-    if header_key and asked.key and asked.key != header_key:
+async def post_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    timeout_s, wait_s, header_key = request.timeout_s(), request.preferred_wait_s(), request.idempotency_key()
+    body = decode(await request.json_body(), GroupRequest)
+    if header_key and body.key and body.key != header_key:
         raise invalid_field(
-            "key", f"got {asked.key!r} here and {header_key!r} in the header Idempotency-Key; send one of them"
+            "key", f"got {body.key!r} here and {header_key!r} in the header Idempotency-Key; send one of them"
         )
-    call.authorize(asked.namespace)
-    key = groups.build_key(asked, header_key or asked.key or "")
-    await refresh_configs(service, (asked.config,), timeout_s)
-    known = None
-    if asked.config is not None:
-        known = configuration_of(asked.config, service.peer.machine.configs)
-        asked = groups.apply_group_config(asked, known)
-    found = groups.plan_group(asked)
-    tasks = await groups.expand_tasks(asked, found)
-    samples = list(groups.sample_tasks(found, tasks))
-    await check_handlers(service, [task for _, task in samples], [f"{where}." for where, _ in samples], timeout_s)
+    request.authorize(body.namespace)
+    key = groups.build_key(body, header_key or body.key or "")
+    await refresh_configs(service, (body.config,), timeout_s)
+    config = None
+    if body.config is not None:
+        config = configuration_of(body.config, service.peer.machine.configs)
+        body = groups.apply_group_config(body, config)
+    layout = groups.plan_group(body)
+    tasks = await groups.expand_tasks(body, layout)
+    samples = list(groups.sample_tasks(layout, tasks))
+    await check_handlers(service, [task for _, task in samples], [f"{path}." for path, _ in samples], timeout_s)
     peers = sorted(service.peer.machine.sessions)
-    by, new_id = submission_context(service, call), service.peer.new_id
-    made = await groups.build_group(asked, found, tasks, key, by, peers, new_id, known)
-    stored, index = await service.gateway.submit_group(made.group, made.tasks, made.items, timeout_s)
+    context, new_id = submission_context(service, request), service.peer.new_id
+    submission = await groups.build_group(body, layout, tasks, key, context, peers, new_id, config)
+    group_id, index = await service.gateway.submit_group(
+        submission.group, submission.tasks, submission.items, timeout_s
+    )
     if wait_s:
-        await service.group_waiters.wait(stored, call.clamp_wait_s(wait_s))
-    headers = {"Location": f"/v1/groups/{stored}"}
-    if stored != made.group.id:
+        await service.group_waiters.wait(group_id, request.clamp_wait_s(wait_s))
+    headers = {"Location": f"/v1/groups/{group_id}"}
+    if group_id != submission.group.id:
         headers[REPLAYED_HEADER] = "true"
-    return _respond(service, call, _find_by_id(service, call, stored), index, status=201, headers=headers)
+    return _respond(service, request, _find_by_id(service, request, group_id), index, status=201, headers=headers)
 
 
-async def add_tasks(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Further tasks of an open group; `after` may name refs of this request, or ids."""
-    call.query()
-    timeout_s = call.timeout_s()
-    _check_id(call)
-    asked = decode(await call.json_body(), AddTasksRequest)
-    for n, task in enumerate(asked.tasks):
+async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Add tasks to an open group. Their `after` fields may use task IDs or refs from this request."""
+    request.query()
+    timeout_s = request.timeout_s()
+    _check_id(request)
+    body = decode(await request.json_body(), AddTasksRequest)
+    for n, task in enumerate(body.tasks):
         if task.key is not None:
             raise invalid_field(f"tasks[{n}].key", "tasks of a group have no keys; send the header Idempotency-Key")
     index = await service.gateway.read_index(timeout_s)
-    group = _find(service, call)
-    for n, task in enumerate(asked.tasks):
+    group = _find(service, request)
+    for n, task in enumerate(body.tasks):
         if task.throttle is not None and group.max_parallel:
             raise invalid_field(
                 f"tasks[{n}].throttle", "the group has `max_parallel`, which limits its members; leave it out"
             )
-    followed = find_active_config(group.config, service.peer.machine.configs)
-    config = None if followed is None else followed.name
+    record = find_active_config(group.config, service.peer.machine.configs)
+    config = None if record is None else record.name
     tasks = [
-        msgspec.structs.replace(task, namespace=group.namespace, config=task.config or config) for task in asked.tasks
+        msgspec.structs.replace(task, namespace=group.namespace, config=task.config or config) for task in body.tasks
     ]
     await check_handlers(service, tasks, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
-    made = await admit_batch(tasks, call.idempotency_key(), submission_context(service, call), service.peer.new_id)
-    joining = [_attach_to_group(task, one, group.id) for task, one in zip(made, asked.tasks, strict=True)]
-    _, index = await service.gateway.submit(joining, timeout_s)
-    return _respond(service, call, _find(service, call), index, status=201)
+    submission = await admit_batch(
+        tasks, request.idempotency_key(), submission_context(service, request), service.peer.new_id
+    )
+    members = [
+        _attach_to_group(task, task_request, group.id)
+        for task, task_request in zip(submission, body.tasks, strict=True)
+    ]
+    _, index = await service.gateway.submit(members, timeout_s)
+    return _respond(service, request, _find(service, request), index, status=201)
 
 
-def _attach_to_group(task: NewTask, asked: TaskRequest, group: TaskId) -> NewTask:
-    """How many members run at once is for the group to say, which had it from its configuration."""
-    terms = task.options or TaskOptions()
-    throttle = terms.throttle if asked.throttle or asked.config else None
-    terms = msgspec.structs.replace(terms, group=group, stage="added", ref=asked.ref or "", throttle=throttle)
-    return msgspec.structs.replace(task, options=terms)
+def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask:
+    """Make the task a group member. Drop a throttle inherited from the group's config, which the group enforces."""
+    options = task.options or TaskOptions()
+    throttle = options.throttle if body.throttle or body.config else None
+    options = msgspec.structs.replace(options, group=group, stage="added", ref=body.ref or "", throttle=throttle)
+    return msgspec.structs.replace(task, options=options)
 
 
-async def add_items(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Into the bag of an open worker pool; under an Idempotency-Key once, however often it is asked."""
-    call.query()
-    asked = decode(await call.json_body(), AddItemsRequest)
+async def add_items(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Add items to an open worker pool, at most once per idempotency key."""
+    request.query()
+    body = decode(await request.json_body(), AddItemsRequest)
     return await _apply_and_respond(
-        service, call, make_idempotent(call, AddItems(call.task_id, encode_items(asked.items)))
+        service, request, make_idempotent(request, AddItems(request.task_id, encode_items(body.items)))
     )
 
 
-# --- looking --------------------------------------------------------------------------------------
-
-
-async def list_groups(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "limit", "cursor", "consistency")
-    namespace = asked.get("namespace")
+async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "limit", "cursor", "consistency")
+    namespace = query.get("namespace")
     if namespace is not None:
         _check_namespace(namespace)
-    call.authorize(namespace)
-    limit, below = parse_limit(asked.get("limit")), _parse_cursor(asked.get("cursor"), FIRST_PAGE)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    request.authorize(namespace)
+    limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), FIRST_PAGE)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
-    shown: list[GroupRecord] = []
+    matching: list[GroupRecord] = []
     for seen, group in enumerate(machine.groups.newest(below)):
         if seen % 1_000 == 999:
             await asyncio.sleep(0)
         if namespace in (None, group.namespace):
-            shown.append(group)
-        if len(shown) > limit:
+            matching.append(group)
+        if len(matching) > limit:
             break
-    page = shown[:limit]
-    cursor = str(page[-1].seq) if len(shown) > limit else None
+    page = matching[:limit]
+    cursor = str(page[-1].seq) if len(matching) > limit else None
     body = encode(GroupListInfo([render_group(group, machine) for group in page], cursor))
     return service.responses.json(body, index=index, headers=headers)
 
 
-async def get_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("wait", "consistency")
-    wait_s = parse_seconds(asked["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in asked else call.preferred_wait_s()
-    _check_id(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    group = _find(service, call)
+async def get_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("wait", "consistency")
+    wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
+    _check_id(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    group = _find(service, request)
     if wait_s:
-        await service.group_waiters.wait(group.id, call.clamp_wait_s(wait_s))
-        group, index = _find(service, call), service.peer.machine.index
-    return _respond(service, call, group, index, headers=headers)
+        await service.group_waiters.wait(group.id, request.clamp_wait_s(wait_s))
+        group, index = _find(service, request), service.peer.machine.index
+    return _respond(service, request, group, index, headers=headers)
 
 
-async def get_members(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("limit", "cursor", "consistency")
-    _check_id(call)
-    limit, above = parse_limit(asked.get("limit")), _parse_cursor(asked.get("cursor"), 0)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_members(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("limit", "cursor", "consistency")
+    _check_id(request)
+    limit, above = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), 0)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
-    group = _find(service, call)
+    group = _find(service, request)
     found = machine.groups.members(group.id, above, limit + 1)
     cursor = str(above + limit) if len(found) > limit else None
     body = encode(GroupMemberListInfo([render_member(member, machine) for member in found[:limit]], cursor))
     return service.responses.json(body, index=index, headers=headers)
 
 
-async def get_graph(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("format", "consistency")
-    form = asked.get("format", "json")
-    if form not in FORMATS:
-        raise invalid_field("format", f"got {form[:40]!r}, expected one of {', '.join(FORMATS)}")
-    _check_id(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_graph(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("format", "consistency")
+    output_format = query.get("format", "json")
+    if output_format not in FORMATS:
+        raise invalid_field("format", f"got {output_format[:40]!r}, expected one of {', '.join(FORMATS)}")
+    _check_id(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
-    group = _find(service, call)
+    group = _find(service, request)
     members = machine.groups.members(group.id, 0, MAX_GRAPH_NODES)
-    told = [render_member(member, machine) for member in members]
-    graph = render_graph(group.id, members, told, group.last - len(members))
-    if form == "mermaid":
+    infos = [render_member(member, machine) for member in members]
+    graph = render_graph(group.id, members, infos, group.last - len(members))
+    if output_format == "mermaid":
         return service.responses.build(render_mermaid(graph).encode(), TEXT, index=index, headers=headers)
     return service.responses.json(encode(graph), index=index, headers=headers)
 
 
-# --- acting ---------------------------------------------------------------------------------------
+async def cancel_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.optional_json_body(), CancelRequest)
+    return await _apply_and_respond(service, request, CancelGroup(request.task_id, body.reason))
 
 
-async def cancel_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.optional_json_body(), CancelRequest)
-    return await _apply_and_respond(service, call, CancelGroup(call.task_id, asked.reason))
+async def close_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    decode(await request.optional_json_body(), EmptyRequest)
+    return await _apply_and_respond(service, request, CloseGroup(request.task_id))
 
 
-async def close_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    decode(await call.optional_json_body(), EmptyRequest)
-    return await _apply_and_respond(service, call, CloseGroup(call.task_id))
+async def resolve_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Mark the failed compensation as resolved. The idempotency key stops a repeat from resolving the next one."""
+    request.query()
+    decode(await request.optional_json_body(), EmptyRequest)
+    return await _apply_and_respond(
+        service, request, make_idempotent(request, ResumeSaga(request.task_id, resolved=True))
+    )
 
 
-async def resolve_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """A person has undone the step by hand: the saga goes on with the next. Said again, it could be taken for the next
-    step too, but for a key."""
-    call.query()
-    decode(await call.optional_json_body(), EmptyRequest)
-    return await _apply_and_respond(service, call, make_idempotent(call, ResumeSaga(call.task_id, resolved=True)))
-
-
-async def retry_group(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Of a parked saga: the compensation again. Otherwise: whatever failed or was cancelled."""
-    call.query()
-    timeout_s = call.timeout_s()
-    decode(await call.optional_json_body(), EmptyRequest)
-    _check_id(call)
+async def retry_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Retry the failed compensation of a saga, or the failed and cancelled members of any other group."""
+    request.query()
+    timeout_s = request.timeout_s()
+    decode(await request.optional_json_body(), EmptyRequest)
+    _check_id(request)
     await service.gateway.read_index(timeout_s)
-    if _find(service, call).mode == "saga":
-        return await _apply_and_respond(service, call, make_idempotent(call, ResumeSaga(call.task_id, resolved=False)))
-    index = await service.gateway.retry_group(call.task_id, timeout_s)
-    return _respond(service, call, _find(service, call), index)
+    if _find(service, request).mode == "saga":
+        return await _apply_and_respond(
+            service, request, make_idempotent(request, ResumeSaga(request.task_id, resolved=False))
+        )
+    index = await service.gateway.retry_group(request.task_id, timeout_s)
+    return _respond(service, request, _find(service, request), index)
 
 
-async def _apply_and_respond(service: HttpService, call: HttpRequest, command: Command) -> web.StreamResponse:
-    _check_id(call)
-    if service.peer.machine.groups.get(call.task_id) is None:
-        await service.gateway.read_index(call.timeout_s())  # it may only not have come here yet
-    _find(service, call)
-    index = await service.gateway.propose(command, call.timeout_s())
-    return _respond(service, call, _find(service, call), index)
-
-
-# --- inside ---------------------------------------------------------------------------------------
+async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> web.StreamResponse:
+    _check_id(request)
+    if service.peer.machine.groups.get(request.task_id) is None:
+        await service.gateway.read_index(request.timeout_s())  # The local replica may be lagging.
+    _find(service, request)
+    index = await service.gateway.propose(command, request.timeout_s())
+    return _respond(service, request, _find(service, request), index)
 
 
 def _respond(
     service: HttpService,
-    call: HttpRequest,
+    request: HttpRequest,
     group: GroupRecord,
     index: int,
     *,
     status: int = 200,
     headers: dict[str, str] | None = None,
 ) -> web.Response:
-    if call.applied_preference:
-        headers = {**(headers or {}), "Preference-Applied": call.applied_preference}
+    if request.applied_preference:
+        headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
     body = encode(render_group(group, service.peer.machine))
     return service.responses.json(body, status=status, index=index, headers=headers)
 
 
-def _find(service: HttpService, call: HttpRequest) -> GroupRecord:
-    return _find_by_id(service, call, call.task_id)
+def _find(service: HttpService, request: HttpRequest) -> GroupRecord:
+    return _find_by_id(service, request, request.task_id)
 
 
-def _find_by_id(service: HttpService, call: HttpRequest, group: TaskId) -> GroupRecord:
+def _find_by_id(service: HttpService, request: HttpRequest, group: TaskId) -> GroupRecord:
     found = service.peer.machine.groups.get(group)
     if found is None:
         raise _no_such_group(group)
-    call.authorize(found.namespace, "id")
+    request.authorize(found.namespace, "id")
     return found
 
 
-def _check_id(call: HttpRequest) -> None:
-    if not is_task_id(call.path_param):
-        raise _no_such_group(call.path_param)
+def _check_id(request: HttpRequest) -> None:
+    if not is_task_id(request.path_param):
+        raise _no_such_group(request.path_param)
 
 
 def _no_such_group(group: str) -> ProblemError:
@@ -285,10 +280,9 @@ def _check_namespace(namespace: str) -> None:
         raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
 
 
-def _parse_cursor(text: str | None, otherwise: int) -> int:
-    """Of a cursor."""
+def _parse_cursor(text: str | None, default: int) -> int:
     if text is None:
-        return otherwise
+        return default
     if not (text.isascii() and text.isdigit() and len(text) <= 15):
         raise invalid_field(
             "cursor", "this is no cursor of this list; send back what the last page gave, or leave it out"

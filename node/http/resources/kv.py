@@ -1,7 +1,7 @@
-"""`/v1/values`: small pieces of state that tasks and programs share.
+"""`/v1/kv`: the key-value store.
 
-Laws: the entity tag of a value is its version, which names one content for ever. `If-Match: "7"` changes only what is
-version 7, `If-None-Match: *` only what is not there; anything else in these headers is refused by name.
+Invariant: the ETag of an entry is its version, and a version is never reused for another value. `If-Match: "7"` makes a
+write conditional on version 7, and `If-None-Match: *` on the key being absent. Other forms are rejected.
 """
 
 import binascii
@@ -28,15 +28,12 @@ from quorate.scheduling.model.effects import COUNTER_MAX, PREVIOUS_VERSIONS_MAX,
 
 DEFAULT_NAMESPACE: Final = "default"
 PUT_PARAMETERS: Final = ("ttl", "session", "older")
-"""How a value is kept: seconds, the session it goes with, so many older contents."""
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 _ETAG: Final = re.compile(r'"?([1-9]\d{0,14})"?', re.ASCII)
 _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 
 
 class KeyValueInfo(msgspec.Struct):
-    """`task`: the one whose attempt wrote it, null if it was written from outside."""
-
     namespace: str
     key: str
     value: msgspec.Raw
@@ -47,8 +44,6 @@ class KeyValueInfo(msgspec.Struct):
 
 
 class PreviousVersionInfo(msgspec.Struct):
-    """What a value was before; the latest first."""
-
     value: msgspec.Raw
     version: int
     at: str
@@ -59,8 +54,6 @@ class KeyValueHistoryInfo(KeyValueInfo):
 
 
 class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """So much more, or less; what is not there counts as 0."""
-
     delta: Annotated[int, msgspec.Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)] = 1
 
 
@@ -78,76 +71,75 @@ class KeyVersionInfo(msgspec.Struct):
 
 
 class KeyValueListInfo(msgspec.Struct):
-    """In the order of their keys. `cursor`: ask with it for what comes next; null at the end."""
-
     values: list[KeyValueInfo]
     cursor: str | None
 
 
-async def get_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "older", "consistency")
-    namespace, key, with_older = _parse_namespace(call, asked), _parse_key(call), "older" in asked
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "older", "consistency")
+    namespace, key, with_previous = _parse_namespace(request, query), _parse_key(request), "older" in query
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
         raise ProblemError(404, "not_found", f"nothing is kept under {key!r} in namespace {namespace!r}", field="key")
     headers["ETag"] = f'"{found.version}"'
-    told = _render_entry(found)
-    if with_older:
-        older = [
-            PreviousVersionInfo(msgspec.Raw(one.value), one.version, format_hlc(one.stamp)) for one in found.previous
+    info = _render_entry(found)
+    if with_previous:
+        previous = [
+            PreviousVersionInfo(msgspec.Raw(entry.value), entry.version, format_hlc(entry.stamp))
+            for entry in found.previous
         ]
-        told = KeyValueHistoryInfo(**msgspec.structs.asdict(told), older=older)
-    return service.responses.json(encode(told), index=index, headers=headers)
+        info = KeyValueHistoryInfo(**msgspec.structs.asdict(info), older=previous)
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def list_values(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = _parse_namespace(call, asked), asked.get("prefix", "")
+async def list_values(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
+    namespace, prefix = _parse_namespace(request, query), query.get("prefix", "")
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"got {prefix[:100]!r}, with which no key can begin; a key is {KEY_DESCRIPTION}")
-    limit, after = parse_limit(asked.get("limit")), _decode_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    limit, after = parse_limit(query.get("limit")), _decode_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
     page = _render_page(service, found[:limit])
     cursor = _encode_cursor(found[len(page) - 1].key) if len(found) > len(page) else None
     return service.responses.json(encode(KeyValueListInfo(page, cursor)), index=index, headers=headers)
 
 
-async def put_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", *PUT_PARAMETERS)
-    namespace, key, expect = _parse_namespace(call, asked), _parse_key(call), expected_version(call)
-    ttl_ms = round(parse_seconds(asked.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
-    older = _parse_integer(asked.get("older", "0"), "older", PREVIOUS_VERSIONS_MAX)
-    value = _normalize_value(await call.json_body(), service.peer.machine.limits.value_bytes)
-    session = await resolve_session(service, call, asked["session"]) if "session" in asked else ""
-    change = PutValue(namespace, key, value, expect, ttl_ms, session, older)
-    version = int((await _propose_change(service, call, change))[0])
-    told = encode(KeyVersionInfo(namespace, key, version))
-    return service.responses.json(told, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})
+async def put_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", *PUT_PARAMETERS)
+    namespace, key, expect = _parse_namespace(request, query), _parse_key(request), expected_version(request)
+    ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
+    keep_versions = _parse_integer(query.get("older", "0"), "older", PREVIOUS_VERSIONS_MAX)
+    value = _normalize_value(await request.json_body(), service.peer.machine.limits.value_bytes)
+    session = await resolve_session(service, request, query["session"]) if "session" in query else ""
+    change = PutValue(namespace, key, value, expect, ttl_ms, session, keep_versions)
+    version = int((await _propose_change(service, request, change))[0])
+    info = encode(KeyVersionInfo(namespace, key, version))
+    return service.responses.json(info, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})
 
 
-async def delete_value(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Whether or not it was there: repeated, it is done again."""
-    namespace, key = _parse_namespace(call, call.query("namespace")), _parse_key(call)
-    await _propose_change(service, call, DeleteValue(namespace, key, expected_version(call)))
+async def delete_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Delete a key. This also succeeds if the key does not exist."""
+    namespace, key = _parse_namespace(request, request.query("namespace")), _parse_key(request)
+    await _propose_change(service, request, DeleteValue(namespace, key, expected_version(request)))
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
-async def increment(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Under an Idempotency-Key it counts once, however often it is asked."""
-    namespace, key = _parse_namespace(call, call.query("namespace")), _parse_key(call)
-    asked = decode(await call.json_body(), IncrementRequest)
-    version, number = await _propose_change(service, call, IncrementValue(namespace, key, asked.delta))
-    told = encode(CounterInfo(namespace, key, int(number), int(version)))
-    return service.responses.json(told, index=service.peer.machine.index)
+async def increment(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Increment a counter, at most once per idempotency key."""
+    namespace, key = _parse_namespace(request, request.query("namespace")), _parse_key(request)
+    body = decode(await request.json_body(), IncrementRequest)
+    version, number = await _propose_change(service, request, IncrementValue(namespace, key, body.delta))
+    info = encode(CounterInfo(namespace, key, int(number), int(version)))
+    return service.responses.json(info, index=service.peer.machine.index)
 
 
 async def _propose_change(
-    service: HttpService, call: HttpRequest, change: PutValue | DeleteValue | IncrementValue
+    service: HttpService, request: HttpRequest, change: PutValue | DeleteValue | IncrementValue
 ) -> list[str]:
     outcome = await service.gateway.try_propose(
-        make_idempotent(call, ChangeValue(change, call.principal)), call.timeout_s()
+        make_idempotent(request, ChangeValue(change, request.principal)), request.timeout_s()
     )
     if not isinstance(outcome, Done):
         problem = problem_from_outcome(outcome)
@@ -157,31 +149,31 @@ async def _propose_change(
     return outcome.value
 
 
-def _parse_integer(text: str, field: str, most: int) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and int(text) <= most):
-        raise invalid_field(field, f"got {text[:20]!r}, expected a whole number from 0 to {most}")
+def _parse_integer(text: str, field: str, maximum: int) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(maximum)) and int(text) <= maximum):
+        raise invalid_field(field, f"got {text[:20]!r}, expected a whole number from 0 to {maximum}")
     return int(text)
 
 
-def _parse_namespace(call: HttpRequest, asked: dict[str, str]) -> str:
-    namespace = asked.get("namespace", DEFAULT_NAMESPACE)
+def _parse_namespace(request: HttpRequest, query: dict[str, str]) -> str:
+    namespace = query.get("namespace", DEFAULT_NAMESPACE)
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:
         raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
-    call.authorize(namespace)
+    request.authorize(namespace)
     return namespace
 
 
-def _parse_key(call: HttpRequest) -> str:
-    if not KEY_PATTERN.fullmatch(call.path_param):
-        raise invalid_field("key", f"got {call.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
-    return call.path_param
+def _parse_key(request: HttpRequest) -> str:
+    if not KEY_PATTERN.fullmatch(request.path_param):
+        raise invalid_field("key", f"got {request.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
+    return request.path_param
 
 
-def expected_version(call: HttpRequest) -> int | None:
-    """Of `If-Match` and `If-None-Match`: 0 for `not there`, None for whichever. Raises Problem."""
-    headers = call.raw.headers
+def expected_version(request: HttpRequest) -> int | None:
+    """Parse `If-Match` and `If-None-Match`. Return the version, 0 for "must not exist", or None for no condition."""
+    headers = request.raw.headers
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if none_match is not None:
         if none_match.strip() != "*" or match is not None:
@@ -209,7 +201,7 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
 
 
 def _render_page(service: HttpService, found: list[KvRecord]) -> list[KeyValueInfo]:
-    """As many as a page may hold; at least one if there is any."""
+    """Render entries up to the page size limit in bytes, always including the first."""
     page: list[KeyValueInfo] = []
     size = 0
     for value in found:

@@ -1,7 +1,6 @@
-"""`/v1/namespaces`: weights, quotas and rules of tenants.
+"""`/v1/namespaces`: manages the weights, quotas and default retry policies of namespaces.
 
-Law: what is put replaces all that was there. A namespace needs no settings to be used: without, it has weight 1 and no
-limits.
+`PUT` replaces all settings. A namespace without settings is usable, with weight 1 and no quotas.
 """
 
 import msgspec
@@ -23,76 +22,78 @@ from quorate.node.wire.order_model import NamespaceInfo, NamespaceListInfo, Name
 from quorate.scheduling.model.task import Retry
 
 
-async def list_namespaces(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("limit", "cursor", "consistency")
-    limit = parse_limit(asked.get("limit"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_namespaces(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("limit", "cursor", "consistency")
+    limit = parse_limit(query.get("limit"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
     names = sorted({*machine.namespaces, *machine.live_namespaces})
-    may_see = call.permissions.namespaces
-    names = [n for n in names if n > asked.get("cursor", "") and (may_see is None or n in may_see)]
-    told = [render_namespace(name, machine) for name in names[:limit]]
+    allowed = request.permissions.namespaces
+    names = [n for n in names if n > query.get("cursor", "") and (allowed is None or n in allowed)]
+    info = [render_namespace(name, machine) for name in names[:limit]]
     cursor = names[limit - 1] if len(names) > limit else None
-    return service.responses.json(encode(NamespaceListInfo(told, cursor)), index=index, headers=headers)
+    return service.responses.json(encode(NamespaceListInfo(info, cursor)), index=index, headers=headers)
 
 
-async def get_namespace(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    name = _parse_name(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    name = _parse_name(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index, headers=headers)
 
 
-async def put_namespace(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    name = _parse_name(call)
-    asked = decode(await call.json_body(), NamespaceRequest)
-    if asked.burst is not None and asked.rate is None:
-        raise invalid_field("burst", f"got {asked.burst} without `rate`; expected both, or neither")
-    retry = build_retry(asked.retry)
+async def put_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    name = _parse_name(request)
+    body = decode(await request.json_body(), NamespaceRequest)
+    if body.burst is not None and body.rate is None:
+        raise invalid_field("burst", f"got {body.burst} without `rate`; expected both, or neither")
+    retry = build_retry(body.retry)
     command = SetNamespace(
         name,
-        asked.weight,
-        asked.live or 0,
-        asked.running or 0,
-        asked.rate or 0,
-        asked.burst or 0,
-        asked.closed,
-        asked.queues,
+        body.weight,
+        body.live or 0,
+        body.running or 0,
+        body.rate or 0,
+        body.burst or 0,
+        body.closed,
+        body.queues,
         b"" if retry is None else msgspec.msgpack.encode(retry),
     )
-    index = await service.gateway.propose(command, call.timeout_s())
+    index = await service.gateway.propose(command, request.timeout_s())
     return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index)
 
 
-async def delete_namespace(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Whether or not it had settings: repeated, it is done again."""
-    call.query()
-    index = await service.gateway.propose(SetNamespace(_parse_name(call)), call.timeout_s())
+async def delete_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Reset the namespace's settings. This also succeeds if it has none."""
+    request.query()
+    index = await service.gateway.propose(SetNamespace(_parse_name(request)), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
 
-def _parse_name(call: HttpRequest) -> str:
+def _parse_name(request: HttpRequest) -> str:
     try:
-        name: str = msgspec.convert(call.path_param, Identifier)
+        name: str = msgspec.convert(request.path_param, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field("name", f"got {call.path_param[:100]!r}, which cannot be the name of a namespace") from None
-    call.authorize(name, "name")
+        raise invalid_field(
+            "name", f"got {request.path_param[:100]!r}, which cannot be the name of a namespace"
+        ) from None
+    request.authorize(name, "name")
     return name
 
 
 def render_namespace(name: str, machine: MachineView) -> NamespaceInfo:
-    given = machine.namespaces.get(name) or _DEFAULT_SETTINGS
+    settings = machine.namespaces.get(name) or _DEFAULT_SETTINGS
     return NamespaceInfo(
         name,
-        given.weight,
-        given.live or None,
-        given.running or None,
-        given.rate or None,
-        given.burst or None,
-        given.closed,
-        given.queues,
-        _render_retry(given.retry),
+        settings.weight,
+        settings.live or None,
+        settings.running or None,
+        settings.rate or None,
+        settings.burst or None,
+        settings.closed,
+        settings.queues,
+        _render_retry(settings.retry),
         machine.live_in(name),
         machine.running_in(name),
     )

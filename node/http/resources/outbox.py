@@ -1,7 +1,7 @@
-"""`?accept=local` and `/v1/outbox`: what this peer takes in for the cluster while it reaches no majority.
+"""`POST /v1/tasks?accept=local` and `/v1/outbox`: accepts submissions locally while the peer has no quorum.
 
-Law: 201 says that a majority has it on its disks, 202 that this peer has. Whoever does not ask for the latter never
-gets it.
+Invariant: 201 means that a majority has stored the task, and 202 that only this peer has. The server responds with 202
+only if the caller opted in.
 """
 
 from collections.abc import Sequence
@@ -26,8 +26,6 @@ ACCEPT: Final = "accept"
 
 
 class OfflineResultInfo(msgspec.Struct):
-    """What an island did for a task, before the cluster has heard of it. One of `result` and `error`."""
-
     task: str
     peer: str
     attempts: int
@@ -37,10 +35,6 @@ class OfflineResultInfo(msgspec.Struct):
 
 
 class OutboxEntryInfo(msgspec.Struct):
-    """A request in the outbox of `peer`. state: `waiting` for a majority; `taken` by the cluster; `refused` by it, and
-    `why`; `unreadable`. ids: under which its tasks were accepted. became: what they are in the cluster: other tasks,
-    where their keys had been used meanwhile."""
-
     number: int
     peer: str
     state: str
@@ -50,64 +44,59 @@ class OutboxEntryInfo(msgspec.Struct):
     became: list[str]
     why: str
     done: list[OfflineResultInfo] | UnsetType = UNSET
-    """Of its tasks, those that an island has run, until the cluster has heard of them."""
 
 
 class OutboxInfo(msgspec.Struct):
-    """The oldest first. waiting: how many the cluster does not have yet. cursor: ask with it for what comes next; null
-    at the end."""
-
     waiting: int
     letters: list[OutboxEntryInfo]
     cursor: str | None
 
 
-def accepts_locally(asked: dict[str, str]) -> bool:
-    """Raises Problem."""
-    said = asked.get(ACCEPT)
-    if said not in (None, "local", "cluster"):
+def accepts_locally(query: dict[str, str]) -> bool:
+    """Return whether the request has `accept=local`."""
+    mode = query.get(ACCEPT)
+    if mode not in (None, "local", "cluster"):
         raise invalid_field(
-            ACCEPT, f"got {said[:40]!r}, expected `cluster` (a majority has it) or `local` (this peer has it)"
+            ACCEPT, f"got {mode[:40]!r}, expected `cluster` (a majority has it) or `local` (this peer has it)"
         )
-    return said == "local"
+    return mode == "local"
 
 
-async def submit_to_outbox(service: HttpService, call: HttpRequest, tasks: Sequence[NewTask]) -> web.Response:
-    """Raises Problem."""
-    outcome, _ = await service.gateway.submit_to_outbox(tasks, call.timeout_s())
+async def submit_to_outbox(service: HttpService, request: HttpRequest, tasks: Sequence[NewTask]) -> web.Response:
+    """Store the tasks in the outbox and respond with 202."""
+    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    letter = service.peer.outbox.entries[int(outcome.value[0])]
-    headers = {"Location": f"/v1/outbox/{letter.number}"}
-    return service.responses.json(encode(_render_entry(service, letter)), status=202, headers=headers)
+    entry = service.peer.outbox.entries[int(outcome.value[0])]
+    headers = {"Location": f"/v1/outbox/{entry.number}"}
+    return service.responses.json(encode(_render_entry(service, entry)), status=202, headers=headers)
 
 
-async def list_entries(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """A page of them."""
-    asked = call.query("limit", "cursor")
-    limit = parse_limit(asked.get("limit"))
-    after = _parse_number(asked["cursor"], "cursor") if "cursor" in asked else 0
+async def list_entries(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("limit", "cursor")
+    limit = parse_limit(query.get("limit"))
+    after = _parse_number(query["cursor"], "cursor") if "cursor" in query else 0
     outbox = service.peer.outbox
-    found = list(islice((one for one in outbox.entries.values() if one.number > after), limit + 1))
+    found = list(islice((entry for entry in outbox.entries.values() if entry.number > after), limit + 1))
     cursor = str(found[limit - 1].number) if len(found) > limit else None
-    letters = [_render_entry(service, letter) for letter in found[:limit]]
-    return service.responses.json(encode(OutboxInfo(outbox.waiting, letters, cursor)))
+    entries = [_render_entry(service, entry) for entry in found[:limit]]
+    return service.responses.json(encode(OutboxInfo(outbox.waiting, entries, cursor)))
 
 
-async def get_entry(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    letter = service.peer.outbox.entries.get(_parse_number(call.path_param, "number"))
-    if letter is None:
-        raise _no_such_entry(service, call)
-    return service.responses.json(encode(_render_entry(service, letter)))
+async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    entry = service.peer.outbox.entries.get(_parse_number(request.path_param, "number"))
+    if entry is None:
+        raise _no_such_entry(service, request)
+    return service.responses.json(encode(_render_entry(service, entry)))
 
 
-async def delete_entry(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """One that waits is taken back; of one that is settled somebody has taken note."""
-    call.query()
-    number = _parse_number(call.path_param, "number")
+async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Withdraw a waiting entry or delete a settled one."""
+    request.query()
+    number = _parse_number(request.path_param, "number")
     if number not in service.peer.outbox.entries:
-        raise _no_such_entry(service, call)
+        raise _no_such_entry(service, request)
     if not service.peer.outbox.delete(number):
         raise ProblemError(409, "conflict", "it is on its way to the cluster, or run on an island", field="number")
     service.gateway.wake()
@@ -120,29 +109,31 @@ def _parse_number(text: str, field: str) -> int:
     return int(text)
 
 
-def _no_such_entry(service: HttpService, call: HttpRequest) -> ProblemError:
-    detail = f"the outbox of peer {service.peer.id!r} holds no {call.path_param[:40]!r}; each peer has its own"
+def _no_such_entry(service: HttpService, request: HttpRequest) -> ProblemError:
+    detail = f"the outbox of peer {service.peer.id!r} holds no {request.path_param[:40]!r}; each peer has its own"
     return ProblemError(404, "not_found", detail, field="number")
 
 
-def _render_entry(service: HttpService, letter: OutboxEntry) -> OutboxEntryInfo:
-    deeds = service.peer.island.offline_log.results
-    settled = format_rfc3339(letter.settled_ms) if letter.settled_ms else None
+def _render_entry(service: HttpService, entry: OutboxEntry) -> OutboxEntryInfo:
+    results = service.peer.island.offline_log.results
+    settled = format_rfc3339(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
-        letter.number,
+        entry.number,
         service.peer.id,
-        letter.state,
-        format_rfc3339(letter.accepted_ms),
+        entry.state,
+        format_rfc3339(entry.accepted_ms),
         settled,
-        list(letter.ids),
-        list(letter.task_ids),
-        letter.reason,
-        [_render_offline_result(deeds[task]) for task in letter.ids if task in deeds] or UNSET,
+        list(entry.ids),
+        list(entry.task_ids),
+        entry.reason,
+        [_render_offline_result(results[task]) for task in entry.ids if task in results] or UNSET,
     )
 
 
-def _render_offline_result(deed: OfflineResult) -> OfflineResultInfo:
-    result = next((op.result for op in deed.ops if isinstance(op, SetResult)), b"null")
-    error = next((op.error for op in deed.ops if isinstance(op, SetError)), None)
-    ended_at = format_rfc3339(wall_ms_of(deed.ended_stamp))
-    return OfflineResultInfo(deed.task, deed.peer, deed.attempts, ended_at, msgspec.Raw(result), render_error(error))
+def _render_offline_result(offline: OfflineResult) -> OfflineResultInfo:
+    result = next((op.result for op in offline.ops if isinstance(op, SetResult)), b"null")
+    error = next((op.error for op in offline.ops if isinstance(op, SetError)), None)
+    ended_at = format_rfc3339(wall_ms_of(offline.ended_stamp))
+    return OfflineResultInfo(
+        offline.task, offline.peer, offline.attempts, ended_at, msgspec.Raw(result), render_error(error)
+    )

@@ -1,7 +1,7 @@
-"""`/v1/pauses`, and pause and resume of a peer.
+"""`/v1/pauses`: pauses and resumes the cluster, namespaces, queues, handlers and peers.
 
-Law: what is paused is granted nothing, and what runs goes on. Ending a pause that is not there is no error, so that it
-may be repeated.
+A pause prevents new attempts and lets running ones continue. Ending a pause that does not exist succeeds, so the
+request can be retried.
 """
 
 from typing import Final
@@ -22,53 +22,57 @@ from quorate.node.wire.order_model import PauseInfo, PauseListInfo, PauseRequest
 _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
 
 
-async def list_pauses(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    told = [
-        PauseInfo(one.kind, one.name, one.reason, one.principal, format_hlc(one.since_stamp))
-        for _, one in sorted(service.peer.machine.pauses.items())
+async def list_pauses(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    info = [
+        PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
+        for _, pause in sorted(service.peer.machine.pauses.items())
     ]
-    return service.responses.json(encode(PauseListInfo(told)), index=index, headers=headers)
+    return service.responses.json(encode(PauseListInfo(info)), index=index, headers=headers)
 
 
-async def post_pause(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.json_body(), PauseRequest)
-    return await _pause(service, call, asked.kind, _validate_target(service, call, asked.kind, asked.name), asked.why)
+async def post_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.json_body(), PauseRequest)
+    return await _pause(service, request, body.kind, _validate_target(service, request, body.kind, body.name), body.why)
 
 
-async def delete_pause(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("kind", "name")
+async def delete_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("kind", "name")
     try:
-        kind = msgspec.convert(asked.get("kind"), PauseScope)
+        kind = msgspec.convert(query.get("kind"), PauseScope)
     except msgspec.ValidationError:
-        raise invalid_field("kind", f"got {asked.get('kind', '')[:40]!r}, expected one of {', '.join(KINDS)}") from None
-    return await _resume(service, call, kind, _validate_target(service, call, kind, asked.get("name", "")))
+        raise invalid_field("kind", f"got {query.get('kind', '')[:40]!r}, expected one of {', '.join(KINDS)}") from None
+    return await _resume(service, request, kind, _validate_target(service, request, kind, query.get("name", "")))
 
 
-async def pause_peer(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.optional_json_body(), PeerPauseRequest)
+async def pause_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.optional_json_body(), PeerPauseRequest)
     return await _pause(
-        service, call, "peer", _validate_target(service, call, "peer", call.path_param, "id"), asked.why
+        service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"), body.why
     )
 
 
-async def resume_peer(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    return await _resume(service, call, "peer", _validate_target(service, call, "peer", call.path_param, "id"))
+async def resume_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    return await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
 
 
-async def _pause(service: HttpService, call: HttpRequest, kind: PauseScope, name: str, why: str) -> web.StreamResponse:
-    index = await service.gateway.propose(Pause(kind, name, why, call.principal), call.timeout_s())
-    one = service.peer.machine.pauses.get((kind, name))
-    since = service.peer.machine.stamp if one is None else one.since_stamp
-    return service.responses.json(encode(PauseInfo(kind, name, why, call.principal, format_hlc(since))), index=index)
+async def _pause(
+    service: HttpService, request: HttpRequest, kind: PauseScope, name: str, reason: str
+) -> web.StreamResponse:
+    index = await service.gateway.propose(Pause(kind, name, reason, request.principal), request.timeout_s())
+    pause = service.peer.machine.pauses.get((kind, name))
+    since = service.peer.machine.stamp if pause is None else pause.since_stamp
+    return service.responses.json(
+        encode(PauseInfo(kind, name, reason, request.principal, format_hlc(since))), index=index
+    )
 
 
-async def _resume(service: HttpService, call: HttpRequest, kind: PauseScope, name: str) -> web.StreamResponse:
-    outcome = await service.gateway.try_propose(Resume(kind, name), call.timeout_s())
+async def _resume(service: HttpService, request: HttpRequest, kind: PauseScope, name: str) -> web.StreamResponse:
+    outcome = await service.gateway.try_propose(Resume(kind, name), request.timeout_s())
     if not isinstance(outcome, Done):
         problem = problem_from_outcome(outcome)
         if problem.kind != "not_paused":
@@ -79,18 +83,20 @@ async def _resume(service: HttpService, call: HttpRequest, kind: PauseScope, nam
 KINDS: Final = ("cluster", "namespace", "queue", "handler", "peer")
 
 
-def _validate_target(service: HttpService, call: HttpRequest, kind: PauseScope, name: str, field: str = "name") -> str:
-    """As it stands in the state. Raises Problem."""
+def _validate_target(
+    service: HttpService, request: HttpRequest, kind: PauseScope, name: str, field: str = "name"
+) -> str:
+    """Validate the target of a pause, check the caller's access, and return the target's name."""
     if kind == "cluster":
         if name:
             raise invalid_field(field, f"got {name[:100]!r}; a pause of the cluster has no name")
-        call.authorize(None)
+        request.authorize(None)
         return ""
     if kind == "peer":
-        call.authorize(None)
-        known = sorted(member.id for member in service.peer.status().members)
-        if name not in known:
-            raise ProblemError(404, "not_found", f"no peer {name[:64]!r}; there are {', '.join(known)}", field=field)
+        request.authorize(None)
+        members = sorted(member.id for member in service.peer.status().members)
+        if name not in members:
+            raise ProblemError(404, "not_found", f"no peer {name[:64]!r}; there are {', '.join(members)}", field=field)
         return name
     namespace, slash, queue = name.partition("/") if kind == "queue" else (name, "", "")
     if kind == "queue" and not slash:
@@ -100,5 +106,5 @@ def _validate_target(service: HttpService, call: HttpRequest, kind: PauseScope, 
             msgspec.convert(part, _NAME_TYPES[kind])
         except msgspec.ValidationError:
             raise invalid_field(field, f"got {name[:100]!r}, which cannot be the name of a {kind}") from None
-    call.authorize(None if kind == "handler" else namespace, field)
+    request.authorize(None if kind == "handler" else namespace, field)
     return name

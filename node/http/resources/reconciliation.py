@@ -1,9 +1,6 @@
-"""Reconciliations and conflicts as they are told, and how one is decided.
+"""`/v1/reconciliations` and `/v1/conflicts`: shows the results uploaded after a partition and resolves conflicts.
 
-`/v1/reconciliations` and `/v1/conflicts`: what islands brought back, and what a person has to decide.
-
-Law: HTTP decides nothing; a conflict shows what both sides say, its rule and its outcome, to whoever may read its
-namespace.
+A conflict is visible to every principal that can read its namespace.
 """
 
 import asyncio
@@ -38,9 +35,6 @@ ReconciliationPhase = Literal["telling", "open", "settled"]
 
 
 class ReconciliationDurationsInfo(msgspec.Struct):
-    """Seconds. `cut`: without a majority. Then: until the log `heard` of it, until all was `told`, until nothing of it
-    was open (`settled`); `total`: from the end of the cut to there. null: it goes on."""
-
     cut: float
     heard: float
     told: float | None
@@ -49,13 +43,6 @@ class ReconciliationDurationsInfo(msgspec.Struct):
 
 
 class ReconciliationInfo(msgspec.Struct):
-    """One peer after one cut. phase: `telling` (more follows), `open` (some conflicts are), `settled`.
-
-    seen: the peers it saw meanwhile, itself included. deeds: what its island had done. Of these: `taken`, what the
-    cluster did not know; `joined`, what nobody ran any more; `known`, what it had heard already; `conflicts`, of which
-    `open` wait. over_quota: of those taken, the ones that their namespace had no room for.
-    """
-
     id: str
     peer: str
     phase: ReconciliationPhase
@@ -73,12 +60,6 @@ class ReconciliationInfo(msgspec.Struct):
 
 
 class ReconciliationListInfo(msgspec.Struct):
-    """Newest first. `cursor`: ask with it for what comes next; null at the end.
-
-    Of the peer that answers: `untold`, what it has done on islands and the cluster has not heard; `held_up`, why the
-    cluster does not take it now.
-    """
-
     reconciliations: list[ReconciliationInfo]
     cursor: str | None
     untold: int
@@ -86,8 +67,6 @@ class ReconciliationListInfo(msgspec.Struct):
 
 
 class ConflictSideInfo(msgspec.Struct):
-    """What one side has to say of the task."""
-
     state: str
     peer: str | None
     attempts: int
@@ -98,14 +77,6 @@ class ConflictSideInfo(msgspec.Struct):
 
 
 class ConflictInfo(msgspec.Struct):
-    """A task that an island has done, and of which the cluster has something else to say.
-
-    cause: in the cluster it was `running`, had `ended`, was `cancelled`, by its `deadline` too; its key was that of
-    another task (`key_reused`); it was `gone`. phase: `settled`, or it is open: `waiting` for the end of the cluster's
-    attempt, `merging`, `undoing` (by `by_task`), `asked`: a person has to decide. outcome: whose result stands
-    (`cluster`, `island`, `merged`), or `undone`: the cluster's, and what the island did is undone.
-    """
-
     id: str
     reconciliation: str | None
     task: str
@@ -125,15 +96,11 @@ class ConflictInfo(msgspec.Struct):
 
 
 class ConflictListInfo(msgspec.Struct):
-    """Newest first. `cursor`: as in other lists."""
-
     conflicts: list[ConflictInfo]
     cursor: str | None
 
 
 class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Decide an open conflict."""
-
     keep: Annotated[
         ConflictResolution,
         Meta(description="whose result stands; merge: made of both; undo: the cluster's, the island's is undone"),
@@ -147,14 +114,14 @@ def _current_phase(record: ReconciliationRecord) -> ReconciliationPhase:
 
 
 def render_reconciliation(record: ReconciliationRecord) -> ReconciliationInfo:
-    branch = record.episode
+    episode = record.episode
     return ReconciliationInfo(
         id=str(record.number),
-        peer=branch.peer,
+        peer=episode.peer,
         phase=_current_phase(record),
-        cut_at=format_time(branch.started_ms),
-        healed_at=format_time(branch.healed_ms),
-        seen=branch.seen,
+        cut_at=format_time(episode.started_ms),
+        healed_at=format_time(episode.healed_ms),
+        seen=episode.seen,
         deeds=record.uploaded,
         taken=record.taken,
         joined=record.joined,
@@ -167,10 +134,10 @@ def render_reconciliation(record: ReconciliationRecord) -> ReconciliationInfo:
 
 
 def _render_durations(record: ReconciliationRecord) -> ReconciliationDurationsInfo:
-    branch, settled = record.episode, record.settled_stamp
-    healed = branch.healed_ms
+    episode, settled = record.episode, record.settled_stamp
+    healed = episode.healed_ms
     return ReconciliationDurationsInfo(
-        cut=_seconds_between(branch.started_ms, healed),
+        cut=_seconds_between(episode.started_ms, healed),
         heard=_seconds_between(healed, wall_ms_of(record.since)),
         told=_seconds_between(wall_ms_of(record.since), wall_ms_of(record.uploaded_stamp))
         if record.uploaded_stamp
@@ -181,15 +148,15 @@ def _render_durations(record: ReconciliationRecord) -> ReconciliationDurationsIn
 
 
 def _seconds_between(first_ms: int, second_ms: int) -> float:
-    """The clocks of two machines may differ a little."""
+    """Return the interval in seconds, clamped at 0 because the two times can come from different clocks."""
     return max(0, second_ms - first_ms) / 1000
 
 
 def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) -> ConflictInfo:
-    branch = records.episode(conflict.episode)
+    episode = records.episode(conflict.episode)
     return ConflictInfo(
         id=str(conflict.number),
-        reconciliation=None if branch is None else str(branch.number),
+        reconciliation=None if episode is None else str(episode.number),
         task=conflict.task,
         namespace=conflict.namespace,
         handler=conflict.handler,
@@ -207,127 +174,135 @@ def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) ->
     )
 
 
-def _render_side(account: ConflictSide) -> ConflictSideInfo:
+def _render_side(side: ConflictSide) -> ConflictSideInfo:
     return ConflictSideInfo(
-        state=account.state,
-        peer=account.peer or None,
-        attempts=account.attempts,
-        started_at=format_optional_hlc(account.began_stamp),
-        ended_at=format_optional_hlc(account.ended_stamp),
-        result=msgspec.Raw(account.result or b"null"),
-        error=render_error(account.error),
+        state=side.state,
+        peer=side.peer or None,
+        attempts=side.attempts,
+        started_at=format_optional_hlc(side.began_stamp),
+        ended_at=format_optional_hlc(side.ended_stamp),
+        result=msgspec.Raw(side.result or b"null"),
+        error=render_error(side.error),
     )
 
 
 R = TypeVar("R", ConflictRecord, ReconciliationRecord)
 
 YIELD_EVERY: Final = 1_000
-"""Records looked at between two turns of the loop."""
+"""Number of records to scan before yielding to the event loop."""
 
 
-async def list_reconciliations(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("peer", "phase", "limit", "cursor", "consistency")
-    peer, phase = asked.get("peer"), _parse_choice("phase", asked.get("phase"), get_args(ReconciliationPhase))
-    limit, below = parse_limit(asked.get("limit")), _parse_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_reconciliations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("peer", "phase", "limit", "cursor", "consistency")
+    peer, phase = query.get("peer"), _parse_choice("phase", query.get("phase"), get_args(ReconciliationPhase))
+    limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
 
-    def wanted(record: ReconciliationRecord) -> bool:
+    def matches(record: ReconciliationRecord) -> bool:
         return peer in (None, record.episode.peer) and phase in (None, _current_phase(record))
 
     records = service.peer.machine.reconciliation
-    page, cursor = await _paginate(records.episodes(below), wanted, limit)
-    untold, held_up = service.peer.island.offline_log.pending_upload, service.peer.uploader.last_rejection or None
-    told = ReconciliationListInfo([render_reconciliation(record) for record in page], cursor, untold, held_up)
-    return service.responses.json(encode(told), index=index, headers=headers)
+    page, cursor = await _paginate(records.episodes(below), matches, limit)
+    pending_uploads, upload_error = (
+        service.peer.island.offline_log.pending_upload,
+        service.peer.uploader.last_rejection or None,
+    )
+    info = ReconciliationListInfo(
+        [render_reconciliation(record) for record in page], cursor, pending_uploads, upload_error
+    )
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def get_reconciliation(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    number = _number_from_path(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_reconciliation(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    number = _number_from_path(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     record = service.peer.machine.reconciliation.episode_by_number(number)
     if record is None:
         raise _not_found("reconciliation", number)
     return service.responses.json(encode(render_reconciliation(record)), index=index, headers=headers)
 
 
-async def list_conflicts(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query(
+async def list_conflicts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query(
         "reconciliation", "phase", "namespace", "handler", "task", "limit", "cursor", "consistency"
     )  # fmt: skip
-    phase, namespace = _parse_choice("phase", asked.get("phase"), ("open", *get_args(Phase))), asked.get("namespace")
-    call.authorize(namespace)
-    of = None if "reconciliation" not in asked else _parse_integer("reconciliation", asked["reconciliation"])
-    limit, below = parse_limit(asked.get("limit")), _parse_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    phase, namespace = _parse_choice("phase", query.get("phase"), ("open", *get_args(Phase))), query.get("namespace")
+    request.authorize(namespace)
+    number = None if "reconciliation" not in query else _parse_integer("reconciliation", query["reconciliation"])
+    limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     records = service.peer.machine.reconciliation
-    branch = None if of is None else records.episode_by_number(of)
-    if of is not None and branch is None:
-        raise _not_found("reconciliation", of)
+    episode = None if number is None else records.episode_by_number(number)
+    if number is not None and episode is None:
+        raise _not_found("reconciliation", number)
 
-    def wanted(conflict: ConflictRecord) -> bool:
+    def matches(conflict: ConflictRecord) -> bool:
         return (
-            branch in (None, records.episode(conflict.episode))
+            episode in (None, records.episode(conflict.episode))
             and (phase in (None, conflict.phase) or (phase == "open" and conflict.phase != "settled"))
             and namespace in (None, conflict.namespace)
-            and asked.get("handler") in (None, conflict.handler)
-            and asked.get("task") in (None, conflict.task)
+            and query.get("handler") in (None, conflict.handler)
+            and query.get("task") in (None, conflict.task)
         )
 
-    room = service.settings.limits.page_bytes
-    page, cursor = await _paginate(records.conflicts(below), wanted, limit, lambda conflict: conflict.size, room)
-    told = ConflictListInfo([render_conflict(conflict, records) for conflict in page], cursor)
-    return service.responses.json(encode(told), index=index, headers=headers)
+    max_bytes = service.settings.limits.page_bytes
+    page, cursor = await _paginate(records.conflicts(below), matches, limit, lambda conflict: conflict.size, max_bytes)
+    info = ConflictListInfo([render_conflict(conflict, records) for conflict in page], cursor)
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def get_conflict(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    number = _number_from_path(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    return service.responses.json(_encode_conflict(service, call, number), index=index, headers=headers)
+async def get_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    number = _number_from_path(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    return service.responses.json(_encode_conflict(service, request, number), index=index, headers=headers)
 
 
-async def resolve_conflict(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    timeout_s, number = call.timeout_s(), _number_from_path(call)
-    asked = decode(await call.json_body(), ResolveRequest)
+async def resolve_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    timeout_s, number = request.timeout_s(), _number_from_path(request)
+    body = decode(await request.json_body(), ResolveRequest)
     await service.gateway.read_index(timeout_s)
-    _encode_conflict(service, call, number)
-    index = await service.gateway.propose(ResolveConflict(number, asked.keep, call.principal), timeout_s)
-    return service.responses.json(_encode_conflict(service, call, number), index=index)
+    _encode_conflict(service, request, number)
+    index = await service.gateway.propose(ResolveConflict(number, body.keep, request.principal), timeout_s)
+    return service.responses.json(_encode_conflict(service, request, number), index=index)
 
 
-def _encode_conflict(service: HttpService, call: HttpRequest, number: int) -> bytes:
-    """As it is told. Raises Problem if there is none, or it is not this principal's to see."""
+def _encode_conflict(service: HttpService, request: HttpRequest, number: int) -> bytes:
+    """Encode a conflict. Raise `ProblemError` if it does not exist or the caller may not access it."""
     records = service.peer.machine.reconciliation
     conflict = records.conflict(number)
     if conflict is None:
         raise _not_found("conflict", number)
-    call.authorize(conflict.namespace, "number")
+    request.authorize(conflict.namespace, "number")
     return encode(render_conflict(conflict, records))
 
 
 async def _paginate(
-    records: list[R], wanted: Callable[[R], bool], limit: int, size: Callable[[R], int] = lambda _: 0, room: int = 0
+    records: list[R],
+    matches: Callable[[R], bool],
+    limit: int,
+    size: Callable[[R], int] = lambda _: 0,
+    max_bytes: int = 0,
 ) -> tuple[list[R], str | None]:
-    """The first `limit` that are wanted, fewer if they take more bytes than there is room for, and where the next page
-    begins."""
+    """Return a page of matching records, limited by count and by bytes, and the cursor of the next page."""
     page: list[R] = []
-    taken = 0
+    total_bytes = 0
     for seen, record in enumerate(records, start=1):
         if seen % YIELD_EVERY == 0:
             await asyncio.sleep(0)
-        if wanted(record):
-            taken += size(record)
-            if len(page) == limit or (page and taken > room):
+        if matches(record):
+            total_bytes += size(record)
+            if len(page) == limit or (page and total_bytes > max_bytes):
                 return page, str(page[-1].number)
             page.append(record)
     return page, None
 
 
-def _parse_choice(field: str, text: str | None, words: tuple[str, ...]) -> str | None:
-    if text is not None and text not in words:
-        raise invalid_field(field, f"got {text[:40]!r}, expected one of {', '.join(words)}")
+def _parse_choice(field: str, text: str | None, choices: tuple[str, ...]) -> str | None:
+    if text is not None and text not in choices:
+        raise invalid_field(field, f"got {text[:40]!r}, expected one of {', '.join(choices)}")
     return text
 
 
@@ -341,9 +316,11 @@ def _parse_integer(field: str, text: str) -> int:
     return int(text)
 
 
-def _number_from_path(call: HttpRequest) -> int:
-    return _parse_integer("number", call.task_id)
+def _number_from_path(request: HttpRequest) -> int:
+    return _parse_integer("number", request.task_id)
 
 
-def _not_found(what: str, number: int) -> ProblemError:
-    return ProblemError(404, "not_found", f"there is no {what} {number}, or it was settled long ago", field="number")
+def _not_found(resource: str, number: int) -> ProblemError:
+    return ProblemError(
+        404, "not_found", f"there is no {resource} {number}, or it was settled long ago", field="number"
+    )

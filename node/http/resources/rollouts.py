@@ -1,6 +1,6 @@
-"""`/v1/rollouts`: something new for a share of the tasks first.
+"""`/v1/rollouts`: starts, promotes and rolls back canary rollouts.
 
-Law: what a rollout replaces is written into it, so that taking it back needs no memory of anybody's.
+Invariant: a rollout records the variant that it replaces, so a rollback needs no other information.
 """
 
 from typing import Literal
@@ -32,106 +32,108 @@ from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.rollout import FIRST_VERSION, FULL_SHARE, OFF, ON
 
 
-async def list_rollouts(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def list_rollouts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     records = service.peer.machine.rollouts
-    told = RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
-    return service.responses.json(encode(told), index=index, headers=headers)
+    info = RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def get_rollout(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    return service.responses.json(encode(_render_rollout(service, _find(service, call))), index=index, headers=headers)
+async def get_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    return service.responses.json(
+        encode(_render_rollout(service, _find(service, request))), index=index, headers=headers
+    )
 
 
-async def put_rollout(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
+async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
     try:
-        name = msgspec.convert(call.path_param, HandlerName)
+        name = msgspec.convert(request.path_param, HandlerName)
     except msgspec.ValidationError:
         raise invalid_field(
-            "name", f"got {call.path_param[:100]!r}, which cannot be the name of a handler or a flag"
+            "name", f"got {request.path_param[:100]!r}, which cannot be the name of a handler or a flag"
         ) from None
-    asked = decode(await call.json_body(), RolloutRequest)
-    await service.gateway.read_index(call.timeout_s())  # what everybody has now is looked up here
-    known = service.peer.machine.rollouts.get(name)
+    body = decode(await request.json_body(), RolloutRequest)
+    await service.gateway.read_index(request.timeout_s())  # The default for `old` depends on the current state.
+    existing = service.peer.machine.rollouts.get(name)
     command = SetRollout(
         name,
-        asked.kind,
-        *_resolve_variants(service, asked, known if known is not None and known.kind == asked.kind else None),
-        round(asked.percent * FULL_SHARE / 100),
-        asked.namespaces,
-        asked.peers,
-        _build_rollback_rule(asked.roll_back),
-        call.principal,
+        body.kind,
+        *_resolve_variants(service, body, existing if existing is not None and existing.kind == body.kind else None),
+        round(body.percent * FULL_SHARE / 100),
+        body.namespaces,
+        body.peers,
+        _build_rollback_rule(body.roll_back),
+        request.principal,
     )
-    index = await service.gateway.propose(command, call.timeout_s())
-    return service.responses.json(encode(_render_rollout(service, _find(service, call))), index=index)
+    index = await service.gateway.propose(command, request.timeout_s())
+    return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
 
 
-async def promote(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    return await _finish(service, call, "promoted")
+async def promote(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    return await _finish(service, request, "promoted")
 
 
-async def roll_back(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    return await _finish(service, call, "rolled_back")
+async def roll_back(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    return await _finish(service, request, "rolled_back")
 
 
-async def delete_rollout(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    index = await service.gateway.propose(DeleteRollout(call.path_param, call.principal), call.timeout_s())
+async def delete_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    index = await service.gateway.propose(DeleteRollout(request.path_param, request.principal), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
 
 async def _finish(
-    service: HttpService, call: HttpRequest, state: Literal["promoted", "rolled_back"]
+    service: HttpService, request: HttpRequest, state: Literal["promoted", "rolled_back"]
 ) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.optional_json_body(), RolloutDecisionRequest)
-    command = FinishRollout(call.path_param, state, asked.why, call.principal)
-    index = await service.gateway.propose(command, call.timeout_s())
-    return service.responses.json(encode(_render_rollout(service, _find(service, call))), index=index)
+    request.query()
+    body = decode(await request.optional_json_body(), RolloutDecisionRequest)
+    command = FinishRollout(request.path_param, state, body.why, request.principal)
+    index = await service.gateway.propose(command, request.timeout_s())
+    return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
 
 
-def _find(service: HttpService, call: HttpRequest) -> RolloutRecord:
-    found = service.peer.machine.rollouts.get(call.path_param)
+def _find(service: HttpService, request: HttpRequest) -> RolloutRecord:
+    found = service.peer.machine.rollouts.get(request.path_param)
     if found is None:
-        raise ProblemError(404, "not_found", f"there is no rollout {call.path_param[:128]!r}", field="name")
+        raise ProblemError(404, "not_found", f"there is no rollout {request.path_param[:128]!r}", field="name")
     return found
 
 
-def _resolve_variants(service: HttpService, asked: RolloutRequest, known: RolloutRecord | None) -> tuple[str, str]:
-    if asked.kind == "flag":
-        if asked.new is not None or asked.old is not None:
+def _resolve_variants(service: HttpService, body: RolloutRequest, existing: RolloutRecord | None) -> tuple[str, str]:
+    if body.kind == "flag":
+        if body.new is not None or body.old is not None:
             raise invalid_field(
-                "new" if asked.new is not None else "old", "a flag is off or on: leave `old` and `new` out"
+                "new" if body.new is not None else "old", "a flag is off or on: leave `old` and `new` out"
             )
         return OFF, ON
-    if asked.new is None:
-        raise invalid_field("new", f"missing: which {'version' if asked.kind == 'handler' else 'one'} is rolled out?")
-    if asked.kind == "strategy":
-        _check_strategy(service, asked.new)
-    if asked.old is not None:
-        return asked.old, asked.new
-    if known is None:
-        return FIRST_VERSION if asked.kind == "handler" else "", asked.new
-    is_new_in_force = known.state == "promoted" and known.new != asked.new
-    return known.new if is_new_in_force else known.old, asked.new
+    if body.new is None:
+        raise invalid_field("new", f"missing: which {'version' if body.kind == 'handler' else 'one'} is rolled out?")
+    if body.kind == "strategy":
+        _check_strategy(service, body.new)
+    if body.old is not None:
+        return body.old, body.new
+    if existing is None:
+        return FIRST_VERSION if body.kind == "handler" else "", body.new
+    is_new_in_force = existing.state == "promoted" and existing.new != body.new
+    return existing.new if is_new_in_force else existing.old, body.new
 
 
 def _check_strategy(service: HttpService, name: str) -> None:
-    known = set(service.settings.placement.names)
-    known.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
-    if name not in known:
-        raise invalid_field("new", f"got {name!r}, expected one of {', '.join(sorted(known))}")
+    existing = set(service.settings.placement.names)
+    existing.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
+    if name not in existing:
+        raise invalid_field("new", f"got {name!r}, expected one of {', '.join(sorted(existing))}")
 
 
-def _build_rollback_rule(asked: RollbackRuleRequest | None) -> BreakerRule | None:
-    if asked is None:
+def _build_rollback_rule(body: RollbackRuleRequest | None) -> BreakerRule | None:
+    if body is None:
         return None
-    return BreakerRule(asked.failures, asked.percent, round(asked.window * 1000))
+    return BreakerRule(body.failures, body.percent, round(body.window * 1000))
 
 
 def _render_rollout(service: HttpService, rollout: RolloutRecord) -> RolloutInfo:
@@ -155,14 +157,14 @@ def _render_rollout(service: HttpService, rollout: RolloutRecord) -> RolloutInfo
     )
 
 
-def _render_variant(value: str, arm: VariantStats) -> VariantInfo:
-    bad_ends = arm.failed + arm.lost
-    ends = arm.succeeded + bad_ends
+def _render_variant(value: str, stats: VariantStats) -> VariantInfo:
+    unsuccessful = stats.failed + stats.lost
+    total = stats.succeeded + unsuccessful
     return VariantInfo(
         value,
-        arm.succeeded,
-        arm.failed,
-        arm.lost,
-        round(100 * bad_ends / ends, 2) if ends else None,
-        round(arm.run_ms / arm.succeeded / 1000, 3) if arm.succeeded else None,
+        stats.succeeded,
+        stats.failed,
+        stats.lost,
+        round(100 * unsuccessful / total, 2) if total else None,
+        round(stats.run_ms / stats.succeeded / 1000, 3) if stats.succeeded else None,
     )

@@ -1,9 +1,6 @@
-"""Recurring tasks as JSON.
+"""`/v1/schedules`: manages cron and interval schedules.
 
-`/v1/schedules`: recurring tasks.
-
-Law: a rule and a zone are read here, by the peer that is asked, before anything reaches the log; what does not fit
-together is refused with the field named.
+Invariant: the receiving peer validates the rule and the time zone before anything reaches the log.
 """
 
 from datetime import UTC, datetime, timedelta, timezone
@@ -46,9 +43,6 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 
 class ScheduleInfo(msgspec.Struct):
-    """`next`: null while paused or when nothing follows (`problem` says why). `live`: ids of its live tasks; `waiting`:
-    occasions that wait for one of them to end. Counters since it was first set."""
-
     namespace: str
     name: str
     rule: str
@@ -80,8 +74,6 @@ class ScheduleListInfo(msgspec.Struct):
 
 
 class OccurrenceInfo(msgspec.Struct):
-    """`note`: what a change of the clocks has to do with it, if anything."""
-
     at: str
     local: str
     note: str | None
@@ -95,37 +87,35 @@ class OccurrenceListInfo(msgspec.Struct):
 
 
 class TriggerInfo(msgspec.Struct):
-    """`task`: null when it waits for an earlier one to end."""
-
     task: str | None
 
 
-def render_schedule(schedule: ScheduleRecord, recurring: ScheduleQueries) -> ScheduleInfo:
-    asked = schedule.spec
+def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:
+    spec = schedule.spec
     return ScheduleInfo(
         schedule.namespace,
         schedule.name,
-        asked.rule,
-        asked.zone,
-        asked.task.handler,
-        msgspec.Raw(asked.task.args),
-        asked.task.queue,
-        asked.jitter_ms / 1000,
-        asked.overlap,
-        asked.catch_up,
-        asked.window_ms / 1000,
-        asked.deadline_after_ms / 1000,
+        spec.rule,
+        spec.zone,
+        spec.task.handler,
+        msgspec.Raw(spec.task.args),
+        spec.task.queue,
+        spec.jitter_ms / 1000,
+        spec.overlap,
+        spec.catch_up,
+        spec.window_ms / 1000,
+        spec.deadline_after_ms / 1000,
         schedule.paused,
         _format_optional_time(0 if schedule.paused else schedule.next_ms),
         _format_optional_time(schedule.last_ms),
         schedule.last_task or None,
-        [str(task) for task in recurring.live(schedule)],
+        [str(task) for task in schedules.live(schedule)],
         len(schedule.waiting),
         schedule.fired,
         schedule.skipped,
         schedule.missed,
         schedule.triggered,
-        recurring.problem_of(schedule) or None,
+        schedules.problem_of(schedule) or None,
         format_hlc(schedule.set_stamp),
     )
 
@@ -133,17 +123,17 @@ def render_schedule(schedule: ScheduleRecord, recurring: ScheduleQueries) -> Sch
 def render_occurrences(
     schedule: ScheduleRecord, rule: ScheduleRule, zone: Zone, after_ms: int, count: int
 ) -> OccurrenceListInfo:
-    told = []
+    occurrences = []
     for at_ms in calendar.first_occurrences(rule, zone, after_ms, count):
         note = calendar.dst_anomaly(rule, zone, at_ms)
-        told.append(
+        occurrences.append(
             OccurrenceInfo(
                 hlc.format_rfc3339(at_ms),
                 _format_local_time(at_ms, zone),
                 note.value if note is not DstAnomaly.NONE else None,
             )
         )
-    return OccurrenceListInfo(schedule.namespace, schedule.name, schedule.spec.zone, told)
+    return OccurrenceListInfo(schedule.namespace, schedule.name, schedule.spec.zone, occurrences)
 
 
 def _format_optional_time(at_ms: int) -> str | None:
@@ -158,128 +148,126 @@ def _format_local_time(at_ms: int, zone: Zone) -> str:
 MAX_OCCURRENCES: Final = 1_000
 FORBIDDEN_TEMPLATE_FIELDS: Final = ("key", "ref", "after", "not_before", "deadline", "compensate")
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
-"""Stands for the deadline that every occasion reckons for its task."""
+"""Lets a template with `at_deadline` pass validation. Each occurrence computes the real deadline."""
 
 
-async def list_schedules(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Of one namespace, or of all."""
-    asked = call.query("namespace", "consistency")
-    namespace = _parse_identifier(asked["namespace"], "namespace") if "namespace" in asked else ""
-    call.authorize(namespace or None)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    recurring = service.peer.machine.schedules
-    told = [render_schedule(schedule, recurring) for schedule in recurring.in_namespace(namespace)]
-    return service.responses.json(encode(ScheduleListInfo(told)), index=index, headers=headers)
+async def list_schedules(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "consistency")
+    namespace = _parse_identifier(query["namespace"], "namespace") if "namespace" in query else ""
+    request.authorize(namespace or None)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    schedules = service.peer.machine.schedules
+    info = [render_schedule(schedule, schedules) for schedule in schedules.in_namespace(namespace)]
+    return service.responses.json(encode(ScheduleListInfo(info)), index=index, headers=headers)
 
 
-async def get_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "consistency")
-    namespace, name = _parse_address(call, asked)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+async def get_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "consistency")
+    namespace, name = _parse_address(request, query)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     return _respond(service, namespace, name, index, headers)
 
 
-async def list_occurrences(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("namespace", "n", "consistency")
-    namespace, name = _parse_address(call, asked)
-    text = asked.get("n", "10")
+async def list_occurrences(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("namespace", "n", "consistency")
+    namespace, name = _parse_address(request, query)
+    text = query.get("n", "10")
     if not (text.isascii() and text.isdigit() and 1 <= int(text[:9]) <= MAX_OCCURRENCES):
         raise invalid_field("n", f"got {text[:32]!r}, expected a number from 1 to {MAX_OCCURRENCES}")
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
     after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.wall_ms()
-    told = render_occurrences(schedule, rule, zone, after_ms, int(text))
-    return service.responses.json(encode(told), index=index, headers=headers)
+    info = render_occurrences(schedule, rule, zone, after_ms, int(text))
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
-async def put_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """201 when it is new, 200 when it was there."""
-    namespace, name = _parse_address(call, call.query("namespace"))
-    asked = decode(await call.json_body(), ScheduleRequest)
-    rule, zone = _parse_rule(asked.rule), _load_zone(service, asked.zone)
-    window_ms = round(asked.catch_up_window * 1000)
-    if asked.catch_up == "all" and not fits_window(rule, window_ms):
+async def put_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    namespace, name = _parse_address(request, request.query("namespace"))
+    body = decode(await request.json_body(), ScheduleRequest)
+    rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
+    window_ms = round(body.catch_up_window * 1000)
+    if body.catch_up == "all" and not fits_window(rule, window_ms):
         raise invalid_field(
             "catch_up_window", f"it holds more than {MAX_CATCH_UP:,} occasions of this rule; shorten it"
         )
-    config = asked.task.config
+    config = body.task.config
     if config is not None:
-        await refresh_configs(service, (config,), call.timeout_s())
+        await refresh_configs(service, (config,), request.timeout_s())
         require_config(config, service.peer.machine.configs, "task.config")
-    template = _build_template(service, call, asked, namespace)
-    await check_handlers(service, (asked.task,), ("task.",), call.timeout_s())
+    template = _build_template(service, request, body, namespace)
+    await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
     first_ms = next_ms(rule, zone, service.peer.wall_ms())
     if first_ms is None:
-        raise invalid_field("rule", f"{asked.rule!r} never comes again; expected one that does")
-    recurrence = ScheduleSpec(
-        " ".join(asked.rule.split()),
-        asked.zone,
+        raise invalid_field("rule", f"{body.rule!r} never comes again; expected one that does")
+    spec = ScheduleSpec(
+        " ".join(body.rule.split()),
+        body.zone,
         template,
-        round(asked.jitter * 1000),
-        asked.overlap,
-        asked.catch_up,
+        round(body.jitter * 1000),
+        body.overlap,
+        body.catch_up,
         window_ms,
-        round(asked.deadline_after * 1000),
+        round(body.deadline_after * 1000),
         config or "",
-        tuple([field for field in get_args(ConfigOverride) if config and getattr(asked.task, field) is not None]),
+        tuple([field for field in get_args(ConfigOverride) if config and getattr(body.task, field) is not None]),
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
-    index = await service.gateway.propose(SetSchedule(namespace, name, recurrence, first_ms), call.timeout_s())
+    index = await service.gateway.propose(SetSchedule(namespace, name, spec, first_ms), request.timeout_s())
     return _respond(service, namespace, name, index, {}, status=201 if is_new else 200)
 
 
-async def delete_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """Whether or not it was there: repeated, it is done again."""
-    namespace, name = _parse_address(call, call.query("namespace"))
+async def delete_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Delete a schedule. This also succeeds if it does not exist."""
+    namespace, name = _parse_address(request, request.query("namespace"))
     try:
-        await service.gateway.propose(DeleteSchedule(namespace, name), call.timeout_s())
+        await service.gateway.propose(DeleteSchedule(namespace, name), request.timeout_s())
     except ProblemError as problem:
         if problem.kind != "not_found":
             raise
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
-async def pause_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(call, call.query("namespace"))
-    decode(await call.optional_json_body(), EmptyRequest)
-    return await _apply_and_respond(service, call, PauseSchedule(namespace, name), namespace, name)
+async def pause_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    namespace, name = _parse_address(request, request.query("namespace"))
+    decode(await request.optional_json_body(), EmptyRequest)
+    return await _apply_and_respond(service, request, PauseSchedule(namespace, name), namespace, name)
 
 
-async def resume_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """From now on: the occasions of the pause are not caught up."""
-    namespace, name = _parse_address(call, call.query("namespace"))
-    decode(await call.optional_json_body(), EmptyRequest)
-    await service.gateway.read_index(call.timeout_s())
+async def resume_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Resume a schedule without catching up the occurrences that fell within the pause."""
+    namespace, name = _parse_address(request, request.query("namespace"))
+    decode(await request.optional_json_body(), EmptyRequest)
+    await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
     first_ms = next_ms(rule, zone, service.peer.wall_ms()) or 0
     command = ResumeSchedule(namespace, name, schedule.generation, first_ms)
-    return await _apply_and_respond(service, call, command, namespace, name)
+    return await _apply_and_respond(service, request, command, namespace, name)
 
 
-async def trigger_schedule(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    """A task now. Under the same Idempotency-Key it is the same task."""
-    namespace, name = _parse_address(call, call.query("namespace"))
-    key = call.idempotency_key()
-    asked = decode(await call.optional_json_body(), TriggerRequest)
-    command = TriggerSchedule(namespace, name, service.peer.new_id(), asked.force, key)
-    outcome = await service.gateway.try_propose(command, call.timeout_s())
+async def trigger_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    """Run a schedule now. Repeating an idempotency key returns the same task."""
+    namespace, name = _parse_address(request, request.query("namespace"))
+    key = request.idempotency_key()
+    body = decode(await request.optional_json_body(), TriggerRequest)
+    command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    told = TriggerInfo(outcome.value[0] or None)
-    return service.responses.json(encode(told), status=201, index=service.peer.machine.index)
+    info = TriggerInfo(outcome.value[0] or None)
+    return service.responses.json(encode(info), status=201, index=service.peer.machine.index)
 
 
 async def _apply_and_respond(
-    service: HttpService, call: HttpRequest, command: Command, namespace: str, name: str
+    service: HttpService, request: HttpRequest, command: Command, namespace: str, name: str
 ) -> web.StreamResponse:
-    index = await service.gateway.propose(command, call.timeout_s())
+    index = await service.gateway.propose(command, request.timeout_s())
     return _respond(service, namespace, name, index, {})
 
 
-def _build_template(service: HttpService, call: HttpRequest, asked: ScheduleRequest, namespace: str) -> NewTask:
-    task = asked.task
+def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRequest, namespace: str) -> NewTask:
+    task = body.task
     for field in FORBIDDEN_TEMPLATE_FIELDS:
         if getattr(task, field):
             fix = "use deadline_after" if field == "deadline" else "leave it out"
@@ -290,10 +278,10 @@ def _build_template(service: HttpService, call: HttpRequest, asked: ScheduleRequ
         raise invalid_field(
             "task.namespace", f"got {task.namespace!r}; its tasks belong to the schedule's, {namespace!r}"
         )
-    deadline = PLACEHOLDER_DEADLINE if asked.deadline_after else None
+    deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
     try:
-        return build_task(task, TaskId(""), "", submission_context(service, call), {})
+        return build_task(task, TaskId(""), "", submission_context(service, request), {})
     except ProblemError as problem:
         raise problem.with_field_prefix("task") from None
 
@@ -301,8 +289,8 @@ def _build_template(service: HttpService, call: HttpRequest, asked: ScheduleRequ
 def _respond(
     service: HttpService, namespace: str, name: str, index: int, headers: dict[str, str], *, status: int = 200
 ) -> web.Response:
-    told = render_schedule(_find(service, namespace, name), service.peer.machine.schedules)
-    return service.responses.json(encode(told), status=status, index=index, headers=headers)
+    info = render_schedule(_find(service, namespace, name), service.peer.machine.schedules)
+    return service.responses.json(encode(info), status=status, index=index, headers=headers)
 
 
 def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
@@ -312,12 +300,12 @@ def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
     return found
 
 
-def _parse_address(call: HttpRequest, asked: dict[str, str]) -> tuple[str, str]:
+def _parse_address(request: HttpRequest, query: dict[str, str]) -> tuple[str, str]:
     namespace, name = (
-        _parse_identifier(asked.get("namespace", "default"), "namespace"),
-        _parse_identifier(call.path_param, "name"),
+        _parse_identifier(query.get("namespace", "default"), "namespace"),
+        _parse_identifier(request.path_param, "name"),
     )
-    call.authorize(namespace)
+    request.authorize(namespace)
     return namespace, name
 
 

@@ -1,4 +1,4 @@
-"""What can be done to a task: let it go, cancel it, try it again. Each answers with the task as it then stands."""
+"""Handlers that release, cancel and retry a task. Each responds with the task's new state."""
 
 from aiohttp import web
 
@@ -13,58 +13,57 @@ from quorate.node.wire.model import CancelRequest, EmptyRequest, ReadyRequest
 from quorate.scheduling.model.task import State
 
 
-async def authorize_task(service: HttpService, call: HttpRequest) -> None:
-    """Raises Problem if the task is of a namespace the principal may not act in. Others cost no look."""
-    if call.permissions.is_namespace_scoped:
-        await service.gateway.read_index(call.timeout_s())
-        call.authorize(service.require_task(call.task_id).namespace)
+async def authorize_task(service: HttpService, request: HttpRequest) -> None:
+    """Check that the caller may access the task's namespace. Unrestricted callers need no lookup."""
+    if request.permissions.is_namespace_scoped:
+        await service.gateway.read_index(request.timeout_s())
+        request.authorize(service.require_task(request.task_id).namespace)
 
 
-async def make_ready(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    check_task_id(call)
-    asked = decode(await call.optional_json_body(), ReadyRequest)
-    not_before_ms = to_epoch_ms(asked.not_before, "not_before") if asked.not_before else None
-    await authorize_task(service, call)
+async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    check_task_id(request)
+    body = decode(await request.optional_json_body(), ReadyRequest)
+    not_before_ms = to_epoch_ms(body.not_before, "not_before") if body.not_before else None
+    await authorize_task(service, request)
     try:
         index = await service.gateway.propose(
-            make_idempotent(call, MakeReady(call.task_id, not_before_ms)), call.timeout_s()
+            make_idempotent(request, MakeReady(request.task_id, not_before_ms)), request.timeout_s()
         )
-    except ProblemError as refused:
-        raise _refine_not_found(service, call, refused) from refused
-    return service.task_response(service.require_task(call.task_id), call, index)
+    except ProblemError as rejection:
+        raise _refine_not_found(service, request, rejection) from rejection
+    return service.task_response(service.require_task(request.task_id), request, index)
 
 
-async def cancel(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    check_task_id(call)
-    asked = decode(await call.optional_json_body(), CancelRequest)
-    await authorize_task(service, call)
+async def cancel(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    check_task_id(request)
+    body = decode(await request.optional_json_body(), CancelRequest)
+    await authorize_task(service, request)
     try:
         index = await service.gateway.propose(
-            make_idempotent(call, Cancel(call.task_id, asked.reason)), call.timeout_s()
+            make_idempotent(request, Cancel(request.task_id, body.reason)), request.timeout_s()
         )
-    except ProblemError as refused:
-        told = _refine_not_found(service, call, refused)
-        if told is refused or service.require_task(call.task_id).state is not State.CANCELLED:
-            raise told from refused
-        index = service.peer.machine.index  # cancelled already: the same answer as the first time
-    return service.task_response(service.require_task(call.task_id), call, index)
+    except ProblemError as rejection:
+        problem = _refine_not_found(service, request, rejection)
+        if problem is rejection or service.require_task(request.task_id).state is not State.CANCELLED:
+            raise problem from rejection
+        index = service.peer.machine.index  # Already cancelled, so repeat the first response.
+    return service.task_response(service.require_task(request.task_id), request, index)
 
 
-async def retry(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    check_task_id(call)
-    decode(await call.optional_json_body(), EmptyRequest)
-    await authorize_task(service, call)
-    index = await service.gateway.retry(call.task_id, call.timeout_s(), scoped_idempotency_key(call))
-    return service.task_response(service.require_task(call.task_id), call, index)
+async def retry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    check_task_id(request)
+    decode(await request.optional_json_body(), EmptyRequest)
+    await authorize_task(service, request)
+    index = await service.gateway.retry(request.task_id, request.timeout_s(), scoped_idempotency_key(request))
+    return service.task_response(service.require_task(request.task_id), request, index)
 
 
-def _refine_not_found(service: HttpService, call: HttpRequest, refused: ProblemError) -> ProblemError:
-    """The state soon forgets what has ended, history does not: who comes late is told what he would have been told
-    early."""
-    known = service.peer.find(call.task_id) if refused.kind == "not_found" else None
-    if known is None:
-        return refused
-    return ProblemError(409, "already_ended", f"task {known.id} has ended; its state is {known.state}")
+def _refine_not_found(service: HttpService, request: HttpRequest, rejection: ProblemError) -> ProblemError:
+    """Turn a 404 into a 409 if the task has left the state machine but is still in history."""
+    task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
+    if task is None:
+        return rejection
+    return ProblemError(409, "already_ended", f"task {task.id} has ended; its state is {task.state}")

@@ -1,15 +1,10 @@
-"""What an operation in bulk does to a batch of tasks.
+"""`POST /v1/tasks/bulk`: applies one action to every task that matches a filter.
 
-Law: the same operations as for one task, side by side, each with its own end; forgetting is one operation for all of
-a batch, in which each is decided alone.
-
-How far an operation in bulk has come, as a text that any peer understands.
-
-`POST /v1/tasks/bulk`: one action on every task that a filter matches.
-
-Laws: it is made of ordinary operations, each of which may be repeated; they go in batches, each behind a read of its
-own, so a request of a million tasks holds up nobody. Only what stood there when it began is meant: it ends. Every line
-carries the cursor behind it, so an answer that broke off goes on at any peer, and nothing is lost or done twice.
+Invariants:
+- A bulk action consists of the same repeatable commands as single-task actions, and each task has its own outcome.
+- Tasks are processed in batches, each after its own linearizable read, so a large request does not block others.
+- Only tasks that existed at the start are included, so the operation terminates.
+- Every line has a cursor. An interrupted request can resume on any peer without skipping or repeating a task.
 """
 
 import asyncio
@@ -35,25 +30,25 @@ from quorate.node.wire.bulk_model import BulkPreviewInfo, BulkRequest, BulkResul
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
-"""Times a batch is looked up again because history has moved on meanwhile."""
+"""Maximum number of lookups for a batch when history keeps changing during a purge."""
 STALE_LOOKUP: Final = "stale_lookup"
 ALL_STATES: Final = frozenset(State)
 
 
 class BulkScope(msgspec.Struct, frozen=True):
-    """`states`: of the tasks it is for. `order`: in which they are taken.
+    """The task states to which an action applies, and the order in which tasks are processed.
 
-    What waits for others stands behind them. So it is cancelled and forgotten before them, as long as it still means
-    something to do so, and tried again after them, when what it waits for lives again.
+    Dependents are newer than their dependencies. They are therefore cancelled and purged first, and retried last, once
+    their dependencies are live again.
     """
 
     states: frozenset[State]
     order: Literal["newest", "oldest"]
 
-    def narrow(self, wanted: TaskFilter) -> TaskFilter:
-        if len(self.states) == 1 and wanted.state is None:
-            return msgspec.structs.replace(wanted, state=min(self.states))
-        return wanted
+    def narrow(self, task_filter: TaskFilter) -> TaskFilter:
+        if len(self.states) == 1 and task_filter.state is None:
+            return msgspec.structs.replace(task_filter, state=min(self.states))
+        return task_filter
 
 
 ACTIONS: Final[Mapping[str, BulkScope]] = {
@@ -64,15 +59,15 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
 }
 
 ActionResult = ProblemError | None
-"""None: done."""
+"""The result for one task. None means success."""
 
 
 class BulkExecutor:
-    """timeout_s: for each batch."""
+    """Applies a bulk action to one batch of tasks at a time. `timeout_s` applies to each batch."""
 
-    def __init__(self, service: HttpService, asked: BulkRequest, timeout_s: float) -> None:
+    def __init__(self, service: HttpService, body: BulkRequest, timeout_s: float) -> None:
         self._service = service
-        self._body = asked
+        self._body = body
         self.timeout_s = timeout_s
         self._actions: Mapping[str, Callable[[Sequence[Task], int], Awaitable[Sequence[ActionResult]]]] = {
             "cancel": self._cancel,
@@ -82,7 +77,7 @@ class BulkExecutor:
         }
 
     async def apply(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        """`index`: history was readable up to there when the tasks were looked up."""
+        """Apply the action and return one result per task. `index` is the read index of the lookup."""
         return await self._actions[self._body.action](tasks, index)
 
     async def _cancel(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
@@ -103,8 +98,8 @@ class BulkExecutor:
 
     async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
         for _ in range(MAX_LOOKUPS):
-            wanted = tuple([(task.id, task.end_seq) for task in tasks])
-            outcome = await self._service.gateway.try_propose(PurgeTasks(wanted, index), self.timeout_s)
+            targets = tuple([(task.id, task.end_seq) for task in tasks])
+            outcome = await self._service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)
             if isinstance(outcome, Done):
                 return [_purge_problem(task, reason) for task, reason in zip(tasks, outcome.value, strict=True)]
             if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
@@ -114,9 +109,9 @@ class BulkExecutor:
         return [problem_from_outcome(Refused(STALE_LOOKUP, "history moves on too fast; ask again"))] * len(tasks)
 
 
-async def _capture_problem(call: Awaitable[object]) -> ActionResult:
+async def _capture_problem(operation: Awaitable[object]) -> ActionResult:
     try:
-        await call
+        await operation
     except ProblemError as problem:
         return problem
     return None
@@ -140,7 +135,7 @@ _CURSOR_BYTES: Final = 17
 
 
 class BulkCursor(msgspec.Struct, frozen=True):
-    """`window`: what is still to be looked at. Its far end never moves: what comes later is not meant."""
+    """The range of sequence numbers still to process. Its far end is fixed, which excludes later submissions."""
 
     window: SeqRange
 
@@ -153,21 +148,21 @@ class BulkCursor(msgspec.Struct, frozen=True):
         return urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
-def parse_cursor(asked: BulkRequest, last_seq: int) -> BulkCursor:
-    """Where to begin. Raises Problem for a cursor that is none, or of another action."""
-    order = ACTIONS[asked.action].order
-    if asked.cursor is None:
+def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
+    """Return the starting position. Raise `ProblemError` if the cursor is invalid or belongs to another action."""
+    order = ACTIONS[body.action].order
+    if body.cursor is None:
         return BulkCursor(SeqRange(0, last_seq + 1, order))
     try:
-        data = urlsafe_b64decode(asked.cursor.encode("ascii") + b"==")
+        data = urlsafe_b64decode(body.cursor.encode("ascii") + b"==")
     except (binascii.Error, ValueError):
         data = b""
     if len(data) == _CURSOR_BYTES:
         position = BulkCursor(SeqRange(int.from_bytes(data[1:9]), int.from_bytes(data[9:]), order))
-        if position.window.below < 1 << 62 and position.encode(asked.action) == asked.cursor:
+        if position.window.below < 1 << 62 and position.encode(body.action) == body.cursor:
             return position
     raise invalid_field(
-        "cursor", f"this is no cursor of an earlier {asked.action} in bulk; send one of its lines, or leave it out"
+        "cursor", f"this is no cursor of an earlier {body.action} in bulk; send one of its lines, or leave it out"
     )
 
 
@@ -175,89 +170,94 @@ BATCH_SIZE: Final = 200
 SAMPLE_SIZE: Final = 10
 
 
-async def post_bulk(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    asked = decode(await call.json_body(), BulkRequest)
-    action = ACTIONS[asked.action]
-    wanted = _validate_request(asked, action)
+async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    body = decode(await request.json_body(), BulkRequest)
+    action = ACTIONS[body.action]
+    task_filter = _validate_request(body, action)
     limit = service.settings.limits.ndjson_streams
     if service.ndjson_streams >= limit:
         raise ProblemError(429, "too_many", f"{limit} streams of tasks are open at this peer already", retry_after_s=1)
     service.ndjson_streams += 1
     try:
-        index, _ = await prepare_read(service, call, None)
-        position = parse_cursor(asked, service.peer.machine.last_seq)
-        if asked.dry_run:
-            return service.responses.json(encode(await _preview(service, asked, wanted, position)), index=index)
-        return await _BulkStream(service, call, asked, wanted, position).run(index)
+        index, _ = await prepare_read(service, request, None)
+        position = parse_cursor(body, service.peer.machine.last_seq)
+        if body.dry_run:
+            return service.responses.json(encode(await _preview(service, body, task_filter, position)), index=index)
+        return await _BulkStream(service, request, body, task_filter, position).run(index)
     finally:
         service.ndjson_streams -= 1
 
 
-def _validate_request(asked: BulkRequest, action: BulkScope) -> TaskFilter:
-    """The filter, if it fits the action. Raises Problem."""
-    if asked.filter.is_empty and not asked.all:
+def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
+    """Check that the fields of the request are consistent with its action, and return the filter."""
+    if body.filter.is_empty and not body.all:
         raise invalid_field(
             "filter", "an empty filter means every task; say so with `all: true`, or name what is meant"
         )
-    if asked.all and not asked.filter.is_empty:
+    if body.all and not body.filter.is_empty:
         raise invalid_field("all", "there is a filter as well; send one of them")
-    if (asked.priority is not None) is not (asked.action == "priority"):
-        expected = "is missing" if asked.priority is None else "stands beside another action"
+    if (body.priority is not None) is not (body.action == "priority"):
+        expected = "is missing" if body.priority is None else "stands beside another action"
         raise invalid_field("priority", f"the field {expected}; `priority` belongs to the action priority")
-    if asked.reason and asked.action != "cancel":
+    if body.reason and body.action != "cancel":
         raise invalid_field("reason", "only the action cancel has a reason")
-    if asked.filter.state is not None and asked.filter.state not in action.states:
+    if body.filter.state is not None and body.filter.state not in action.states:
         states = ", ".join(state for state in action.states)
-        raise invalid_field("filter.state", f"got {asked.filter.state}; {asked.action} is for tasks that are {states}")
-    return asked.filter.to_filter()
+        raise invalid_field("filter.state", f"got {body.filter.state}; {body.action} is for tasks that are {states}")
+    return body.filter.to_filter()
 
 
 async def _fetch_page(
-    service: HttpService, action: BulkScope, wanted: TaskFilter, window: SeqRange, limit: int
+    service: HttpService, action: BulkScope, task_filter: TaskFilter, window: SeqRange, limit: int
 ) -> list[Task]:
-    """The next tasks of the window that the action is for."""
-    if wanted.ids is not None:
-        found = [task for named in wanted.ids if (task := service.peer.find(named)) is not None]
-        meant = [task for task in found if window.above < task.seq < window.below and task.state in action.states]
-        meant = [task for task in meant if matches_filter(service, wanted, task)]
-        return sorted(meant, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
+    """Return the next matching tasks in `window` to which the action applies."""
+    if task_filter.ids is not None:
+        found = [task for task_id in task_filter.ids if (task := service.peer.find(task_id)) is not None]
+        matching = [task for task in found if window.above < task.seq < window.below and task.state in action.states]
+        matching = [task for task in matching if matches_filter(service, task_filter, task)]
+        return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
     if action.states <= TERMINAL_STATES:
-        return await find_ended_tasks(service, action.narrow(wanted), window, limit)
-    return await find_live_tasks(service, wanted, window.below, limit)
+        return await find_ended_tasks(service, action.narrow(task_filter), window, limit)
+    return await find_live_tasks(service, task_filter, window.below, limit)
 
 
 async def _preview(
-    service: HttpService, asked: BulkRequest, wanted: TaskFilter, position: BulkCursor
+    service: HttpService, body: BulkRequest, task_filter: TaskFilter, position: BulkCursor
 ) -> BulkPreviewInfo:
-    action = ACTIONS[asked.action]
+    action = ACTIONS[body.action]
     matched = 0
     sample: list[Task] = []
-    while matched <= asked.limit:
-        found = await _fetch_page(service, action, wanted, position.window, min(1_000, asked.limit + 1 - matched))
+    while matched <= body.limit:
+        found = await _fetch_page(service, action, task_filter, position.window, min(1_000, body.limit + 1 - matched))
         if not found:
             break
         matched += len(found)
         sample += found[: SAMPLE_SIZE - len(sample)]
         position = position.advance_past(found[-1].seq)
         await asyncio.sleep(0)
-    shown = [
+    summaries = [
         {"id": task.id, "state": task.state, "handler": task.handler, "namespace": task.namespace, "queue": task.queue}
         for task in sample
     ]
-    return BulkPreviewInfo(asked.action, min(matched, asked.limit), matched > asked.limit, shown)
+    return BulkPreviewInfo(body.action, min(matched, body.limit), matched > body.limit, summaries)
 
 
 class _BulkStream:
     def __init__(
-        self, service: HttpService, call: HttpRequest, asked: BulkRequest, wanted: TaskFilter, position: BulkCursor
+        self,
+        service: HttpService,
+        request: HttpRequest,
+        body: BulkRequest,
+        task_filter: TaskFilter,
+        position: BulkCursor,
     ) -> None:
         self._service = service
-        self._request = call
-        self._body = asked
-        self._filter = wanted
+        self._request = request
+        self._body = body
+        self._filter = task_filter
         self._position = position
-        self._executor = BulkExecutor(service, asked, call.timeout_s())
+        self._executor = BulkExecutor(service, body, request.timeout_s())
         self._counts = {"done": 0, "refused": 0, "unknown": 0}
         self._has_more = True
 
@@ -276,32 +276,34 @@ class _BulkStream:
                 await response.write(b"".join(encode(line) + b"\n" for line in lines))
             stopped = self._stop_reason(lines)
         cursor = self._position.encode(self._body.action) if self._has_more else None
-        told = BulkSummaryInfo(sum(self._counts.values()), **self._counts, cursor=cursor, stopped=stopped)
-        await response.write(encode(BulkTrailerInfo(told)) + b"\n")
+        info = BulkSummaryInfo(sum(self._counts.values()), **self._counts, cursor=cursor, stopped=stopped)
+        await response.write(encode(BulkTrailerInfo(info)) + b"\n")
         await response.write_eof()
         return response
 
     async def _run_batch(self) -> Sequence[BulkResultInfo]:
-        """Raises Problem: nothing of this batch was done."""
+        """Process the next batch. If this raises `ProblemError`, no task in the batch was changed."""
         service = self._service
-        left = self._body.limit - sum(self._counts.values())
+        remaining = self._body.limit - sum(self._counts.values())
         index = await service.gateway.read_index(self._executor.timeout_s)
         action = ACTIONS[self._body.action]
-        tasks = await _fetch_page(service, action, self._filter, self._position.window, min(BATCH_SIZE, left))
+        tasks = await _fetch_page(service, action, self._filter, self._position.window, min(BATCH_SIZE, remaining))
         if not tasks:
             self._has_more = False
             return ()
-        ends = await self._executor.apply(tasks, index)
+        results = await self._executor.apply(tasks, index)
         lines = []
-        for task, end in zip(tasks, ends, strict=True):
+        for task, result in zip(tasks, results, strict=True):
             self._position = self._position.advance_past(task.seq)
-            outcome = "done" if end is None else end.to_info().outcome
+            outcome = "done" if result is None else result.to_info().outcome
             self._counts[outcome] += 1
             cursor = self._position.encode(self._body.action)
-            if end is None:
+            if result is None:
                 lines.append(BulkResultInfo(task.id, 200, outcome, cursor))
             else:
-                lines.append(BulkResultInfo(task.id, end.status, outcome, cursor, end.to_info().kind, end.detail))
+                lines.append(
+                    BulkResultInfo(task.id, result.status, outcome, cursor, result.to_info().kind, result.detail)
+                )
         return lines
 
     def _stop_reason(self, lines: Sequence[BulkResultInfo]) -> str:
@@ -310,5 +312,5 @@ class _BulkStream:
         if self._has_more and sum(self._counts.values()) >= self._body.limit:
             return "limit"
         if lines and all(line.status in (503, 504) for line in lines):
-            return lines[-1].kind.rpartition(":")[2]  # the next batch would fare the same
+            return lines[-1].kind.rpartition(":")[2]  # The next batch would fail in the same way.
         return ""

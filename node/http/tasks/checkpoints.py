@@ -1,4 +1,4 @@
-"""The checkpoints of a task: what was saved, and from which the next attempt begins."""
+"""Handlers that list the checkpoints of a task and select the one from which it resumes."""
 
 from typing import Annotated
 
@@ -22,9 +22,6 @@ class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_field
 
 
 class CheckpointInfo(msgspec.Struct):
-    """`valid`: its checksum is right and no check has refused it; `rejected` says why it has. `chosen`: attempts from
-    now on begin from it."""
-
     checkpoint: Count
     at: str
     attempt: int
@@ -37,48 +34,46 @@ class CheckpointInfo(msgspec.Struct):
 
 
 class CheckpointListInfo(msgspec.Struct):
-    """Newest first. `begins_from`: where the next attempt begins; null for the very beginning."""
-
     id: str
     checkpoints: list[CheckpointInfo]
     begins_from: int | None
 
 
-async def list_checkpoints(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    check_task_id(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    call.authorize(service.require_task(call.task_id).namespace)
-    return service.responses.json(encode(_render_checkpoints(service, call)), index=index, headers=headers)
+async def list_checkpoints(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    check_task_id(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    request.authorize(service.require_task(request.task_id).namespace)
+    return service.responses.json(encode(_render_checkpoints(service, request)), index=index, headers=headers)
 
 
-async def restore(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    check_task_id(call)
-    asked = decode(await call.json_body(), CheckpointRestoreRequest)
-    await authorize_task(service, call)
-    index = await service.gateway.propose(RestoreCheckpoint(call.task_id, asked.checkpoint), call.timeout_s())
-    return service.responses.json(encode(_render_checkpoints(service, call)), index=index)
+async def restore(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    check_task_id(request)
+    body = decode(await request.json_body(), CheckpointRestoreRequest)
+    await authorize_task(service, request)
+    index = await service.gateway.propose(RestoreCheckpoint(request.task_id, body.checkpoint), request.timeout_s())
+    return service.responses.json(encode(_render_checkpoints(service, request)), index=index)
 
 
-def _render_checkpoints(service: HttpService, call: HttpRequest) -> CheckpointListInfo:
-    kept = service.peer.machine.kv
-    record = kept.checkpoints(call.task_id)
+def _render_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:
+    store = service.peer.machine.kv
+    record = store.checkpoints(request.task_id)
     if record is None:
-        return CheckpointListInfo(call.task_id, [], None)
-    told = [
+        return CheckpointListInfo(request.task_id, [], None)
+    checkpoints = [
         CheckpointInfo(
-            saved.number,
-            format_hlc(saved.stamp),
-            saved.attempt,
-            saved.fence,
-            len(saved.state),
-            not saved.rejected and checksum_of(saved.state) == saved.checksum,
-            saved.rejected or None,
-            saved.number == record.chosen,
-            msgspec.Raw(saved.state),
+            checkpoint.number,
+            format_hlc(checkpoint.stamp),
+            checkpoint.attempt,
+            checkpoint.fence,
+            len(checkpoint.state),
+            not checkpoint.rejected and checksum_of(checkpoint.state) == checkpoint.checksum,
+            checkpoint.rejected or None,
+            checkpoint.number == record.chosen,
+            msgspec.Raw(checkpoint.state),
         )
-        for saved in reversed(record.saved)
+        for checkpoint in reversed(record.saved)
     ]
-    best = kept.resume_candidates(call.task_id) if record.resumable else ()
-    return CheckpointListInfo(call.task_id, told, best[0].number if best else None)
+    candidates = store.resume_candidates(request.task_id) if record.resumable else ()
+    return CheckpointListInfo(request.task_id, checkpoints, candidates[0].number if candidates else None)

@@ -1,7 +1,4 @@
-"""Which tasks a list, a stream or an operation in bulk means, as parameters of a query.
-
-Law: one place says what may be asked and how it must look; a refusal names the parameter.
-"""
+"""Parses the task filters of listings, event streams and bulk actions."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -17,7 +14,6 @@ from quorate.node.wire.names import ErrorName, HandlerName, Identifier, Schedule
 from quorate.scheduling.model.task import State
 
 EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "group", "schedule")
-"""What an event tells of its task."""
 TASK_FILTERS: Final = (
     *EVENT_FILTERS,
     "reason",
@@ -38,25 +34,25 @@ _PARAMETER_TYPES: Final[Mapping[str, Any]] = {
 }
 
 
-def parse_filter(asked: Mapping[str, str]) -> TaskFilter:
-    """Raises Problem naming the query parameter."""
+def parse_filter(query: Mapping[str, str]) -> TaskFilter:
+    """Build a filter from query parameters. Raise a `ProblemError` that names any invalid parameter."""
     for name, kind in _PARAMETER_TYPES.items():
-        if name in asked:
-            _validate_parameter(name, asked[name], kind)
+        if name in query:
+            _validate_parameter(name, query[name], kind)
     return TaskFilter(
-        namespace=asked.get("namespace"),
-        queue=asked.get("queue"),
-        state=parse_state(asked.get("state")),
-        handler=asked.get("handler"),
-        labels=parse_labels(asked.get("label")),
-        group=asked.get("group"),
-        schedule=asked.get("schedule"),
-        reason=asked.get("reason"),
-        error=asked.get("error"),
-        submitted_before_ms=_parse_time("submitted_before", asked),
-        submitted_after_ms=_parse_time("submitted_after", asked),
-        ended_before_ms=_parse_time("ended_before", asked),
-        ended_after_ms=_parse_time("ended_after", asked),
+        namespace=query.get("namespace"),
+        queue=query.get("queue"),
+        state=parse_state(query.get("state")),
+        handler=query.get("handler"),
+        labels=parse_labels(query.get("label")),
+        group=query.get("group"),
+        schedule=query.get("schedule"),
+        reason=query.get("reason"),
+        error=query.get("error"),
+        submitted_before_ms=_parse_time("submitted_before", query),
+        submitted_after_ms=_parse_time("submitted_after", query),
+        ended_before_ms=_parse_time("ended_before", query),
+        ended_after_ms=_parse_time("ended_after", query),
     )
 
 
@@ -70,7 +66,7 @@ def parse_state(text: str | None) -> State | None:
 
 
 def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
-    """`team=red,day=1`: all of them."""
+    """Parse `team=red,day=1` into name-value pairs."""
     if text is None:
         return ()
     pairs = [part.partition("=") for part in text.split(",")]
@@ -89,12 +85,12 @@ def _validate_parameter(name: str, value: str, kind: Any) -> None:
         raise invalid_field(name, f"got {value[:100]!r}, expected {expected}") from None
 
 
-def _parse_time(name: str, asked: Mapping[str, str]) -> int | None:
-    if name not in asked:
+def _parse_time(name: str, query: Mapping[str, str]) -> int | None:
+    if name not in query:
         return None
     try:
-        at: datetime = msgspec.convert(asked[name], Timestamp)
+        at: datetime = msgspec.convert(query[name], Timestamp)
     except msgspec.ValidationError:
-        detail = f"got {asked[name][:40]!r}, expected RFC 3339 with a zone, e.g. 2026-11-20T18:00:00Z"
+        detail = f"got {query[name][:40]!r}, expected RFC 3339 with a zone, e.g. 2026-11-20T18:00:00Z"
         raise invalid_field(name, detail) from None
     return to_epoch_ms(at, name)

@@ -1,9 +1,9 @@
-"""`POST /v1/tasks` as a stream: one task per line in, one result per line out, in order.
+"""Streaming submission for `POST /v1/tasks`: one task per request line and one result per response line, in order.
 
-Laws: what has arrived is submitted as one batch while the next arrives; a batch that is refused as a whole is
-submitted line by line, so that
-each line has its own answer. A line may say `after` with a `ref` of an earlier line. Memory is bounded by one batch
-and the answers not yet taken.
+Lines are submitted in batches as they arrive. A rejected batch is resubmitted line by line, so that each line gets its
+own result. A line can depend on the `ref` of an earlier line.
+
+Invariant: memory use is bounded by one batch plus the response buffer.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -29,16 +29,14 @@ BATCH_LINES: Final = 500
 MAX_LINE_BYTES: Final = 1024 * 1024
 MAX_REFS: Final = 100_000
 RESPONSE_BUFFER_BYTES: Final = 16 * 1024 * 1024
-"""Answers kept for a client that sends everything before it reads anything."""
+"""Buffer size for clients that send the whole request before reading the response."""
 BATCH_WIDE_REJECTIONS: Final = frozenset(
     {"no_quorum", "overloaded", "stopping", "quarantined", "disk_full", "history_incomplete"}
 )
-"""Refusals that say nothing about the tasks: each line alone would be refused the same."""
+"""Rejections that do not depend on the tasks, so resubmitting line by line would not help."""
 
 
 class AcceptedLineInfo(msgspec.Struct):
-    """The answer to an accepted line. `replayed`: its key was used before, and this is the task it got then."""
-
     line: int
     status: int
     id: TaskId
@@ -47,8 +45,6 @@ class AcceptedLineInfo(msgspec.Struct):
 
 
 class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
-    """The problem of a line, its members as in RFC 9457."""
-
     line: int
     status: int
     kind: str
@@ -66,12 +62,12 @@ class _InputLine(msgspec.Struct):
     problem: ProblemError | None = None
 
 
-async def post_stream(service: HttpService, call: HttpRequest, by: SubmissionContext) -> web.StreamResponse:
-    if call.preferred_wait_s():
+async def post_stream(service: HttpService, request: HttpRequest, context: SubmissionContext) -> web.StreamResponse:
+    if request.preferred_wait_s():
         raise invalid_field(
             "Prefer", "a stream of tasks is not waited for; send the ids it answers to POST /v1/tasks/wait"
         )
-    timeout_s, key = call.timeout_s(), call.idempotency_key()
+    timeout_s, key = request.timeout_s(), request.idempotency_key()
     limit = service.settings.limits.ndjson_streams
     if service.ndjson_streams >= limit:
         raise ProblemError(
@@ -79,19 +75,19 @@ async def post_stream(service: HttpService, call: HttpRequest, by: SubmissionCon
         )
     service.ndjson_streams += 1
     try:
-        await call.send_continue()
-        return await _SubmitStream(service, call, by, key, timeout_s).run()
+        await request.send_continue()
+        return await _SubmitStream(service, request, context, key, timeout_s).run()
     finally:
         service.ndjson_streams -= 1
 
 
 class _SubmitStream:
     def __init__(
-        self, service: HttpService, call: HttpRequest, by: SubmissionContext, key: str, timeout_s: float
+        self, service: HttpService, request: HttpRequest, context: SubmissionContext, key: str, timeout_s: float
     ) -> None:
         self._service = service
-        self._request = call
-        self._context = by
+        self._request = request
+        self._context = context
         self._key = key
         self._timeout_s = timeout_s
         self._refs: dict[str, TaskId] = {}
@@ -109,7 +105,7 @@ class _SubmitStream:
                 await self._submit(lines)
                 await self._write(b"".join(map(self._encode_result, lines)))
         except ProblemError as problem:
-            # After the first answer there is no other place to say it: the stream ends with this line.
+            # Once the response has started, the problem can only be reported as its last line.
             if not self._response.prepared:
                 raise
             self._response.force_close()
@@ -119,13 +115,12 @@ class _SubmitStream:
         await self._response.write_eof()
         return self._response
 
-    async def _write(self, answer: bytes) -> None:
+    async def _write(self, data: bytes) -> None:
         if not self._response.prepared:
             await self._start()
-        await self._response.write(answer)
+        await self._response.write(data)
 
     async def _start(self) -> None:
-        """A first line has come: this is a client at work."""
         self._request.mark_established()
         if self._index:
             self._response.headers["Quorate-Index"] = str(self._index)
@@ -134,10 +129,8 @@ class _SubmitStream:
         if transport is not None:
             transport.set_write_buffer_limits(high=RESPONSE_BUFFER_BYTES)
 
-    # --- lines ------------------------------------------------------------------------------------
-
     async def _read_batches(self) -> AsyncIterator[list[bytes]]:
-        """Complete lines, as many as have come meanwhile, at most a batch at a time."""
+        """Yield the complete lines received so far, at most `BATCH_LINES` at a time."""
         rest = b""
         while chunk := await self._request.next_chunk():
             *lines, rest = (rest + chunk).split(b"\n")
@@ -172,7 +165,6 @@ class _SubmitStream:
                     line.problem = no_quorum()
 
     def _build_task(self, line: _InputLine) -> None:
-        """The task that it asks for."""
         if line.body is None or line.problem is not None:
             return
         try:
@@ -182,28 +174,26 @@ class _SubmitStream:
         except ProblemError as problem:
             line.task, line.problem = None, problem
 
-    def _register_ref(self, asked: TaskRequest, task: TaskId) -> None:
-        if asked.ref is None:
+    def _register_ref(self, body: TaskRequest, task: TaskId) -> None:
+        if body.ref is None:
             return
-        if asked.ref in self._refs:
-            raise invalid_field("ref", f"the ref {asked.ref!r} was used in an earlier line; give every task its own")
+        if body.ref in self._refs:
+            raise invalid_field("ref", f"the ref {body.ref!r} was used in an earlier line; give every task its own")
         if len(self._refs) >= MAX_REFS:
             raise too_large("ref", f"a stream has at most {MAX_REFS:,} refs; name earlier tasks by their ids")
-        self._refs[asked.ref] = task
-
-    # --- submission -------------------------------------------------------------------------------
+        self._refs[body.ref] = task
 
     async def _submit(self, lines: Sequence[_InputLine]) -> None:
         await self._reject_invalid_tasks(lines)
-        open_lines = [line for line in lines if line.task is not None]
-        if not open_lines:
+        valid_lines = [line for line in lines if line.task is not None]
+        if not valid_lines:
             return
-        outcome, index = await self._try_submit(open_lines)
-        if isinstance(outcome, Refused) and outcome.reason not in BATCH_WIDE_REJECTIONS and len(open_lines) > 1:
-            for line in open_lines:
+        outcome, index = await self._try_submit(valid_lines)
+        if isinstance(outcome, Refused) and outcome.reason not in BATCH_WIDE_REJECTIONS and len(valid_lines) > 1:
+            for line in valid_lines:
                 self._record_outcome([line], *await self._try_submit([line]))
         else:
-            self._record_outcome(open_lines, outcome, index)
+            self._record_outcome(valid_lines, outcome, index)
 
     async def _try_submit(self, lines: Sequence[_InputLine]) -> tuple[Outcome, int]:
         tasks = [line.task for line in lines if line.task is not None]
@@ -215,31 +205,31 @@ class _SubmitStream:
             for line in lines:
                 line.problem = problem_from_outcome(outcome)
             return
-        for line, stored in zip(lines, outcome.value, strict=True):
-            line.task_id = TaskId(stored)
+        for line, task_id in zip(lines, outcome.value, strict=True):
+            line.task_id = TaskId(task_id)
             if line.body is not None and line.body.ref is not None:
                 self._refs[line.body.ref] = line.task_id
 
     async def _reject_invalid_tasks(self, lines: Sequence[_InputLine]) -> None:
-        asked = [line for line in lines if line.task is not None and line.body is not None]
-        if not find_invalid_tasks(self._service, [line.body for line in asked if line.body]):
+        candidates = [line for line in lines if line.task is not None and line.body is not None]
+        if not find_invalid_tasks(self._service, [line.body for line in candidates if line.body]):
             return
         try:
             await self._service.gateway.read_index(self._timeout_s)
         except ProblemError:
-            for line in asked:
+            for line in candidates:
                 line.task, line.problem = None, no_quorum()
             return
-        for unfit in find_invalid_tasks(self._service, [line.body for line in asked if line.body]):
-            asked[unfit.position].task, asked[unfit.position].problem = None, to_problem(unfit)
+        for invalid in find_invalid_tasks(self._service, [line.body for line in candidates if line.body]):
+            candidates[invalid.position].task, candidates[invalid.position].problem = None, to_problem(invalid)
 
     def _encode_result(self, line: _InputLine) -> bytes:
         if line.problem is not None:
-            told = line.problem.to_info()
+            info = line.problem.to_info()
             return (
                 encode(
                     RejectedLineInfo(
-                        line.number, told.status, told.kind, told.title, told.detail, told.outcome, told.field
+                        line.number, info.status, info.kind, info.title, info.detail, info.outcome, info.field
                     )
                 )
                 + b"\n"

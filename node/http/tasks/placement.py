@@ -1,4 +1,4 @@
-"""`GET /v1/tasks/{id}/placement`: which peers should run a task, with their scores, or what each of them lacks."""
+"""`GET /v1/tasks/{id}/placement`: ranks the suitable peers for a task and lists what the others lack."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -19,12 +19,9 @@ from quorate.scheduling.placement.resources import to_units
 from quorate.scheduling.placement.score import Score
 
 SCORE_DIGITS = 4
-"""Of a score."""
 
 
 class RecommendedPeerInfo(msgspec.Struct):
-    """A suitable peer. `score` and its parts from 0 to 1; `obstacle`: what keeps it from taking the task just now."""
-
     peer: str
     region: str
     score: float
@@ -35,15 +32,11 @@ class RecommendedPeerInfo(msgspec.Struct):
 
 
 class UnsuitablePeerInfo(msgspec.Struct):
-    """`missing`: exactly what it lacks."""
-
     peer: str
     missing: tuple[str, ...]
 
 
 class PlacementInfo(msgspec.Struct):
-    """Suitable peers, best first, and the others. Run time and start are expectations, null where nothing is known."""
-
     id: str
     state: State
     reason: str | None
@@ -58,45 +51,45 @@ class PlacementInfo(msgspec.Struct):
     expected_run_s: float | None
 
 
-async def get_placement(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query("consistency")
-    check_task_id(call)
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    task = service.require_task(call.task_id)
-    call.authorize(task.namespace)
-    told = render_placement(service, task)
-    return service.responses.json(encode(told), index=index, headers=headers)
+async def get_placement(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query("consistency")
+    check_task_id(request)
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    task = service.require_task(request.task_id)
+    request.authorize(task.namespace)
+    info = render_placement(service, task)
+    return service.responses.json(encode(info), index=index, headers=headers)
 
 
 def render_placement(service: HttpService, task: Task) -> PlacementInfo:
-    machine, terms = service.peer.machine, task.options or TaskOptions()
-    found = explain_placement(machine, task, service.settings.placement)
-    start = None if found.starts_in_ms is None else format_time(wall_ms_of(machine.stamp) + found.starts_in_ms)
+    machine, options = service.peer.machine, task.options or TaskOptions()
+    placement = explain_placement(machine, task, service.settings.placement)
+    start = None if placement.starts_in_ms is None else format_time(wall_ms_of(machine.stamp) + placement.starts_in_ms)
     return PlacementInfo(
         task.id,
         task.state,
         current_reason(task, machine),
-        found.strategy,
-        [_render_recommendation(one) for one in found.recommended],
-        [UnsuitablePeerInfo(one.peer, one.missing) for one in found.unsuitable],
-        {name: to_units(amount) for name, amount in terms.requires.items()},
-        dump_constraints(terms.where),
-        dump_constraints(terms.prefer),
-        found.ahead,
+        placement.strategy,
+        [_render_recommendation(candidate) for candidate in placement.recommended],
+        [UnsuitablePeerInfo(candidate.peer, candidate.missing) for candidate in placement.unsuitable],
+        {name: to_units(amount) for name, amount in options.requires.items()},
+        dump_constraints(options.where),
+        dump_constraints(options.prefer),
+        placement.ahead,
         start,
-        found.run_ms / 1000 if found.run_ms else None,
+        placement.run_ms / 1000 if placement.run_ms else None,
     )
 
 
-def _render_recommendation(one: RecommendedPeer) -> RecommendedPeerInfo:
+def _render_recommendation(candidate: RecommendedPeer) -> RecommendedPeerInfo:
     return RecommendedPeerInfo(
-        one.peer,
-        one.region,
-        round(one.score.total, SCORE_DIGITS),
-        _score_components(one.score),
-        one.free_slots,
-        one.blocking_reason or None,
-        one.missing,
+        candidate.peer,
+        candidate.region,
+        round(candidate.score.total, SCORE_DIGITS),
+        _score_components(candidate.score),
+        candidate.free_slots,
+        candidate.blocking_reason or None,
+        candidate.missing,
     )
 
 

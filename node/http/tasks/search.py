@@ -1,8 +1,9 @@
-"""`GET /v1/tasks`: live tasks and history as one list, newest first.
+"""`GET /v1/tasks`: lists live and finished tasks together, newest first.
 
-Laws: the order is that of acceptance (`seq`), which never changes, so pages are stable while tasks come and end.
-The live part is read first: a task that ends in between is then seen twice, not missed, and its ended record wins. One
-that goes the other way, because it is tried again, is looked up once more.
+Invariants:
+- Tasks are ordered by their immutable sequence number, so pages are stable while tasks are submitted and finish.
+- Live tasks are read before history. A task that finishes in between is seen twice, and its final record wins.
+- A task that is retried in between is looked up again, so it is not missed either.
 """
 
 import asyncio
@@ -29,14 +30,14 @@ DEFAULT_PAGE_SIZE: Final = 100
 MAX_PAGE_SIZE: Final = 1_000
 
 
-async def list_tasks(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    asked = call.query(*TASK_FILTERS, "limit", "cursor", "consistency")
-    wanted = parse_filter(asked)
-    call.authorize(wanted.namespace)
-    limit = parse_limit(asked.get("limit"))
-    before_seq = decode_cursor(asked.get("cursor"))
-    index, headers = await prepare_read(service, call, asked.get("consistency"))
-    found = await find_tasks(service, wanted, before_seq, limit + 1)
+async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    query = request.query(*TASK_FILTERS, "limit", "cursor", "consistency")
+    task_filter = parse_filter(query)
+    request.authorize(task_filter.namespace)
+    limit = parse_limit(query.get("limit"))
+    before_seq = decode_cursor(query.get("cursor"))
+    index, headers = await prepare_read(service, request, query.get("consistency"))
+    found = await find_tasks(service, task_filter, before_seq, limit + 1)
     page = _encode_page(service, found[:limit])
     cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
     body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + b"}"
@@ -44,7 +45,7 @@ async def list_tasks(service: HttpService, call: HttpRequest) -> web.StreamRespo
 
 
 def _encode_page(service: HttpService, found: Sequence[Task]) -> list[bytes]:
-    """Rendered, as many as a page may hold; at least one if there is any."""
+    """Encode tasks up to the page size limit in bytes, always including the first."""
     machine = service.peer.machine
     page: list[bytes] = []
     size = 0
@@ -56,49 +57,53 @@ def _encode_page(service: HttpService, found: Sequence[Task]) -> list[bytes]:
     return page
 
 
-async def find_tasks(service: HttpService, wanted: TaskFilter, before_seq: int, limit: int) -> list[Task]:
-    """Live and ended ones with a lower `seq`, the newest first."""
-    if wanted.state in TERMINAL_STATES or wanted.ended_before_ms is not None or wanted.ended_after_ms is not None:
-        return await find_ended_tasks(service, wanted, SeqRange(below=before_seq), limit)
-    if wanted.state is not None:
-        return await find_live_tasks(service, wanted, before_seq, limit)
-    with _track_retries(service) as again:
-        found = {task.id: task for task in await find_live_tasks(service, wanted, before_seq, limit)}
-        ended = await find_ended_tasks(service, wanted, SeqRange(below=before_seq), limit)
+async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
+    """Return matching live and finished tasks with a sequence number below `before_seq`, newest first."""
+    if (
+        task_filter.state in TERMINAL_STATES
+        or task_filter.ended_before_ms is not None
+        or task_filter.ended_after_ms is not None
+    ):
+        return await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
+    if task_filter.state is not None:
+        return await find_live_tasks(service, task_filter, before_seq, limit)
+    with _track_retries(service) as retried:
+        found = {task.id: task for task in await find_live_tasks(service, task_filter, before_seq, limit)}
+        ended = await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
     found.update((task.id, task) for task in ended)
-    for task in filter(None, map(service.peer.find, again)):
-        if task.seq < before_seq and matches_filter(service, wanted, task):
+    for task in filter(None, map(service.peer.find, retried)):
+        if task.seq < before_seq and matches_filter(service, task_filter, task):
             found[task.id] = task
     return sorted(found.values(), key=lambda task: task.seq, reverse=True)[:limit]
 
 
 @contextmanager
 def _track_retries(service: HttpService) -> Iterator[Set[TaskId]]:
-    """Is given the tasks that come to live again meanwhile."""
-    again: set[TaskId] = set()
+    """Collect the IDs of tasks that are manually retried inside the `with` block."""
+    retried: set[TaskId] = set()
 
-    def note(told: Sequence[IndexedEvent]) -> None:
-        events = [each.event for each in told]
-        again.update(event.task for event in events if isinstance(event, TaskEvent) and event.kind == "again")
+    def on_events(batch: Sequence[IndexedEvent]) -> None:
+        events = [entry.event for entry in batch]
+        retried.update(event.task for event in events if isinstance(event, TaskEvent) and event.kind == "again")
 
-    subscription = service.peer.subscribe(None, note)
+    subscription = service.peer.subscribe(None, on_events)
     try:
-        yield again
+        yield retried
     finally:
         subscription.close()
 
 
-def matches_filter(service: HttpService, wanted: TaskFilter, task: Task) -> bool:
-    """Whether the filter wants it, the reason why it stays where it is included."""
-    return wanted.matches(task) and wanted.reason in (None, current_reason(task, service.peer.machine))
+def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) -> bool:
+    """Return whether the task matches the filter, including its computed `reason`."""
+    return task_filter.matches(task) and task_filter.reason in (None, current_reason(task, service.peer.machine))
 
 
-async def find_ended_tasks(service: HttpService, wanted: TaskFilter, window: SeqRange, limit: int) -> list[Task]:
-    """As many as asked for, if there are: what lives again has a row of its earlier end, which says nothing now."""
+async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> list[Task]:
+    """Return up to `limit` tasks from history, skipping outdated rows of tasks that have been retried."""
     machine = service.peer.machine
     found: list[Task] = []
     while len(found) < limit:
-        rows = await service.history(wanted, window, limit, machine.history_floor())
+        rows = await service.history(task_filter, window, limit, machine.history_floor())
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
         if len(rows) < limit:
             break
@@ -106,14 +111,14 @@ async def find_ended_tasks(service: HttpService, wanted: TaskFilter, window: Seq
     return found[:limit]
 
 
-async def find_live_tasks(service: HttpService, wanted: TaskFilter, before_seq: int, limit: int) -> list[Task]:
-    """Looked for slice by slice; the loop gets a turn between two."""
+async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
+    """Return up to `limit` live tasks, newest first, yielding to the event loop during the scan."""
     found: list[Task] = []
     below: int | None = before_seq
     while below is not None and len(found) < limit:
-        slice_ = service.peer.machine.select_newest(wanted, below, limit - len(found))
-        found += slice_.tasks
-        below = slice_.stopped_at
+        selection = service.peer.machine.select_newest(task_filter, below, limit - len(found))
+        found += selection.tasks
+        below = selection.stopped_at
         if below is not None and len(found) < limit:
             await asyncio.sleep(0)
     return found

@@ -1,9 +1,7 @@
-"""What is told of failing: the phase of a task, both outcomes, and the recovery plans.
+"""Converts task records to the `TaskInfo` and `TimelineInfo` responses.
 
-What is told back: tasks, timelines and reasons as JSON.
-
-Law: a record is rendered from one look at it and never kept. `args` and `result` are JSON already and are passed
-through as they are.
+Invariant: a response is rendered from one consistent view of the record and is never cached. `args` and `result` are
+stored as JSON and passed through without decoding.
 """
 
 from collections.abc import Mapping, Sequence
@@ -46,10 +44,6 @@ class HandlerCallInfo(msgspec.Struct):
 
 
 class RecoveryPlanInfo(msgspec.Struct):
-    """What was decided when an attempt had failed. `failure`: its type; `impact`: live tasks that wait for this one;
-    `delay`: seconds before the next attempt; `recovery`: seconds until the task may have succeeded, 0 if that is not
-    expected; `outcome`: null while it is open, then `succeeded`, `failed again` or `ended`."""
-
     failure: str
     action: str
     strategy: str
@@ -61,8 +55,6 @@ class RecoveryPlanInfo(msgspec.Struct):
 
 
 class _FailureHandlerFields(msgspec.Struct, frozen=True):
-    """Of a task that has a failure handler."""
-
     phase: str
     on_failure: HandlerCallInfo
     failure_result: msgspec.Raw
@@ -79,16 +71,16 @@ def render_retry(task: Task) -> RetryInfo | None:
 
 
 def _failure_handler_fields(task: Task) -> _FailureHandlerFields | None:
-    work = task.options.on_failure if task.options is not None else None
-    if work is None:
+    handler = task.options.on_failure if task.options is not None else None
+    if handler is None:
         return None
-    course = task.runtime
-    handled = course.handled if course is not None else None
+    runtime = task.runtime
+    handled = runtime.handled if runtime is not None else None
     return _FailureHandlerFields(
-        phase="failure" if course is not None and course.failing else "main",
-        on_failure=HandlerCallInfo(work.handler, msgspec.Raw(work.args)),
+        phase="failure" if runtime is not None and runtime.failing else "main",
+        on_failure=HandlerCallInfo(handler.handler, msgspec.Raw(handler.args)),
         failure_result=NULL if handled is None else msgspec.Raw(handled),
-        failure_error=render_error(course.handling_error) if course is not None else None,
+        failure_error=render_error(runtime.handling_error) if runtime is not None else None,
     )
 
 
@@ -113,8 +105,6 @@ encode: Final = msgspec.json.Encoder().encode
 
 
 class TaskInfo(msgspec.Struct):
-    """A task. Times are RFC 3339, null for what has not happened. `timeout` in seconds, 0 for none."""
-
     id: str
     state: State
     reason: str | None
@@ -141,12 +131,10 @@ class TaskInfo(msgspec.Struct):
     ended_at: str | None
     principal: str
     phase: str | UnsetType = UNSET
-    """Of a task with a failure handler: `main`, or `failure` once it has failed."""
     on_failure: HandlerCallInfo | UnsetType = UNSET
     failure_result: msgspec.Raw | UnsetType = UNSET
     failure_error: ErrorInfo | UnsetType | None = UNSET
     recovery: Sequence[RecoveryPlanInfo] | UnsetType = UNSET
-    """What was planned at its last failures, oldest first."""
     requires: Mapping[str, int | float] | UnsetType = UNSET
     where: Mapping[str, Any] | UnsetType = UNSET
     prefer: Mapping[str, Any] | UnsetType = UNSET
@@ -154,34 +142,25 @@ class TaskInfo(msgspec.Struct):
     at_deadline: str | UnsetType = UNSET
     total_timeout: float | UnsetType = UNSET
     schedule: str | UnsetType = UNSET
-    """The recurring task it is of, as `namespace/name`; without `occasion` it was triggered."""
     occasion: str | UnsetType | None = UNSET
     throttle: Mapping[str, Any] | UnsetType = UNSET
     group: str | UnsetType = UNSET
-    """The id of the group it belongs to."""
     stage: str | UnsetType = UNSET
-    """What it is in that group."""
     compensate: HandlerCallInfo | UnsetType = UNSET
     on_partition: str | UnsetType = UNSET
     island: str | UnsetType = UNSET
     on_conflict: str | UnsetType = UNSET
     merge: str | UnsetType = UNSET
     config: str | UnsetType = UNSET
-    """The configuration that was applied, as `name@version`."""
     version: str | UnsetType = UNSET
-    """Of its handler, that a rollout gave its last attempt."""
 
 
 class TaskListInfo(msgspec.Struct):
-    """Newest first. `cursor`: ask with it for what comes next; null at the end."""
-
     tasks: list[TaskInfo]
     cursor: str | None
 
 
 class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
-    """`data`: of an `event`, whose name is the `detail`. `meaning`: of the kind, in words."""
-
     kind: str
     at: str
     attempt: int
@@ -192,15 +171,13 @@ class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
 
 
 class TimelineInfo(msgspec.Struct):
-    """Oldest first. `dropped`: older ones that are no longer kept."""
-
     id: str
     events: list[TimelineEventInfo]
     dropped: int
 
 
 def render_task(task: Task, machine: MachineView) -> TaskInfo:
-    told = TaskInfo(
+    info = TaskInfo(
         task.id,
         task.state,
         current_reason(task, machine),
@@ -228,76 +205,75 @@ def render_task(task: Task, machine: MachineView) -> TaskInfo:
         task.principal,
     )
     if task.options is not None:
-        _add_options(told, task.options)
+        _add_options(info, task.options)
         if task.options.schedule:
-            told.schedule, told.occasion = task.options.schedule, format_optional_time(task.options.occasion_ms)
+            info.schedule, info.occasion = task.options.schedule, format_optional_time(task.options.occasion_ms)
         if task.options.island is not None:
-            _add_island_options(told, task.options.island)
-        _add_failure_handler(told, task)
+            _add_island_options(info, task.options.island)
+        _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
-        told.recovery = render_recovery(task)
+        info.recovery = render_recovery(task)
     if task.runtime is not None and task.runtime.version:
-        told.version = task.runtime.version
-    return told
+        info.version = task.runtime.version
+    return info
 
 
-def _add_failure_handler(told: TaskInfo, task: Task) -> None:
+def _add_failure_handler(info: TaskInfo, task: Task) -> None:
     handling = _failure_handler_fields(task)
     if handling is not None:
-        told.phase, told.on_failure = handling.phase, handling.on_failure
-        told.failure_result, told.failure_error = handling.failure_result, handling.failure_error
+        info.phase, info.on_failure = handling.phase, handling.on_failure
+        info.failure_result, info.failure_error = handling.failure_result, handling.failure_error
 
 
-def _add_options(told: TaskInfo, terms: TaskOptions) -> None:
-    """What was asked beyond the plain; what was not is left out."""
-    if terms.requires:
-        told.requires = {name: to_units(amount) for name, amount in terms.requires.items()}
-    if terms.where:
-        told.where = dump_constraints(terms.where)
-    if terms.prefer:
-        told.prefer = dump_constraints(terms.prefer)
-    if terms.strategy:
-        told.strategy = terms.strategy
-    if terms.at_deadline != "nothing":
-        told.at_deadline = terms.at_deadline
-    if terms.total_timeout_ms:
-        told.total_timeout = terms.total_timeout_ms / 1000
-    if terms.throttle is not None:
-        told.throttle = render_throttle(terms.throttle)
-    if terms.group:
-        told.group, told.stage = terms.group, terms.stage
-    if terms.compensate is not None:
-        told.compensate = HandlerCallInfo(terms.compensate.handler, msgspec.Raw(terms.compensate.args))
-    if terms.config:
-        told.config = terms.config
+def _add_options(info: TaskInfo, options: TaskOptions) -> None:
+    if options.requires:
+        info.requires = {name: to_units(amount) for name, amount in options.requires.items()}
+    if options.where:
+        info.where = dump_constraints(options.where)
+    if options.prefer:
+        info.prefer = dump_constraints(options.prefer)
+    if options.strategy:
+        info.strategy = options.strategy
+    if options.at_deadline != "nothing":
+        info.at_deadline = options.at_deadline
+    if options.total_timeout_ms:
+        info.total_timeout = options.total_timeout_ms / 1000
+    if options.throttle is not None:
+        info.throttle = render_throttle(options.throttle)
+    if options.group:
+        info.group, info.stage = options.group, options.stage
+    if options.compensate is not None:
+        info.compensate = HandlerCallInfo(options.compensate.handler, msgspec.Raw(options.compensate.args))
+    if options.config:
+        info.config = options.config
 
 
-def _add_island_options(told: TaskInfo, island: IslandOptions) -> None:
-    told.on_partition, told.island = island.on_partition, "run" if island.run else "wait"
-    told.on_conflict = island.on_conflict
+def _add_island_options(info: TaskInfo, island: IslandOptions) -> None:
+    info.on_partition, info.island = island.on_partition, "run" if island.run else "wait"
+    info.on_conflict = island.on_conflict
     if island.merge:
-        told.merge = island.merge
+        info.merge = island.merge
     if island.undo is not None:
-        told.compensate = HandlerCallInfo(island.undo.handler, msgspec.Raw(island.undo.args))
+        info.compensate = HandlerCallInfo(island.undo.handler, msgspec.Raw(island.undo.args))
 
 
 def read_timeline(task: Task) -> list[TimelineEvent]:
-    """The kept moments, oldest first."""
+    """Return the retained timeline events of a task, oldest first."""
     return _decode_timeline(task.timeline, min(task.event_count, MAX_TIMELINE_EVENTS)) if task.event_count else []
 
 
 MAX_TIMELINE_EVENTS: Final = 64
-"""As `Task.timeline` says."""
+"""Number of events that `Task.timeline` retains."""
 _timeline_decoder: Final = msgspec.msgpack.Decoder(list[TimelineEvent])
 
 
 def _decode_timeline(data: bytes, count: int) -> list[TimelineEvent]:
-    """The moments stand one after the other; behind the header of a msgpack array (array 16) they are one value."""
+    """Decode concatenated MessagePack values by prefixing them with an "array 16" header."""
     return _timeline_decoder.decode(b"\xdc" + count.to_bytes(2) + data)
 
 
 def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]:
-    """(detail, data): of an event of the user's own its name and its JSON."""
+    """Split a custom event into its name and JSON payload. Other events keep their detail and have no payload."""
     if kind != "event":
         return detail, None
     name, _, data = detail.partition(" ")
@@ -305,22 +281,23 @@ def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]
 
 
 def render_timeline(task: Task) -> TimelineInfo:
-    moments = read_timeline(task)
+    retained = read_timeline(task)
     events = [
         TimelineEventInfo(
-            m.kind,
-            format_hlc(m.stamp),
-            m.attempt,
-            m.peer or None,
-            *split_custom_event(m.kind, m.detail),
-            EVENT_DESCRIPTIONS.get(m.kind, ""),
+            event.kind,
+            format_hlc(event.stamp),
+            event.attempt,
+            event.peer or None,
+            *split_custom_event(event.kind, event.detail),
+            EVENT_DESCRIPTIONS.get(event.kind, ""),
         )
-        for m in moments
+        for event in retained
     ]
-    return TimelineInfo(task.id, events, task.event_count - len(moments))
+    return TimelineInfo(task.id, events, task.event_count - len(retained))
 
 
 def current_reason(task: Task, machine: MachineView) -> str | None:
+    """Return the task's stored reason, or the condition that currently blocks a ready task."""
     if task.reason:
         return task.reason
     if task.state is State.READY:
@@ -330,9 +307,6 @@ def current_reason(task: Task, machine: MachineView) -> str | None:
 
 def has_ended(task: Task) -> bool:
     return task.state in TERMINAL_STATES
-
-
-# --- times ----------------------------------------------------------------------------------------
 
 
 @lru_cache(maxsize=4096)
@@ -345,13 +319,12 @@ def format_time(at_ms: int) -> str:
     return f"{_format_second(second)}.{ms:03d}Z"
 
 
-def format_hlc(stamp: int) -> str:
-    """Of a hybrid logical clock stamp."""
-    return format_time(stamp >> 16)
+def format_hlc(timestamp: int) -> str:
+    return format_time(timestamp >> 16)
 
 
-def format_optional_hlc(stamp: int) -> str | None:
-    return format_hlc(stamp) if stamp else None
+def format_optional_hlc(timestamp: int) -> str | None:
+    return format_hlc(timestamp) if timestamp else None
 
 
 def format_optional_time(ms: int) -> str | None:

@@ -1,8 +1,8 @@
-"""Does anybody have the handler a task names, and can it be called so?
+"""Checks that a submitted task names a known handler and that its arguments match the signature.
 
-Law: a name that no peer ever registered is refused, unless the task says otherwise; a name whose peers are all gone
-is accepted, and the task says why it waits. Arguments that cannot fit the signature, as the handler was declared last,
-are refused by whichever peer is asked; the peer that runs an attempt looks at the function itself again.
+A handler that no peer has ever registered is rejected, unless the task sets `allow_unknown_handler`. A handler whose
+peers are all offline is accepted, and the task waits. Arguments are checked against the latest declaration here, and
+against the actual function again when an attempt starts.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +14,7 @@ from quorate.node.wire.model import TaskRequest
 from quorate.scheduling.model.declaration import find_mismatch
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
-"""Handlers of the contract that every peer has. (`builtin.shell` is off unless enabled.)"""
+"""Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
 BUILTIN_SHELL: Final = "builtin.shell"
 
 
@@ -22,7 +22,7 @@ RESULT: Final = "$result"
 
 
 class InvalidTask(NamedTuple):
-    """Task `n` of a request cannot be run as asked."""
+    """A validation error for the task at `position` in a request."""
 
     position: int
     field: str
@@ -30,62 +30,64 @@ class InvalidTask(NamedTuple):
 
 
 async def check_handlers(
-    service: HttpService, asked: Sequence[TaskRequest], prefixes: Sequence[str], timeout_s: float
+    service: HttpService, tasks: Sequence[TaskRequest], prefixes: Sequence[str], timeout_s: float
 ) -> None:
-    """Raises Problem for the first that cannot run, after making sure that this replica is not just behind."""
-    if not find_invalid_tasks(service, asked):
+    """Raise `ProblemError` for the first invalid task, after ruling out a lagging local replica."""
+    if not find_invalid_tasks(service, tasks):
         return
     await service.gateway.read_index(timeout_s)
-    for n, field, words in find_invalid_tasks(service, asked):
-        raise invalid_field(f"{prefixes[n]}{field}", words)
+    for position, field, message in find_invalid_tasks(service, tasks):
+        raise invalid_field(f"{prefixes[position]}{field}", message)
 
 
-def to_problem(unfit: InvalidTask) -> ProblemError:
-    return invalid_field(unfit.field, unfit.message)
+def to_problem(invalid: InvalidTask) -> ProblemError:
+    return invalid_field(invalid.field, invalid.message)
 
 
-def find_invalid_tasks(service: HttpService, asked: Sequence[TaskRequest]) -> list[InvalidTask]:
-    return [unfit for n, task in enumerate(asked) for unfit in _validate_task(service, n, task)]
+def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> list[InvalidTask]:
+    return [invalid for position, task in enumerate(tasks) for invalid in _validate_task(service, position, task)]
 
 
-def _validate_task(service: HttpService, n: int, asked: TaskRequest) -> Iterator[InvalidTask]:
-    """The first thing that is wrong with one task."""
-    if asked.strategy is not None and not _has_strategy(service, asked.strategy):
-        yield InvalidTask(n, "strategy", _unknown_strategy_message(service, asked.strategy))
+def _validate_task(service: HttpService, position: int, task: TaskRequest) -> Iterator[InvalidTask]:
+    if task.strategy is not None and not _has_strategy(service, task.strategy):
+        yield InvalidTask(position, "strategy", _unknown_strategy_message(service, task.strategy))
         return
-    calls = [("", asked.handler, asked.args)]
-    if asked.on_failure is not None:
-        calls.append(("on_failure.", asked.on_failure.handler, asked.on_failure.args))
+    calls = [("", task.handler, task.args)]
+    if task.on_failure is not None:
+        calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
     for prefix, handler, args in calls:
-        if not asked.allow_unknown_handler and _is_unknown(service, handler):
-            yield InvalidTask(n, f"{prefix}handler", unknown_handler_message(handler))
+        if not task.allow_unknown_handler and _is_unknown(service, handler):
+            yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))
             return
-        wrong = _check_signature(service, handler, args)
-        if wrong is not None:
-            yield InvalidTask(n, f"{prefix}args{wrong[0]}", wrong[1])
+        mismatch = _check_signature(service, handler, args)
+        if mismatch is not None:
+            yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
             return
-    undo = asked.compensate
-    for field, named in (("merge", asked.merge), ("compensate.handler", None if undo is None else undo.handler)):
-        if named is not None and not asked.allow_unknown_handler and _is_unknown(service, named):
-            yield InvalidTask(n, field, unknown_handler_message(named))
+    compensation = task.compensate
+    for field, name in (
+        ("merge", task.merge),
+        ("compensate.handler", None if compensation is None else compensation.handler),
+    ):
+        if name is not None and not task.allow_unknown_handler and _is_unknown(service, name):
+            yield InvalidTask(position, field, unknown_handler_message(name))
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:
-    """Raises Problem for one that nobody has."""
+    """Raise `ProblemError` if no peer provides the placement strategy."""
     if not _has_strategy(service, strategy):
         raise invalid_field("strategy", _unknown_strategy_message(service, strategy))
 
 
 def _has_strategy(service: HttpService, strategy: str) -> bool:
-    """This peer, or another that lives. Who does not have it ranks as the cluster file says."""
+    """Return whether this peer or any live peer provides the strategy. Peers that lack it use the default."""
     if service.settings.placement.has_strategy(strategy):
         return True
     return any(strategy in session.info.strategies for session in service.peer.machine.sessions.values())
 
 
 def _unknown_strategy_message(service: HttpService, strategy: str) -> str:
-    own = {name for session in service.peer.machine.sessions.values() for name in session.info.strategies}
-    known = ", ".join(sorted(own | set(service.settings.placement.names)))
+    plugins = {name for session in service.peer.machine.sessions.values() for name in session.info.strategies}
+    known = ", ".join(sorted(plugins | set(service.settings.placement.names)))
     return f"no peer has the placement strategy {strategy!r}; there are {known}"
 
 
@@ -97,13 +99,13 @@ def _is_unknown(service: HttpService, handler: str) -> bool:
 def _check_signature(
     service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any]
 ) -> tuple[str, str] | None:
-    """(the part of `args`, what is wrong)."""
+    """Return the path within `args` and an error message if the arguments do not match the signature."""
     if isinstance(args, Mapping) and RESULT in args:
-        return None  # all of it is another task's result, which nobody has seen yet
-    declared = service.find_declaration(handler)
-    if declared is None or declared.signature is None:
+        return None  # The arguments are another task's result, which is not known yet.
+    declaration = service.find_declaration(handler)
+    if declaration is None or declaration.signature is None:
         return None
-    found = find_mismatch(declared.signature, args)
+    found = find_mismatch(declaration.signature, args)
     if found is None:
         return None
     return (f".{found.argument}" if found.argument else ""), f"{handler}: {found.problem}"

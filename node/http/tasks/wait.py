@@ -1,8 +1,8 @@
-"""`POST /v1/tasks/wait`: the ends of many tasks on one connection, one line per task as it ends.
+"""`POST /v1/tasks/wait`: waits for many tasks on one connection and streams each one as it finishes.
 
-Laws: every id gets exactly one line: the task when it has ended, a problem if there is none, and the task as it is
-when the wait is over. What
-waits to be written is ids, not records, so a slow reader costs little.
+Invariants:
+- Every ID gets exactly one line: the finished task, its current state at the timeout, or a problem if it is unknown.
+- Only IDs are buffered, so a slow reader uses little memory.
 """
 
 import asyncio
@@ -22,76 +22,73 @@ from quorate.node.wire.model import WaitRequest
 from quorate.scheduling.model.task import Task, TaskId
 
 LINES_PER_BATCH = 200
-"""Thousands of ids must not hold up the loop: it gets its turn after so many, whether or not the socket has room."""
+"""Number of lines to process before yielding to the event loop."""
 
 
 class MissingTaskInfo(msgspec.Struct):
-    """The line of an id without a task; its members as in RFC 9457."""
-
     id: str
     status: int
     problem: ProblemInfo
 
 
-async def post_wait(service: HttpService, call: HttpRequest) -> web.StreamResponse:
-    call.query()
-    call.timeout_s()
-    asked = decode(await call.json_body(), WaitRequest)
+async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    request.query()
+    request.timeout_s()
+    body = decode(await request.json_body(), WaitRequest)
     limit = service.settings.limits.request_tasks
-    if len(asked.ids) > limit:
-        raise too_large("ids", f"got {len(asked.ids):,} ids, expected at most {limit:,}; ask several times")
-    ids = [TaskId(task) for task in asked.ids]
+    if len(body.ids) > limit:
+        raise too_large("ids", f"got {len(body.ids):,} ids, expected at most {limit:,}; ask several times")
+    ids = [TaskId(task) for task in body.ids]
     if len(set(ids)) < len(ids):
         raise invalid_field("ids", "an id stands here twice; name every task once")
-    index, _ = await prepare_read(service, call, None)
-    if call.permissions.is_namespace_scoped:
+    index, _ = await prepare_read(service, request, None)
+    if request.permissions.is_namespace_scoped:
         for task in ids:
             found = service.peer.find(task)
             if found is not None:
-                call.authorize(found.namespace, "ids")
+                request.authorize(found.namespace, "ids")
     with service.waiters.reserve(len(ids)):
-        return await _TaskWaitStream(service, call, index).run(ids, call.clamp_wait_s(asked.wait))
+        return await _TaskWaitStream(service, request, index).run(ids, request.clamp_wait_s(body.wait))
 
 
 class _TaskWaitStream:
-    def __init__(self, service: HttpService, call: HttpRequest, index: int) -> None:
+    def __init__(self, service: HttpService, request: HttpRequest, index: int) -> None:
         self._service = service
-        self._request = call
+        self._request = request
         headers = {**service.responses.common_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         self._response = web.StreamResponse(headers=headers)
         self._loop = asyncio.get_running_loop()
         self._unsubscribers: list[Callable[[], None]] = []
-        """Ends each wait."""
         self._ended: list[TaskId] = []
         self._wakeup = asyncio.Event()
 
     async def run(self, ids: Sequence[TaskId], wait_s: float) -> web.StreamResponse:
         await self._response.prepare(self._request.raw)
-        left = dict.fromkeys(ids)
-        over = self._loop.call_later(wait_s, self._wakeup.set)
-        until = self._loop.time() + wait_s
+        remaining = dict.fromkeys(ids)
+        timer = self._loop.call_later(wait_s, self._wakeup.set)
+        deadline = self._loop.time() + wait_s
         try:
             for start in range(0, len(ids), LINES_PER_BATCH):
                 missing = self._subscribe(ids[start : start + LINES_PER_BATCH])
                 for task in missing:
-                    del left[task]
+                    del remaining[task]
                 await self._write([_encode_missing_task(task) for task in missing])
                 await asyncio.sleep(0)
             with self._service.shutdown.subscribe(self._wakeup.set):
-                while left and self._loop.time() < until and not self._service.shutdown.is_set:
+                while remaining and self._loop.time() < deadline and not self._service.shutdown.is_set:
                     await self._wakeup.wait()
                     self._wakeup.clear()
-                    await self._write_ended(left)
+                    await self._write_ended(remaining)
         finally:
-            over.cancel()
-            for stop in self._unsubscribers:
-                stop()
-        await self._write_tasks(list(left))
+            timer.cancel()
+            for unsubscribe in self._unsubscribers:
+                unsubscribe()
+        await self._write_tasks(list(remaining))
         await self._response.write_eof()
         return self._response
 
     def _subscribe(self, ids: Sequence[TaskId]) -> list[TaskId]:
-        """Those that do not exist."""
+        """Subscribe to the completion of each task, and return the IDs that do not exist."""
         peer = self._service.peer
         missing = [task for task in ids if peer.find(task) is None]
         self._unsubscribers += [peer.wait(task, self._on_task_ended) for task in ids if task not in missing]
@@ -101,12 +98,12 @@ class _TaskWaitStream:
         self._ended.append(task.id)
         self._wakeup.set()
 
-    async def _write_ended(self, left: dict[TaskId, None]) -> None:
+    async def _write_ended(self, remaining: dict[TaskId, None]) -> None:
         while self._ended:
-            now, self._ended = self._ended, []
-            for task in now:
-                left.pop(task, None)
-            await self._write_tasks(now)
+            ended, self._ended = self._ended, []
+            for task in ended:
+                remaining.pop(task, None)
+            await self._write_tasks(ended)
 
     async def _write_tasks(self, ids: Sequence[TaskId]) -> None:
         for start in range(0, len(ids), LINES_PER_BATCH):
