@@ -1,0 +1,153 @@
+"""Schemas and the endpoint for applying one action to all tasks that match a filter."""
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import NDJSON, Endpoint, RetrySafety
+from quorate.api.tasks import MAX_FILTER_LABELS
+from quorate.api.types import ErrorName, HandlerName, Identifier, LabelValue, ScheduleName, Timestamp, UlidString
+from quorate.scheduling.model.task import State
+
+MAX_TASKS: Final = 1_000_000
+MAX_IDS: Final = 10_000
+
+BulkAction = Literal["cancel", "retry", "priority", "purge"]
+
+
+class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Selects the tasks that match all of the given fields.
+
+    Attributes:
+        namespace: Namespace name.
+        handler: Name of the registered handler.
+        labels: User-defined labels for filtering.
+        reason: The task's `reason`, such as `quota`.
+        error: Type of the latest error.
+    """
+
+    namespace: Identifier | None = None
+    queue: Identifier | None = None
+    state: State | None = None
+    handler: HandlerName | None = None
+    labels: Annotated[dict[Identifier, LabelValue], Meta(max_length=MAX_FILTER_LABELS)] = {}
+    group: UlidString | None = None
+    schedule: ScheduleName | None = None
+    reason: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
+    error: ErrorName | None = None
+    submitted_before: Timestamp | None = None
+    submitted_after: Timestamp | None = None
+    ended_before: Timestamp | None = None
+    ended_after: Timestamp | None = None
+    ids: Annotated[tuple[UlidString, ...], Meta(min_length=1, max_length=MAX_IDS)] | None = None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the filter matches every task."""
+        return self == TaskFilterRequest()
+
+
+class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """An action to apply to all matching tasks.
+
+    Attributes:
+        action: The action. `purge` deletes finished tasks from history.
+        filter: Tasks to act on.
+        all: Must be true if the filter is empty, to confirm that all tasks are meant.
+        dry_run: Whether to return only a count and a sample, without changing anything.
+        limit: Maximum number of tasks to process.
+        cursor: Cursor from an interrupted response. Processing resumes after that task.
+        priority: New priority, for the `priority` action.
+        reason: Cancellation reason, for the `cancel` action.
+    """
+
+    action: BulkAction
+    filter: TaskFilterRequest = TaskFilterRequest()
+    all: bool = False
+    dry_run: bool = False
+    limit: Annotated[int, Meta(ge=1, le=MAX_TASKS, description=f"an integer from 1 to {MAX_TASKS:,}")] = 100000
+    cursor: str | None = None
+    priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
+    reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
+
+
+class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
+    """The result of a bulk action for one task.
+
+    Attributes:
+        outcome: `done`, `refused` or `unknown`.
+        cursor: Cursor that resumes after this task.
+        kind: Problem type if the action did not succeed. The JSON field is named `type`.
+        detail: Explanation of the problem.
+    """
+
+    id: str
+    status: int
+    outcome: str
+    cursor: str
+    kind: str = ""
+    detail: str = ""
+
+
+class BulkSummaryInfo(msgspec.Struct):
+    """The totals of a bulk action.
+
+    Attributes:
+        matched: Sum of `done`, `refused` and `unknown`.
+        cursor: Cursor for the remaining tasks. Null if all were processed.
+        stopped: Reason for stopping early, such as `limit`, `stopping` or `no_quorum`. Otherwise empty.
+    """
+
+    matched: int
+    done: int
+    refused: int
+    unknown: int
+    cursor: str | None
+    stopped: str
+
+
+class BulkTrailerInfo(msgspec.Struct):
+    """The last line of a bulk response."""
+
+    summary: BulkSummaryInfo
+
+
+class TaskSummaryInfo(msgspec.Struct):
+    """A task in the sample that a dry run returns."""
+
+    id: str
+    state: State
+    handler: str
+    namespace: str
+    queue: str
+
+
+class BulkPreviewInfo(msgspec.Struct):
+    """The result of a dry run.
+
+    Attributes:
+        matched: Number of matching tasks, up to `limit`.
+        more: Whether more than `limit` tasks match.
+        sample: The first few matching tasks.
+    """
+
+    action: str
+    matched: int
+    more: bool
+    sample: list[TaskSummaryInfo]
+
+
+APPLY: Final = Endpoint(
+    "POST",
+    "/v1/tasks/bulk",
+    "bulk",
+    "Apply an action to all matching tasks and stream the results",
+    BulkResultInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(BulkRequest,),
+    body_required=True,
+    content_type=NDJSON,
+    other_responses=(BulkTrailerInfo, BulkPreviewInfo),
+)

@@ -1,0 +1,361 @@
+"""Schemas and endpoints for cluster status, membership, maintenance, health checks and monitoring."""
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.types import Reason
+from quorate.scheduling.model.task import State
+
+PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}\Z"
+PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
+ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?\\Z"
+DRAIN_S = 60.0
+
+
+class MemberRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Adds a peer to the cluster, or changes an existing member.
+
+    Attributes:
+        id: Peer ID.
+        role: A `voter` joins as a learner and is promoted once it has caught up. A `nonvoter` replicates the log and
+            runs tasks.
+        raft: Address for peer traffic. Defaults to the address in the cluster file or the one that the peer announces.
+    """
+
+    id: Annotated[str, Meta(pattern=PEER_ID_PATTERN, description="1 to 31 of a-z, 0-9 and `-`, not beginning with `-`")]
+    role: Literal["voter", "nonvoter"] = "voter"
+    raft: Annotated[str, Meta(pattern=ADDRESS, max_length=260, description="host:port")] = ""
+
+
+class LeaderTransferRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The target of a leadership transfer.
+
+    Attributes:
+        to: Peer ID. Defaults to the healthiest voter.
+    """
+
+    to: str | None = None
+
+
+class DrainRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Options for draining a peer.
+
+    Attributes:
+        grace_period: Seconds that running attempts have to finish before they are requeued.
+        reason: Free-text reason, recorded for operators.
+    """
+
+    grace_period: Annotated[float, Meta(ge=0, le=86400, description="seconds from 0 to 86,400")] = DRAIN_S
+    reason: Reason = ""
+
+
+class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The target of a feature level upgrade.
+
+    Attributes:
+        to: New level. Defaults to the highest level that all voters support.
+    """
+
+    to: Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")] | None = None
+
+
+class MemberInfo(msgspec.Struct):
+    """A cluster member, as seen by the responding peer.
+
+    Attributes:
+        role: `voter`, `learner` or `nonvoter`.
+        connected: Whether the responding peer can reach it.
+        session: Whether it has a live session.
+        http: Address for clients.
+        slots: Number of worker slots.
+        running: Number of running attempts.
+        raft: Address for peer traffic.
+        lag: Replication lag, in log entries.
+        state: `serving`, `paused`, `draining`, `drained` or `offline`.
+        levels: Lowest and highest feature level that it supports.
+    """
+
+    id: str
+    role: str | None
+    voter: bool
+    connected: bool
+    session: bool
+    incarnation: int
+    http: str | None
+    region: str | None
+    slots: int
+    running: int
+    version: str | None
+    raft: str | None
+    lag: int | None
+    state: str
+    levels: tuple[int, int] | None
+
+
+class RegionInfo(msgspec.Struct):
+    """The connectivity and replication lag of a region.
+
+    Attributes:
+        peers: Number of members in the region.
+        connected: Number of them that the responding peer can reach.
+        lag: Largest replication lag in log entries, if known.
+    """
+
+    region: str
+    peers: int
+    connected: int
+    lag: int | None
+
+
+class ClusterInfo(msgspec.Struct):
+    """The status of the cluster, as seen by the responding peer.
+
+    Attributes:
+        cluster: Cluster name.
+        peer: ID of the responding peer.
+        role: Its Raft role.
+        leader: ID of the leader, if known.
+        peers: All members.
+        versions: Software version of each member.
+        skew_ms: This peer's wall clock minus the median of the voters' clocks.
+        stale_s: Seconds since this peer last knew that its state was current.
+        unreachable: Members that this peer cannot reach.
+        quarantined: Why this peer stopped serving, if its state diverged from the majority's.
+        live_tasks: Number of unfinished tasks.
+        accepted: Number of tasks accepted since the cluster was created.
+        ended: Number of tasks finished since the cluster was created.
+        tasks: Number of unfinished tasks in each state.
+        ready: Whether this peer passes its readiness checks.
+        island: Members of this peer's minority partition. Empty while it has quorum.
+        level: Feature level of the cluster.
+        next_level: Highest level that all voters support, or 0 if a voter is disconnected.
+    """
+
+    cluster: str
+    peer: str
+    role: str
+    leader: str | None
+    term: int
+    commit_index: int
+    applied_index: int
+    peers: Sequence[MemberInfo]
+    versions: Mapping[str, str]
+    skew_ms: int
+    stale_s: float
+    unreachable: Sequence[str]
+    quarantined: str | None
+    incarnation: int
+    disk_id: str
+    state_hash: str
+    live_tasks: int
+    accepted: int
+    ended: int
+    tasks: Mapping[State, int]
+    ready: bool
+    island: Sequence[str]
+    level: int
+    next_level: int
+    regions: Sequence[RegionInfo]
+
+
+class MemberChangeInfo(msgspec.Struct):
+    """The role of a peer after a membership change. The role is null if the peer was removed."""
+
+    id: str
+    role: str | None
+
+
+class PeerAddressInfo(msgspec.Struct):
+    """The HTTP address that a member announced in the given incarnation."""
+
+    id: str
+    http: str
+    incarnation: int
+
+
+class PeerListInfo(msgspec.Struct):
+    """The HTTP addresses of the members, for endpoint discovery.
+
+    Attributes:
+        peer: ID of the responding peer.
+        ready: Whether the responding peer has quorum. If not, the list may be outdated.
+        peers: Members that have announced an HTTP address.
+    """
+
+    cluster: str
+    peer: str
+    incarnation: int
+    ready: bool
+    peers: Sequence[PeerAddressInfo]
+
+
+class LeaderInfo(msgspec.Struct):
+    """The leader and the Raft term after a leadership transfer."""
+
+    leader: str
+    term: int
+
+
+class DrainInfo(msgspec.Struct):
+    """The progress of a drain.
+
+    Attributes:
+        state: `draining`, or `drained` once the peer runs no attempts and is not the leader.
+        running: Number of attempts that are still running.
+    """
+
+    id: str
+    state: str
+    running: int
+
+
+class FeatureLevelInfo(msgspec.Struct):
+    """The feature level of the cluster."""
+
+    level: int
+
+
+STATUS: Final = Endpoint(
+    "GET",
+    "/v1/cluster",
+    "cluster",
+    "Get the cluster status as seen by this peer",
+    ClusterInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    headers=(),
+    namespaced=True,
+)
+PEERS: Final = Endpoint(
+    "GET",
+    "/v1/cluster/peers",
+    "peers",
+    "List the HTTP addresses of the members",
+    PeerListInfo,
+    permission=None,
+    retry=RetrySafety.READ_ONLY,
+    headers=(),
+)
+ADD_MEMBER: Final = Endpoint(
+    "POST",
+    "/v1/cluster/peers",
+    "peer_add",
+    "Add a peer, or change its role or address",
+    MemberChangeInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(MemberRequest,),
+    body_required=True,
+)
+REMOVE_MEMBER: Final = Endpoint(
+    "DELETE",
+    "/v1/cluster/peers/{id}",
+    "peer_remove",
+    "Remove a peer",
+    MemberChangeInfo,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+)
+TRANSFER_LEADERSHIP: Final = Endpoint(
+    "POST",
+    "/v1/cluster/leader",
+    "leader_transfer",
+    "Transfer leadership to another peer",
+    LeaderInfo,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    requests=(LeaderTransferRequest,),
+)
+RAISE_LEVEL: Final = Endpoint(
+    "POST",
+    "/v1/cluster/level",
+    "level_raise",
+    "Raise the feature level, which prevents downgrades to versions that lack it",
+    FeatureLevelInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(FeatureLevelRequest,),
+)
+DRAIN: Final = Endpoint(
+    "POST",
+    "/v1/peers/{id}/drain",
+    "peer_drain",
+    "Move tasks and leadership off a peer until it is resumed",
+    DrainInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(DrainRequest,),
+)
+BACKUP: Final = Endpoint(
+    "GET",
+    "/v1/snapshot",
+    "snapshot",
+    "Download a backup of the cluster",
+    bytes,
+    permission="admin",
+    retry=RetrySafety.READ_ONLY,
+    content_type="application/octet-stream",
+)
+LIVEZ: Final = Endpoint(
+    "GET",
+    "/livez",
+    "livez",
+    "Check that the process is alive",
+    bytes,
+    permission=None,
+    retry=RetrySafety.READ_ONLY,
+    content_type="text/plain",
+    query=("verbose", "exclude"),
+    headers=(),
+    public=True,
+)
+READYZ: Final = Endpoint(
+    "GET",
+    "/readyz",
+    "readyz",
+    "Check that this peer is ready to serve requests",
+    bytes,
+    permission=None,
+    retry=RetrySafety.READ_ONLY,
+    content_type="text/plain",
+    query=("verbose", "exclude"),
+    headers=(),
+    public=True,
+)
+METRICS: Final = Endpoint(
+    "GET",
+    "/metrics",
+    "metrics",
+    "Get Prometheus metrics",
+    bytes,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    content_type="text/plain",
+    headers=(),
+)
+OPENAPI: Final = Endpoint(
+    "GET",
+    "/openapi.json",
+    "openapi",
+    "Get this OpenAPI document",
+    bytes,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    headers=(),
+    namespaced=True,
+)
+DASHBOARD: Final = Endpoint(
+    "GET",
+    "/ui",
+    "ui",
+    "Show the dashboard",
+    bytes,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    content_type="text/html",
+    headers=(),
+)

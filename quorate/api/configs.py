@@ -1,0 +1,121 @@
+"""Schemas and endpoints for task configs: named, versioned sets of defaults for tasks and groups."""
+
+from datetime import datetime
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.groups import Parallel, Percent
+from quorate.api.tasks import StrategyName
+from quorate.api.types import MAX_TIMEOUT_S
+from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S
+from quorate.scheduling.model.group import Mode
+
+Timeout = Annotated[
+    float,
+    Meta(ge=TIMEOUT_MIN_S, le=MAX_TIMEOUT_S, description=f"seconds per attempt, {TIMEOUT_MIN_S} to {MAX_TIMEOUT_S}"),
+]
+Retries = Annotated[int, Meta(ge=0, le=RETRIES_MAX, description=f"an integer from 0 to {RETRIES_MAX}")]
+Interval = Annotated[
+    float, Meta(ge=1, le=MAX_TIMEOUT_S, description=f"seconds between checkpoints, 1 to {MAX_TIMEOUT_S}")
+]
+
+
+class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Defaults for the tasks and groups that use this config. Values in a submission take precedence.
+
+    Attributes:
+        strategy: Placement strategy.
+        mode: Required group mode. Groups with another mode are rejected.
+        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        timeout: Timeout of each attempt, in seconds.
+        retries: Maximum number of retries.
+        failure_tolerance: Percentage of group members that may fail.
+        checkpoint_interval: Seconds between checkpoints.
+        active: If false, submissions that use the config are rejected.
+    """
+
+    strategy: StrategyName | None = None
+    mode: Mode | None = None
+    max_parallel: Parallel | None = None
+    timeout: Timeout | None = None
+    retries: Retries | None = None
+    failure_tolerance: Percent | None = None
+    checkpoint_interval: Interval | None = None
+    active: bool = True
+
+
+class ConfigInfo(msgspec.Struct):
+    """A task config. Fields not listed below have the same meaning as in `ConfigRequest`.
+
+    Attributes:
+        version: Increases with every change, even if the config is deleted and created again.
+        principal: Principal that made the latest change.
+    """
+
+    name: str
+    version: int
+    strategy: str | None
+    mode: str | None
+    max_parallel: int | None
+    timeout: float | None
+    retries: int | None
+    failure_tolerance: int | None
+    checkpoint_interval: float | None
+    active: bool
+    changed_at: datetime
+    principal: str
+
+
+class ConfigListInfo(msgspec.Struct):
+    """All task configs, sorted by name."""
+
+    configs: list[ConfigInfo]
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/configs",
+    "configs",
+    "List task configs",
+    ConfigListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/configs/{name}",
+    "config",
+    "Get a task config",
+    ConfigInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+PUT: Final = Endpoint(
+    "PUT",
+    "/v1/configs/{name}",
+    "config_put",
+    "Create or replace a task config; existing tasks are not affected",
+    ConfigInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ConfigRequest,),
+    body_required=True,
+    headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
+)
+DELETE: Final = Endpoint(
+    "DELETE",
+    "/v1/configs/{name}",
+    "config_delete",
+    "Delete a task config; existing tasks are not affected",
+    bytes,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    status=204,
+)

@@ -1,0 +1,87 @@
+"""The `Endpoint` declaration, which describes one HTTP operation to the server, OpenAPI and the clients."""
+
+from dataclasses import KW_ONLY, dataclass
+from enum import Enum
+from typing import Final, Generic, Literal, TypeVar, cast
+from urllib.parse import quote
+
+import msgspec
+
+JSON: Final = "application/json"
+NDJSON: Final = "application/x-ndjson"
+TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
+WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
+
+Permission = Literal["submit", "read", "operate", "admin"]
+ResponseT = TypeVar("ResponseT")
+
+
+class RetrySafety(Enum):
+    """What happens when a client repeats a request whose outcome it does not know."""
+
+    READ_ONLY = "read_only"
+    """The request changes nothing."""
+    IDEMPOTENT = "idempotent"
+    """A repeat has no further effect, provided that it has the same idempotency key if the endpoint takes one."""
+    NOT_IDEMPOTENT = "not_idempotent"
+    """A repeat may take effect again, or may be rejected because the first request succeeded."""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint(Generic[ResponseT]):
+    """One operation of the HTTP API.
+
+    Attributes:
+        method: HTTP method.
+        path: Path template with at most one parameter, in braces.
+        name: Operation name in OpenAPI, metrics and the audit log.
+        summary: One-line description for OpenAPI.
+        response: Type of the response body, or of each line of a stream. `bytes` if the body is empty or untyped.
+        requests: Accepted types of the request body.
+        body_required: Whether the request must have a body.
+        accepts_stream: Whether the body may also be NDJSON, with one value of the first request type per line.
+        status: Status code of a successful response.
+        content_type: Media type of a successful response.
+        other_responses: Further types that a successful response or stream can contain.
+        query: Accepted query parameters. The server rejects all others.
+        headers: Request headers that the operation supports.
+        permission: Permission that the caller needs. None allows every authenticated caller.
+        public: Whether the operation is available without authentication.
+        namespaced: Whether principals that are restricted to some namespaces may call the operation. Its handler
+            must then check every namespace that it accesses.
+        retry: Whether a client may safely repeat the request.
+    """
+
+    method: str
+    path: str
+    name: str
+    summary: str
+    response: type[ResponseT]
+    _: KW_ONLY
+    permission: Permission | None
+    retry: RetrySafety
+    requests: tuple[type[msgspec.Struct], ...] = ()
+    body_required: bool = False
+    accepts_stream: bool = False
+    status: int = 200
+    content_type: str = JSON
+    other_responses: tuple[type[msgspec.Struct], ...] = ()
+    query: tuple[str, ...] = ()
+    headers: tuple[str, ...] = TIMEOUT_HEADERS
+    public: bool = False
+    namespaced: bool = False
+
+    def format_path(self, parameter: str | int = "") -> str:
+        """Return the request path, with the percent-encoded `parameter` in place of the placeholder."""
+        prefix, brace, rest = self.path.partition("{")
+        return prefix + quote(str(parameter), safe="") + rest.partition("}")[2] if brace else prefix
+
+    def decode(self, body: bytes) -> ResponseT:
+        """Decode a successful response body, or one line of a stream. Unknown fields are ignored.
+
+        Raises:
+            msgspec.DecodeError: The body does not match the response type.
+        """
+        if self.response is bytes:
+            return cast(ResponseT, body)
+        return msgspec.json.decode(body, type=self.response)

@@ -1,0 +1,228 @@
+"""Schemas and the endpoint for the event stream."""
+
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.tasks import EVENT_FILTERS
+from quorate.scheduling.model.task import State
+
+
+class TaskEventInfo(msgspec.Struct, omit_defaults=True):
+    """A `task` event: a task changed state or emitted a custom event.
+
+    Attributes:
+        kind: Event type. Custom events have the type `event`.
+        state: State of the task after the event.
+        detail: Additional information, or the name of a custom event.
+        data: Payload of a custom event.
+        description: Human-readable description of the event type.
+    """
+
+    kind: str
+    task: str
+    namespace: str
+    queue: str
+    handler: str
+    state: State
+    at: datetime
+    attempt: int
+    fence: int
+    peer: str | None
+    detail: str
+    data: Any = None
+    description: str = ""
+
+
+class PeerSessionEventInfo(msgspec.Struct):
+    """A `session` event: the session of a peer opened, changed or ended."""
+
+    kind: str
+    peer: str
+    incarnation: int
+    at: datetime
+
+
+class PeerFailureEventInfo(msgspec.Struct):
+    """A `failure` event: a peer failed, its tasks recovered, or it returned.
+
+    Attributes:
+        kind: `assessed`, `recovered` or `returned`.
+        failure: ID of the record in `GET /v1/failures`.
+    """
+
+    kind: str
+    failure: int
+    peer: str
+    incarnation: int
+    at: datetime
+
+
+class GroupEventInfo(msgspec.Struct):
+    """A `group` event: a group entered a new phase."""
+
+    kind: str
+    group: str
+    namespace: str
+    name: str
+    phase: str
+    outcome: str | None
+    at: datetime
+
+
+class BreakerEventInfo(msgspec.Struct):
+    """A `breaker` event: a circuit breaker changed state.
+
+    Attributes:
+        kind: `opened`, `half_open`, `closed` or `reset`.
+        breaker: `handler` or `peer`.
+    """
+
+    kind: str
+    breaker: str
+    name: str
+    at: datetime
+
+
+class RolloutEventInfo(msgspec.Struct):
+    """A `rollout` event: a rollout changed.
+
+    Attributes:
+        kind: `started`, `changed`, `promoted`, `rolled_back` or `deleted`.
+        principal: Principal that made the change. Null if it was automatic or unauthenticated.
+    """
+
+    kind: str
+    rollout: str
+    name: str
+    new: str
+    principal: str | None
+    detail: str
+    at: datetime
+
+
+class OccurrenceEventInfo(msgspec.Struct):
+    """An `occurrence` event: occurrences of a schedule created no task.
+
+    Attributes:
+        kind: `skipped` or `missed`.
+        occurrence: Time of the first such occurrence. Null for a manual run.
+        count: Number of occurrences.
+    """
+
+    kind: str
+    namespace: str
+    schedule: str
+    occurrence: datetime | None
+    count: int
+    at: datetime
+
+
+class ClientSessionEventInfo(msgspec.Struct):
+    """A `client_session` event: the session of a client was `opened`, `closed` or `expired`."""
+
+    kind: str
+    session: str
+    label: str
+    at: datetime
+
+
+class LockEventInfo(msgspec.Struct):
+    """A `lock` event: a holder or waiter of a lock, semaphore, election, membership or ring changed.
+
+    Attributes:
+        kind: Event type, such as `granted`, `proclaimed`, `released`, `lost`, `deadlock` or `broken`.
+        primitive: Type of the primitive.
+        fence: Fencing token, or 0 if the owner was still waiting.
+        data: Value that the holder published.
+    """
+
+    kind: str
+    primitive: str
+    namespace: str
+    name: str
+    owner: str
+    session: str
+    fence: int
+    data: Any
+    detail: str
+    at: datetime
+
+
+class BarrierEventInfo(msgspec.Struct):
+    """A `barrier` event: a barrier, latch or vote completed.
+
+    Attributes:
+        kind: `passed`, `broken`, `timed_out` or `cleared`. For a vote, `accepted`, `rejected` or `undecided`.
+        generation: Generation number, which increases with each use of the name.
+        present: Number of parties that arrived or voted.
+    """
+
+    kind: str
+    primitive: str
+    namespace: str
+    name: str
+    generation: int
+    present: int
+    parties: int
+    detail: str
+    at: datetime
+
+
+class KeyValueEventInfo(msgspec.Struct):
+    """A `value` event: an entry in the key-value store changed.
+
+    Attributes:
+        kind: `put`, `deleted` or `expired`.
+        name: The key.
+        value: The new value. Null if the key was removed or the value exceeds 4 KiB.
+    """
+
+    kind: str
+    namespace: str
+    name: str
+    version: int
+    value: Any
+    at: datetime
+
+
+class GapInfo(msgspec.Struct):
+    """A `gap` event: some events are missing, so the client should read the current state again.
+
+    Attributes:
+        after: ID of the last event before the gap.
+        detail: Why the events are missing.
+    """
+
+    after: str
+    detail: str
+
+
+STREAM: Final = Endpoint(
+    "GET",
+    "/v1/events",
+    "events",
+    "Stream cluster events as server-sent events or NDJSON",
+    TaskEventInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    content_type="text/event-stream",
+    other_responses=(
+        PeerSessionEventInfo,
+        PeerFailureEventInfo,
+        GroupEventInfo,
+        BreakerEventInfo,
+        RolloutEventInfo,
+        OccurrenceEventInfo,
+        ClientSessionEventInfo,
+        LockEventInfo,
+        BarrierEventInfo,
+        KeyValueEventInfo,
+        GapInfo,
+    ),
+    query=(*EVENT_FILTERS, "primitive", "name", "after"),
+    headers=("Last-Event-ID",),
+    namespaced=True,
+)

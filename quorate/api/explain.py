@@ -1,0 +1,248 @@
+"""Schemas and endpoints that explain the state and the placement of a task."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.pauses import PauseInfo
+from quorate.api.tasks import RecoveryPlanInfo
+from quorate.scheduling.model.task import State
+
+
+class DependencyInfo(msgspec.Struct):
+    """An unfinished dependency of a task.
+
+    Attributes:
+        expected_s: Estimated remaining run time, in seconds.
+    """
+
+    id: str
+    state: str
+    reason: str | None = None
+    handler: str = ""
+    attempt: int = 0
+    expected_s: float | None = None
+
+
+class RunningAttemptInfo(msgspec.Struct):
+    """The running attempt of a task.
+
+    Attributes:
+        since: Start time.
+        elapsed_s: Seconds since the start.
+        expected_s: Typical run time of the handler in seconds, if known.
+        timeout_left_s: Seconds until the attempt times out. Null without a timeout.
+        checkpoint: Number of the latest checkpoint.
+        phase: `main`, or `failure` if the attempt runs the failure handler.
+    """
+
+    peer: str
+    attempt: int
+    since: datetime
+    elapsed_s: float
+    expected_s: float | None
+    timeout_left_s: float | None
+    checkpoint: int | None
+    phase: str
+
+
+class RetryProgressInfo(msgspec.Struct):
+    """The failures and retries of a task so far.
+
+    Attributes:
+        failures: Number of failed attempts.
+        number: Number of the next retry.
+        max: Maximum number of retries.
+        error: Type of the latest error.
+        message: Message of the latest error.
+        snoozes: Number of times that the handler postponed the task.
+    """
+
+    failures: int
+    number: int
+    max: int
+    error: str
+    message: str
+    snoozes: int
+
+
+class TaskGroupInfo(msgspec.Struct):
+    """The group that a task belongs to, and the task's stage in it."""
+
+    id: str
+    mode: str
+    phase: str
+    stage: str
+
+
+class QueuePositionInfo(msgspec.Struct):
+    """The position of a ready task in its queue, which is ordered by ready time minus priority offset.
+
+    Attributes:
+        ahead: Number of tasks ahead of this one.
+        inherited_priority: Priority inherited from dependent tasks.
+        priority_offset_s: Offset in seconds, computed from priority, deadline, dependents and failures.
+        waiting_s: Seconds since the task became ready.
+    """
+
+    ahead: int
+    namespace: str
+    queue: str
+    priority: int
+    inherited_priority: int | None
+    priority_offset_s: float
+    waiting_s: float
+    deadline: datetime | None
+
+
+class PeerEligibilityInfo(msgspec.Struct):
+    """Whether one peer can run a task.
+
+    Attributes:
+        blocked_by: Reason why the peer cannot run the task now. Null if it can.
+        missing: Requirements that the peer does not meet.
+    """
+
+    peer: str
+    blocked_by: str | None
+    missing: Sequence[str] = ()
+
+
+class BlockerInfo(msgspec.Struct, omit_defaults=True):
+    """The condition that blocks a task on every peer. Only the fields relevant to `reason` are present.
+
+    Attributes:
+        reason: `paused`, `quota`, `throttled`, `circuit_open`, `no_suitable_peer` or `no_free_peer`.
+        pauses: Pauses that apply to the task.
+        running: Number of running attempts in the namespace.
+        allowed: Concurrency limit of the quota or throttle.
+        key: Throttle key or circuit breaker name.
+        starts: Number of starts that the throttle allows per period.
+        per_s: Length of that period, in seconds.
+        since: When the circuit breaker opened.
+        until: When the circuit breaker becomes half-open.
+        reserved_on: Peer that is reserving capacity for the task.
+    """
+
+    reason: str
+    pauses: Sequence[PauseInfo] = ()
+    running: int | None = None
+    allowed: int | None = None
+    key: str = ""
+    starts: int | None = None
+    per_s: float | None = None
+    since: datetime | None = None
+    until: datetime | None = None
+    reserved_on: str = ""
+
+
+class ExplanationInfo(msgspec.Struct):
+    """Why a task is in its current state, as text and as structured fields.
+
+    Attributes:
+        explanation: Human-readable explanation. The wording may change between versions.
+        waits_for: The first 20 unfinished dependencies.
+        until: When a scheduled task becomes ready.
+        expected_start: Estimated start time, if one can be computed.
+        position: Queue position of a ready task.
+        peers: Eligibility of each peer.
+        blocked_by: Condition that blocks the task on every peer.
+        run: The running attempt.
+        retry: Failures and retries so far.
+        plan: The latest recovery decision.
+        group: The task's group.
+    """
+
+    id: str
+    state: State
+    reason: str | None
+    explanation: str
+    waits_for: Sequence[DependencyInfo] = ()
+    until: datetime | None = None
+    expected_start: datetime | None = None
+    position: QueuePositionInfo | None = None
+    peers: Sequence[PeerEligibilityInfo] = ()
+    blocked_by: BlockerInfo | None = None
+    run: RunningAttemptInfo | None = None
+    retry: RetryProgressInfo | None = None
+    plan: RecoveryPlanInfo | None = None
+    group: TaskGroupInfo | None = None
+
+
+class RecommendedPeerInfo(msgspec.Struct):
+    """A peer that satisfies the requirements of a task.
+
+    Attributes:
+        score: Overall score from 0 to 1.
+        score_components: Capability, performance and availability scores, each from 0 to 1.
+        free_slots: Number of idle worker slots.
+        blocked_by: Reason why the peer cannot run the task now. Null if it can.
+        missing: Resources that are not available now.
+    """
+
+    peer: str
+    region: str
+    score: float
+    score_components: dict[str, float]
+    free_slots: int
+    blocked_by: str | None
+    missing: tuple[str, ...]
+
+
+class UnsuitablePeerInfo(msgspec.Struct):
+    """A peer that cannot run a task, with the requirements that it does not meet."""
+
+    peer: str
+    missing: tuple[str, ...]
+
+
+class PlacementInfo(msgspec.Struct):
+    """The ranking of peers for a task.
+
+    Attributes:
+        recommended: Suitable peers, best first.
+        unsuitable: All other peers.
+        tasks_ahead: Number of tasks ahead in the queue.
+        expected_start: Estimated start time, if known.
+        expected_run_s: Estimated run time in seconds, if known.
+    """
+
+    id: str
+    state: State
+    reason: str | None
+    strategy: str
+    recommended: list[RecommendedPeerInfo]
+    unsuitable: list[UnsuitablePeerInfo]
+    requires: Mapping[str, int | float]
+    where: Mapping[str, Any]
+    prefer: Mapping[str, Any]
+    tasks_ahead: int | None
+    expected_start: datetime | None
+    expected_run_s: float | None
+
+
+WHY: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}/why",
+    "why",
+    "Explain why a task is in its current state",
+    ExplanationInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+PLACEMENT: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}/placement",
+    "placement",
+    "Rank the peers for a task and list unmet requirements",
+    PlacementInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)

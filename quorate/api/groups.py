@@ -1,0 +1,432 @@
+"""Schemas and endpoints for task groups: sequences, parallel sets, pipelines, map-reduce, worker pools and sagas."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.tasks import CancelRequest, TaskRequest
+from quorate.api.types import EmptyRequest, Identifier, Key, Labels
+from quorate.scheduling.model.group import Mode
+from quorate.scheduling.policy.modes import MEMBERS_PER_REQUEST_MAX
+
+Tasks = Annotated[list[TaskRequest], Meta(min_length=1, max_length=MEMBERS_PER_REQUEST_MAX)]
+Items = Annotated[
+    list[Any],
+    Meta(min_length=1, max_length=MEMBERS_PER_REQUEST_MAX, description="1 to 10,000 JSON values, one per item"),
+]
+Percent = Annotated[int, Meta(ge=0, le=100, description="an integer from 0 to 100")]
+Parallel = Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")]
+
+
+class GroupRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A group of tasks to submit atomically. The mode determines which fields describe the tasks.
+
+    Attributes:
+        mode: How the tasks are arranged.
+        name: Display name.
+        key: Idempotency key. Repeating the request returns the first group. Reusing the key with a different body fails
+            with 422.
+        namespace: Namespace name.
+        config: Name of a task config that supplies defaults.
+        max_parallel: Maximum number of members that run concurrently.
+        failure_tolerance: Percentage of members that may fail before the rest are cancelled. Defaults to 0.
+        open: Whether more tasks can be added until the group is closed.
+        labels: User-defined labels for filtering.
+        steps: Tasks that run in order (`sequential`, `saga`).
+        tasks: Tasks that run concurrently, subject to their `after` fields (`parallel`).
+        items: Input values (`pipelined`, `map_reduce`, `worker_pool`).
+        stages: Pipeline stages. The first receives an item, and each later one receives the previous result.
+        buffer: Number of items that may wait between two stages.
+        map: Task to run for each item.
+        combine: Optional task that aggregates a chunk of results before `reduce`.
+        reduce: Task that computes the final result.
+        chunk: Number of results per `combine` task.
+        worker: Task that consumes items from the pool's work queue.
+        workers: Number of worker tasks.
+    """
+
+    mode: Mode
+    name: Annotated[str, Meta(max_length=128, description="at most 128 characters")] = ""
+    key: Key | None = None
+    namespace: Identifier = "default"
+    config: Identifier | None = None
+    max_parallel: Parallel | None = None
+    failure_tolerance: Percent | None = None
+    open: bool = False
+    labels: Labels = {}
+    steps: Tasks | None = None
+    tasks: Tasks | None = None
+    items: Items | None = None
+    stages: Annotated[list[TaskRequest], Meta(min_length=1, max_length=100)] | None = None
+    buffer: Annotated[int, Meta(ge=1, le=1000, description="an integer from 1 to 1,000")] = 10
+    map: TaskRequest | None = None
+    combine: TaskRequest | None = None
+    reduce: TaskRequest | None = None
+    chunk: Annotated[int, Meta(ge=2, le=1000, description="an integer from 2 to 1,000")] = 100
+    worker: TaskRequest | None = None
+    workers: Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")] = 1
+
+
+class AddTasksRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Tasks to add atomically to an open group."""
+
+    tasks: Tasks
+
+
+class AddItemsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Items to add atomically to the work queue of an open worker pool."""
+
+    items: Items
+
+
+COMMON_FIELDS: Final = frozenset(
+    {"mode", "name", "key", "namespace", "config", "max_parallel", "failure_tolerance", "open", "labels"}
+)
+REQUIRED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
+    "sequential": ("steps",),
+    "saga": ("steps",),
+    "parallel": ("tasks",),
+    "pipelined": ("items", "stages"),
+    "map_reduce": ("items", "map", "reduce"),
+    "worker_pool": ("worker",),
+}
+"""The fields of `GroupRequest` that each mode requires."""
+OPTIONAL_FIELDS: Final[Mapping[str, frozenset[str]]] = {
+    "sequential": COMMON_FIELDS,
+    "saga": COMMON_FIELDS - {"failure_tolerance"},
+    "parallel": COMMON_FIELDS,
+    "pipelined": COMMON_FIELDS | {"buffer"},
+    "map_reduce": COMMON_FIELDS | {"combine", "chunk"},
+    "worker_pool": COMMON_FIELDS | {"items", "workers"},
+}
+"""The other fields of `GroupRequest` that each mode allows."""
+
+
+class GroupPeerInfo(msgspec.Struct):
+    """The number of group members on one peer, by state."""
+
+    running: int = 0
+    succeeded: int = 0
+    failed: int = 0
+
+
+class SagaStepInfo(msgspec.Struct):
+    """The ref and task ID of a saga step."""
+
+    ref: str
+    task: str
+
+
+class InterventionInfo(msgspec.Struct):
+    """A failed compensation that an operator must retry or resolve.
+
+    Attributes:
+        step: The step that could not be compensated.
+        compensation: ID of the failed compensation task.
+        error: Error of that task.
+        remaining: The next steps to compensate, at most 100.
+    """
+
+    step: SagaStepInfo
+    compensation: str
+    error: str
+    remaining: list[SagaStepInfo]
+
+
+class SagaInfo(msgspec.Struct):
+    """The compensation progress of a saga.
+
+    Attributes:
+        compensated: Number of compensated steps.
+        resolved: Number of steps that an operator resolved manually.
+        pending: Number of steps that still need compensation.
+        intervention: The failed compensation that blocks the saga, if any.
+    """
+
+    compensated: int
+    resolved: int
+    pending: int
+    intervention: InterventionInfo | None
+
+
+class WorkQueueInfo(msgspec.Struct):
+    """The number of total and completed items in a worker pool."""
+
+    items: int
+    done: int
+
+
+class GroupInfo(msgspec.Struct):
+    """The current state of a task group. Fields not listed below have the same meaning as in `GroupRequest`.
+
+    Attributes:
+        id: Group ID.
+        health: Overall status, such as `healthy`, `degraded` or `failed`.
+        phase: Lifecycle phase, such as `running` or `ended`.
+        outcome: Final outcome, once it is known.
+        cause: Why the group failed or was cancelled.
+        progress: Percentage of members that have finished. For a worker pool, percentage of items.
+        members: Number of member tasks.
+        counts: Number of members in each state.
+        peers: Member counts by peer.
+        failovers: Number of attempts that were lost with their peer.
+        mean_run_s: Mean run time of successful members, in seconds.
+        estimated_end_at: Estimated completion time.
+        submitted_at: When the cluster accepted the submission.
+        ended_at: Completion time. Null until then.
+        saga: Compensation progress, for a saga.
+        work_queue: Item counts, for a worker pool.
+    """
+
+    id: str
+    name: str
+    mode: str
+    namespace: str
+    health: str
+    phase: str
+    outcome: str | None
+    cause: str | None
+    progress: float
+    members: int
+    counts: Mapping[str, int]
+    peers: Mapping[str, GroupPeerInfo]
+    failovers: int
+    mean_run_s: float | None
+    estimated_end_at: datetime | None
+    max_parallel: int | None
+    failure_tolerance: int
+    open: bool
+    config: str | None
+    labels: Mapping[str, str]
+    key: str | None
+    principal: str
+    submitted_at: datetime
+    ended_at: datetime | None
+    saga: SagaInfo | None
+    work_queue: WorkQueueInfo | None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the group has finished."""
+        return self.phase == "ended"
+
+
+class GroupListInfo(msgspec.Struct):
+    """A page of groups, newest first.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    groups: list[GroupInfo]
+    cursor: str | None = None
+
+
+class GroupMemberInfo(msgspec.Struct):
+    """A task in a group.
+
+    Attributes:
+        id: Task ID.
+        number: Position in submission order.
+        ref: Name of the task within the group.
+        stage: Role of the task, such as `map` or `reduce`.
+        compensation_state: For a saga step, whether its compensation is outstanding, complete or manually resolved.
+        compensates: For a compensation task, the ID of the step that it undoes.
+    """
+
+    id: str
+    number: int
+    ref: str
+    stage: str
+    handler: str
+    state: str
+    attempt: int
+    peer: str | None
+    error: str | None
+    compensation_state: str | None
+    compensates: str | None
+
+
+class GroupMemberListInfo(msgspec.Struct):
+    """A page of group members, in submission order.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    tasks: list[GroupMemberInfo]
+    cursor: str | None = None
+
+
+class GraphNodeInfo(msgspec.Struct):
+    """A task in the dependency graph of a group."""
+
+    id: str
+    ref: str
+    stage: str
+    handler: str
+    state: str
+
+
+class GraphEdgeInfo(msgspec.Struct):
+    """An edge in the dependency graph of a group.
+
+    Attributes:
+        before: ID of the task that finishes first.
+        after: ID of the task that starts afterwards.
+        kind: `after` for a dependency, or `compensates`.
+    """
+
+    before: str
+    after: str
+    kind: str
+
+
+class GraphInfo(msgspec.Struct):
+    """The dependency graph of a group.
+
+    Attributes:
+        omitted: Number of members beyond the first 2,000, which the graph does not include.
+    """
+
+    group: str
+    nodes: list[GraphNodeInfo]
+    edges: list[GraphEdgeInfo]
+    omitted: int
+
+
+SUBMIT: Final = Endpoint(
+    "POST",
+    "/v1/groups",
+    "group_submit",
+    "Submit a group of tasks atomically",
+    GroupInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(GroupRequest,),
+    body_required=True,
+    status=201,
+    headers=("Idempotency-Key", "traceparent", *WAIT_HEADERS),
+    namespaced=True,
+)
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/groups",
+    "groups",
+    "List groups, newest first",
+    GroupListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "limit", "cursor", "consistency"),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/groups/{id}",
+    "group",
+    "Get a group, optionally waiting until it finishes or needs intervention",
+    GroupInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("wait", "consistency"),
+    headers=WAIT_HEADERS,
+    namespaced=True,
+)
+MEMBERS: Final = Endpoint(
+    "GET",
+    "/v1/groups/{id}/tasks",
+    "group_members",
+    "List the members of a group",
+    GroupMemberListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("limit", "cursor", "consistency"),
+    namespaced=True,
+)
+ADD_TASKS: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/tasks",
+    "group_add",
+    "Add tasks to an open group",
+    GroupInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(AddTasksRequest,),
+    body_required=True,
+    status=201,
+    headers=("Idempotency-Key", "traceparent", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+ADD_ITEMS: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/items",
+    "group_items",
+    "Add items to an open worker pool",
+    GroupInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(AddItemsRequest,),
+    body_required=True,
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+GRAPH: Final = Endpoint(
+    "GET",
+    "/v1/groups/{id}/graph",
+    "group_graph",
+    "Get the dependency graph of a group as JSON or Mermaid",
+    GraphInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("format", "consistency"),
+    namespaced=True,
+)
+CANCEL: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/cancel",
+    "group_cancel",
+    "Cancel a group; a saga also compensates its completed steps",
+    GroupInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(CancelRequest,),
+    namespaced=True,
+)
+CLOSE: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/close",
+    "group_close",
+    "Close an open group so that it ends with its last member",
+    GroupInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    namespaced=True,
+)
+RETRY: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/retry",
+    "group_retry",
+    "Retry failed and cancelled members, or the failed compensation of a saga",
+    GroupInfo,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    requests=(EmptyRequest,),
+    namespaced=True,
+)
+RESOLVE: Final = Endpoint(
+    "POST",
+    "/v1/groups/{id}/resolve",
+    "group_resolve",
+    "Mark the failed compensation of a saga as manually resolved",
+    GroupInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)

@@ -1,0 +1,149 @@
+"""Schemas and endpoints for the key-value store."""
+
+from datetime import datetime
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.scheduling.model.effects import COUNTER_MAX
+
+
+class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An atomic change to a counter. A missing key counts as 0.
+
+    Attributes:
+        delta: Amount to add. May be negative.
+    """
+
+    delta: Annotated[int, Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)] = 1
+
+
+class KeyValueInfo(msgspec.Struct):
+    """An entry in the key-value store.
+
+    Attributes:
+        value: The stored JSON value.
+        version: Version of the value, also returned as the ETag.
+        at: Time of the latest write.
+        task: ID of the task that wrote the value. Null if a client wrote it.
+        principal: Principal that wrote the value.
+    """
+
+    namespace: str
+    key: str
+    value: Any
+    version: int
+    at: datetime
+    task: str | None
+    principal: str
+
+
+class PreviousVersionInfo(msgspec.Struct):
+    """An earlier value of a key, with its version and the time when it was written."""
+
+    value: Any
+    version: int
+    at: datetime
+
+
+class KeyValueHistoryInfo(KeyValueInfo):
+    """An entry in the key-value store with its earlier values.
+
+    Attributes:
+        previous: Retained earlier values, newest first. Returned only if the request has the `previous` parameter.
+    """
+
+    previous: list[PreviousVersionInfo] = []
+
+
+class CounterInfo(msgspec.Struct):
+    """The value and version of a counter after an increment."""
+
+    namespace: str
+    key: str
+    value: int
+    version: int
+
+
+class KeyVersionInfo(msgspec.Struct):
+    """The version of a key after a write."""
+
+    namespace: str
+    key: str
+    version: int
+
+
+class KeyValueListInfo(msgspec.Struct):
+    """A page of entries, sorted by key.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    values: list[KeyValueInfo]
+    cursor: str | None = None
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/kv",
+    "kv_list",
+    "List key-value entries",
+    KeyValueListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "prefix", "limit", "cursor", "consistency"),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/kv/{key}",
+    "kv_get",
+    "Get a key-value entry; the ETag is its version",
+    KeyValueHistoryInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "previous", "consistency"),
+    namespaced=True,
+)
+PUT: Final = Endpoint(
+    "PUT",
+    "/v1/kv/{key}",
+    "kv_put",
+    "Store the JSON request body under a key",
+    KeyVersionInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    query=("namespace", "ttl", "session", "keep_versions"),
+    headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+INCREMENT: Final = Endpoint(
+    "POST",
+    "/v1/kv/{key}/increment",
+    "kv_increment",
+    "Increment a counter atomically",
+    CounterInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(IncrementRequest,),
+    body_required=True,
+    query=("namespace",),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+DELETE: Final = Endpoint(
+    "DELETE",
+    "/v1/kv/{key}",
+    "kv_delete",
+    "Delete a key",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    status=204,
+    query=("namespace",),
+    headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)

@@ -1,0 +1,374 @@
+"""Schemas and endpoints for locks, semaphores, elections, memberships and token rings.
+
+These five primitives share one model of holders and waiters, so each operation is a mapping from the primitive's kind
+to its endpoint, for example `ACQUIRE["semaphore"]`.
+
+Invariant: the request types enforce every limit of the log commands, so an invalid request never reaches the log.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Annotated, Any, Final, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.sessions import Ttl
+from quorate.api.types import Key, Owner, PrimitiveName, Priority, SessionId, ShortText
+from quorate.scheduling.model.limits import MAX_LOCK_NAMES, PrimitiveKind
+
+MAX_QUEUE_WAIT_S: Final = 365 * 24 * 3600
+"""Longest time in a wait queue. A single HTTP request waits less, and the client repeats it."""
+MAX_DELAY_S: Final = 3600
+
+Wait = Annotated[float, Meta(ge=0, le=MAX_QUEUE_WAIT_S, description=f"seconds, 0 to {MAX_QUEUE_WAIT_S:,}")]
+Delay = Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")]
+Permits = Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")]
+Fence = Annotated[int, Meta(ge=1, le=1 << 60, description="the fencing token of the grant")]
+
+
+class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Identifies the owner of an acquisition. At least one field is required.
+
+    Attributes:
+        session: Session ID. If omitted, the server manages an implicit session for `owner`.
+        owner: Owner name, which distinguishes owners that share a session.
+    """
+
+    session: SessionId | None = None
+    owner: Owner | None = None
+
+
+class AcquireRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The fields that all acquisitions share.
+
+    Attributes:
+        ttl: Time to live of the implicit session, in seconds. Required if `session` is omitted.
+        wait: Seconds to stay in the wait queue. The response blocks for this long, unless `Prefer: wait` sets another
+            limit.
+        priority: Waiters with a higher priority are served first.
+    """
+
+    ttl: Ttl | None = None
+    wait: Wait = 0
+    priority: Priority = 0
+
+
+class LockRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to acquire a lock.
+
+    Attributes:
+        shared: Whether to acquire a shared (read) lock.
+        delay: Lock delay: seconds for which the lock stays unavailable after its holder's session expires.
+        also: Further locks to acquire, all or none. Use a consistent order to avoid deadlocks.
+    """
+
+    shared: bool = False
+    delay: Delay = 0
+    also: Annotated[
+        list[PrimitiveName], Meta(max_length=MAX_LOCK_NAMES - 1, description=f"at most {MAX_LOCK_NAMES - 1} names")
+    ] = []
+
+
+class SemaphoreRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to acquire permits from a semaphore.
+
+    Attributes:
+        limit: Total number of permits. All concurrent users must specify the same limit.
+        permits: Number of permits to acquire.
+    """
+
+    limit: Permits
+    permits: Permits = 1
+
+
+class CampaignRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to campaign in an election or to join a membership.
+
+    Attributes:
+        value: JSON value to publish, such as an address.
+    """
+
+    value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+
+
+class RingRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request for the token of a ring. The token cycles through the waiters in descending priority.
+
+    Attributes:
+        hold: Seconds after which the token passes to the next waiter. Count them from the time when the request was
+            sent.
+    """
+
+    hold: Ttl = 10.0
+
+
+class RenewRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to renew the session that owns a grant.
+
+    Attributes:
+        fence: If set, the request fails unless the grant with this fencing token is still held.
+    """
+
+    fence: Fence | None = None
+
+
+class ReleaseRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to release a grant or to stop waiting.
+
+    Attributes:
+        fence: Fencing token of the grant. If omitted, the acquisition is withdrawn whether or not it was granted.
+        key: If set, only the acquisition with this idempotency key is released.
+        also: Further locks of the acquisition to withdraw.
+    """
+
+    fence: Fence | None = None
+    key: Key | None = None
+    also: Annotated[
+        list[PrimitiveName], Meta(max_length=MAX_LOCK_NAMES - 1, description=f"at most {MAX_LOCK_NAMES - 1} names")
+    ] = []
+
+
+class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A request to update the value that a leader or member publishes."""
+
+    fence: Fence
+    value: msgspec.Raw
+
+
+class BreakRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """An operator's request to revoke grants.
+
+    Attributes:
+        fence: Fencing token of the grant to revoke. If omitted, all grants are revoked.
+        reason: Free-text reason, recorded for operators.
+    """
+
+    fence: Fence | None = None
+    reason: ShortText = ""
+
+
+class GrantInfo(msgspec.Struct):
+    """A grant (200), or a position in the wait queue (202).
+
+    After a 202, repeat the request on any peer with the same idempotency key to keep the position.
+
+    Attributes:
+        fence: Fencing token. Null while waiting.
+        fences: Fencing tokens of all locks acquired together, by name.
+        expires_in: Seconds until the grant expires unless its session is renewed.
+        ahead: Number of waiters ahead in the queue. Null once granted.
+    """
+
+    name: str
+    fence: int | None
+    fences: dict[str, int]
+    session: str
+    owner: str
+    expires_in: float
+    ahead: int | None = None
+
+
+class HolderInfo(msgspec.Struct):
+    """A holder or waiter.
+
+    Attributes:
+        session: Session ID, or `<task>.<fence>` for a task attempt.
+        fence: Fencing token. Null while waiting.
+        permits: Number of permits. Null for exclusive access.
+        value: Value that the holder published.
+        session_label: Display name of the client.
+    """
+
+    session: str
+    owner: str
+    fence: int | None
+    permits: int | None
+    priority: int
+    since: datetime
+    principal: str
+    value: Any = None
+    session_label: str = ""
+
+
+class BreakInfo(msgspec.Struct):
+    """The most recent forced release: when, by which principal and why, and which grant it revoked."""
+
+    at: datetime
+    principal: str
+    reason: str
+    owner: str
+    fence: int
+
+
+class PrimitiveInfo(msgspec.Struct):
+    """The state of a lock, semaphore, election, membership or ring.
+
+    Attributes:
+        holders: Current holders, oldest first.
+        waiting: Number of waiters.
+        waiters: The first 100 waiters, in queue order.
+        limit: Total number of permits of a semaphore.
+        delay_remaining: Remaining lock delay, in seconds.
+        broken: The most recent forced release.
+    """
+
+    namespace: str
+    name: str
+    holders: list[HolderInfo]
+    waiting: int
+    waiters: list[HolderInfo]
+    limit: int | None
+    delay_remaining: float
+    broken: BreakInfo | None
+
+    @property
+    def leader(self) -> HolderInfo | None:
+        """The leader of an election, or None if there is no leader."""
+        return self.holders[0] if self.holders else None
+
+
+class PrimitiveListInfo(msgspec.Struct):
+    """A page of the primitives in use, sorted by name. Their `waiters` lists are empty.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    items: list[PrimitiveInfo]
+    cursor: str | None = None
+
+
+class RevokedFencesInfo(msgspec.Struct):
+    """The fencing tokens of the revoked grants."""
+
+    fences: list[int]
+
+
+class _KindSpec(NamedTuple):
+    acquire: str
+    release: str
+    request: type[AcquireRequest]
+    acquire_summary: str
+    release_summary: str
+
+
+_KINDS: Final[Mapping[PrimitiveKind, _KindSpec]] = {
+    "lock": _KindSpec("acquire", "release", LockRequest, "Acquire a lock", "Release a lock"),
+    "semaphore": _KindSpec("acquire", "release", SemaphoreRequest, "Acquire permits", "Release permits"),
+    "election": _KindSpec("campaign", "resign", CampaignRequest, "Campaign in an election", "Resign as leader"),
+    "membership": _KindSpec("join", "leave", CampaignRequest, "Join a membership", "Leave a membership"),
+    "ring": _KindSpec("take", "pass", RingRequest, "Take the token of a ring", "Pass the token on"),
+}
+LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
+    kind: Endpoint(
+        "GET",
+        f"/v1/{kind}s",
+        f"{kind}s",
+        f"List the {kind}s in use",
+        PrimitiveListInfo,
+        permission="read",
+        retry=RetrySafety.READ_ONLY,
+        query=("namespace", "prefix", "limit", "cursor", "consistency"),
+        namespaced=True,
+    )
+    for kind in _KINDS
+}
+GET: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveInfo]]] = {
+    kind: Endpoint(
+        "GET",
+        f"/v1/{kind}s/{{name}}",
+        kind,
+        f"Get the {kind}'s holders and waiters",
+        PrimitiveInfo,
+        permission="read",
+        retry=RetrySafety.READ_ONLY,
+        query=("namespace", "consistency"),
+        namespaced=True,
+    )
+    for kind in _KINDS
+}
+ACQUIRE: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
+    kind: Endpoint(
+        "POST",
+        f"/v1/{kind}s/{{name}}/{spec.acquire}",
+        f"{kind}_{spec.acquire}",
+        f"{spec.acquire_summary}; 202 means that the request is still queued",
+        GrantInfo,
+        permission="submit",
+        retry=RetrySafety.IDEMPOTENT,
+        requests=(spec.request,),
+        body_required=True,
+        query=("namespace",),
+        headers=("Idempotency-Key", *WAIT_HEADERS),
+        namespaced=True,
+    )
+    for kind, spec in _KINDS.items()
+}
+RENEW: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
+    kind: Endpoint(
+        "POST",
+        f"/v1/{kind}s/{{name}}/renew",
+        f"{kind}_renew",
+        "Renew the owning session and confirm that the grant is still held",
+        GrantInfo,
+        permission="submit",
+        retry=RetrySafety.IDEMPOTENT,
+        requests=(RenewRequest,),
+        body_required=True,
+        query=("namespace",),
+        namespaced=True,
+    )
+    for kind in _KINDS
+}
+RELEASE: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
+    kind: Endpoint(
+        "POST",
+        f"/v1/{kind}s/{{name}}/{spec.release}",
+        f"{kind}_{spec.release}",
+        f"{spec.release_summary}, or leave the wait queue",
+        bytes,
+        permission="submit",
+        retry=RetrySafety.IDEMPOTENT,
+        requests=(ReleaseRequest,),
+        body_required=True,
+        status=204,
+        query=("namespace",),
+        namespaced=True,
+    )
+    for kind, spec in _KINDS.items()
+}
+BREAK: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
+    kind: Endpoint(
+        "POST",
+        f"/v1/{kind}s/{{name}}/break",
+        f"{kind}_break",
+        "Revoke grants as an operator",
+        RevokedFencesInfo,
+        permission="operate",
+        retry=RetrySafety.NOT_IDEMPOTENT,
+        requests=(BreakRequest,),
+        query=("namespace",),
+        namespaced=True,
+    )
+    for kind in _KINDS
+}
+PROCLAIM: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
+    kind: Endpoint(
+        "POST",
+        f"/v1/{kind}s/{{name}}/proclaim",
+        f"{kind}_proclaim",
+        "Update the value that the holder publishes",
+        bytes,
+        permission="submit",
+        retry=RetrySafety.IDEMPOTENT,
+        requests=(ProclaimRequest,),
+        body_required=True,
+        status=204,
+        query=("namespace",),
+        namespaced=True,
+    )
+    for kind, spec in _KINDS.items()
+    if spec.request is CampaignRequest
+}

@@ -1,0 +1,121 @@
+"""Schemas and endpoints for the weights, quotas and default retry policies of namespaces."""
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.tasks import RetryInfo, RetryRequest
+from quorate.api.types import MAX_QUOTA, Identifier
+from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS, MAX_WEIGHT
+
+MAX_SUBMIT_RATE: Final = 1_000_000
+
+Weight = Annotated[int, Meta(ge=1, le=MAX_WEIGHT, description=f"an integer from 1 to {MAX_WEIGHT:,}")]
+Quota = Annotated[int, Meta(ge=1, le=MAX_QUOTA, description=f"from 1 to {MAX_QUOTA:,}; null for no limit")]
+Rate = Annotated[int, Meta(ge=1, le=MAX_SUBMIT_RATE, description=f"from 1 to {MAX_SUBMIT_RATE:,}; null for no limit")]
+
+
+class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The complete settings of a namespace. An omitted quota is unlimited.
+
+    Attributes:
+        weight: Fair-share weight relative to other namespaces.
+        live: Maximum number of unfinished tasks.
+        running: Maximum number of concurrent attempts.
+        rate: Maximum submissions per second.
+        burst: Maximum submissions in one burst. Defaults to `rate`.
+        closed: Whether to reject new submissions. Existing tasks continue.
+        queues: Fair-share weights of the namespace's queues.
+        retry: Retry policy for tasks whose handler declares none.
+    """
+
+    weight: Weight = 1
+    live: Quota | None = None
+    running: Quota | None = None
+    rate: Rate | None = None
+    burst: Rate | None = None
+    closed: bool = False
+    queues: Annotated[
+        dict[Identifier, Weight],
+        Meta(max_length=MAX_QUEUE_WEIGHTS, description=f"weights of queues, at most {MAX_QUEUE_WEIGHTS:,}"),
+    ] = {}
+    retry: RetryRequest | None = None
+
+
+class NamespaceInfo(msgspec.Struct):
+    """The settings and usage of a namespace. See `NamespaceRequest` for the settings.
+
+    Attributes:
+        live_now: Current number of unfinished tasks.
+        running_now: Current number of running attempts.
+    """
+
+    name: str
+    weight: int
+    live: int | None
+    running: int | None
+    rate: int | None
+    burst: int | None
+    closed: bool
+    queues: dict[str, int]
+    retry: RetryInfo | None
+    live_now: int
+    running_now: int
+
+
+class NamespaceListInfo(msgspec.Struct):
+    """A page of the namespaces that have settings or unfinished tasks, sorted by name.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    namespaces: list[NamespaceInfo]
+    cursor: str | None = None
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/namespaces",
+    "namespaces",
+    "List namespaces with their settings and usage",
+    NamespaceListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("limit", "cursor", "consistency"),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/namespaces/{name}",
+    "namespace",
+    "Get the settings and usage of a namespace",
+    NamespaceInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+PUT: Final = Endpoint(
+    "PUT",
+    "/v1/namespaces/{name}",
+    "namespace_set",
+    "Replace the settings of a namespace",
+    NamespaceInfo,
+    permission="admin",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(NamespaceRequest,),
+    body_required=True,
+)
+RESET: Final = Endpoint(
+    "DELETE",
+    "/v1/namespaces/{name}",
+    "namespace_reset",
+    "Reset a namespace to weight 1 and no quotas, keeping its tasks",
+    bytes,
+    permission="admin",
+    retry=RetrySafety.IDEMPOTENT,
+    status=204,
+)

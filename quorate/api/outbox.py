@@ -1,0 +1,96 @@
+"""Schemas and endpoints for a peer's outbox, which stores submissions while the peer has no quorum."""
+
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.tasks import ErrorInfo
+
+
+class OfflineResultInfo(msgspec.Struct):
+    """The result or error of a task that ran in a minority partition and is not yet reconciled.
+
+    Attributes:
+        ended_at: Completion time. Null until then.
+    """
+
+    task: str
+    peer: str
+    attempts: int
+    ended_at: datetime
+    result: Any
+    error: ErrorInfo | None
+
+
+class OutboxEntryInfo(msgspec.Struct):
+    """A submission in a peer's outbox.
+
+    Attributes:
+        number: Entry number, unique on this peer.
+        state: Delivery state. It is `waiting` until the cluster accepts or rejects the entry.
+        accepted_at: When the peer stored the entry.
+        settled_at: When the cluster accepted or rejected it.
+        ids: Task IDs that the peer assigned.
+        committed_ids: Task IDs in the cluster. They differ from `ids` if an idempotency key matched an existing task.
+        reason: Why the cluster rejected the entry.
+        offline_results: Results of tasks that already ran in the minority partition.
+    """
+
+    number: int
+    peer: str
+    state: str
+    accepted_at: datetime
+    settled_at: datetime | None
+    ids: list[str]
+    committed_ids: list[str]
+    reason: str
+    offline_results: list[OfflineResultInfo] = []
+
+
+class OutboxInfo(msgspec.Struct):
+    """A page of outbox entries, oldest first.
+
+    Attributes:
+        waiting: Total number of entries that are not yet delivered.
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    waiting: int
+    entries: list[OutboxEntryInfo]
+    cursor: str | None
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/outbox",
+    "outbox",
+    "List the entries in this peer's outbox",
+    OutboxInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("limit", "cursor"),
+    headers=(),
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/outbox/{number}",
+    "outbox_entry",
+    "Get an outbox entry",
+    OutboxEntryInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    headers=(),
+)
+DELETE: Final = Endpoint(
+    "DELETE",
+    "/v1/outbox/{number}",
+    "outbox_delete",
+    "Withdraw a waiting outbox entry or delete a settled one",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    status=204,
+    headers=(),
+)

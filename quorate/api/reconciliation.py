@@ -1,0 +1,207 @@
+"""Schemas and endpoints for reconciling the work of an island (a minority partition) after the partition heals."""
+
+from datetime import datetime
+from typing import Any, Final, Literal
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.tasks import ErrorInfo
+from quorate.scheduling.model.limits import ConflictResolution
+
+ReconciliationPhase = Literal["uploading", "open", "settled"]
+
+
+class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An operator's resolution of a conflict.
+
+    Attributes:
+        keep: Whether to keep the cluster's result, keep the island's, merge both, or compensate the island's run.
+    """
+
+    keep: ConflictResolution
+
+
+class ReconciliationDurationsInfo(msgspec.Struct):
+    """The duration of each reconciliation step in seconds, or null if it has not finished.
+
+    Attributes:
+        partition: Time without quorum.
+        first_upload: Time from the end of the partition to the first committed upload.
+        upload: Time from the first upload to the last.
+        resolution: Time from the last upload until all conflicts were resolved.
+        total: Time from the end of the partition until all conflicts were resolved.
+    """
+
+    partition: float
+    first_upload: float
+    upload: float | None
+    resolution: float | None
+    total: float | None
+
+
+class ReconciliationInfo(msgspec.Struct):
+    """The reconciliation of one peer's offline results after one partition.
+
+    Attributes:
+        phase: `uploading`, `open` while conflicts are unresolved, or `settled`.
+        partitioned_at: When the peer lost quorum.
+        healed_at: When it regained quorum.
+        island_peers: Peers that it could reach during the partition, including itself.
+        results: Number of offline results uploaded.
+        imported: Number of results for tasks that were new to the cluster.
+        adopted: Number of results applied to existing tasks that were not running elsewhere.
+        duplicates: Number of results that the cluster already had.
+        conflicts: Number of results that caused a conflict.
+        open: Number of unresolved conflicts.
+        over_quota: Number of imported tasks that exceeded their namespace's quota.
+        seconds: Duration of each step.
+    """
+
+    id: str
+    peer: str
+    phase: ReconciliationPhase
+    partitioned_at: datetime
+    healed_at: datetime
+    island_peers: tuple[str, ...]
+    results: int
+    imported: int
+    adopted: int
+    duplicates: int
+    conflicts: int
+    open: int
+    over_quota: int
+    seconds: ReconciliationDurationsInfo
+
+
+class ReconciliationListInfo(msgspec.Struct):
+    """A page of reconciliations, newest first.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+        pending_uploads: Number of offline results that the responding peer has not uploaded yet.
+        upload_error: Why the cluster is rejecting those uploads, if it is.
+    """
+
+    reconciliations: list[ReconciliationInfo]
+    cursor: str | None
+    pending_uploads: int
+    upload_error: str | None
+
+
+class ConflictSideInfo(msgspec.Struct):
+    """The state of a task on one side of a conflict.
+
+    Attributes:
+        started_at: When the latest attempt started.
+        ended_at: Completion time. Null until then.
+    """
+
+    state: str
+    peer: str | None
+    attempts: int
+    started_at: datetime | None
+    ended_at: datetime | None
+    result: Any
+    error: ErrorInfo | None
+
+
+class ConflictInfo(msgspec.Struct):
+    """A task whose offline result conflicts with its state in the cluster.
+
+    Attributes:
+        cause: State of the task in the cluster, such as `running`, `ended`, `cancelled` or `key_reused`.
+        on_conflict: The task's conflict policy.
+        phase: `settled`, or what the conflict is waiting for: the cluster's attempt, a merge, a compensation or an
+            operator.
+        outcome: Which result was kept. Null while the conflict is open.
+        resolver_task: ID of the merge or compensation task in progress.
+        since: When the conflict was detected.
+        decided_by: Principal that resolved the conflict.
+        island: State of the task in the minority partition.
+        cluster: State of the task in the majority, if known.
+    """
+
+    id: str
+    reconciliation: str | None
+    task: str
+    namespace: str
+    handler: str
+    cause: str
+    on_conflict: str
+    phase: str
+    outcome: str | None
+    detail: str
+    resolver_task: str | None
+    since: datetime
+    settled_at: datetime | None
+    decided_by: str | None
+    island: ConflictSideInfo
+    cluster: ConflictSideInfo | None
+
+
+class ConflictListInfo(msgspec.Struct):
+    """A page of conflicts, newest first.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    conflicts: list[ConflictInfo]
+    cursor: str | None = None
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/reconciliations",
+    "reconciliations",
+    "List reconciliations, newest first",
+    ReconciliationListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("peer", "phase", "limit", "cursor", "consistency"),
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/reconciliations/{number}",
+    "reconciliation",
+    "Get a reconciliation",
+    ReconciliationInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+)
+LIST_CONFLICTS: Final = Endpoint(
+    "GET",
+    "/v1/conflicts",
+    "conflicts",
+    "List conflicts, newest first",
+    ConflictListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("reconciliation", "phase", "namespace", "handler", "task", "limit", "cursor", "consistency"),
+    namespaced=True,
+)
+GET_CONFLICT: Final = Endpoint(
+    "GET",
+    "/v1/conflicts/{number}",
+    "conflict",
+    "Get both sides of a conflict, its policy and its outcome",
+    ConflictInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+RESOLVE_CONFLICT: Final = Endpoint(
+    "POST",
+    "/v1/conflicts/{number}/resolve",
+    "conflict_resolve",
+    "Resolve an open conflict",
+    ConflictInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ResolveRequest,),
+    body_required=True,
+    namespaced=True,
+)

@@ -1,0 +1,202 @@
+"""Schemas and endpoints for canary rollouts of handler versions, strategies, policies and feature flags."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.types import PATTERN_END, Identifier, Reason
+from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS
+from quorate.scheduling.model.rollout import VERSION_DESCRIPTION, VERSION_PATTERN, RolloutKind
+
+VariantName = Annotated[
+    str,
+    Meta(pattern=f"^{VERSION_PATTERN.pattern}{PATTERN_END}", description=f"a version or a name: {VERSION_DESCRIPTION}"),
+]
+
+
+class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Thresholds for automatic rollback.
+
+    The rollout is rolled back when the new variant reaches both thresholds and has a higher failure rate than the old
+    one.
+
+    Attributes:
+        percent: Minimum percentage of failed attempts in the window.
+        failures: Minimum number of failed attempts in the window.
+        window: Length of the sliding window, in seconds.
+    """
+
+    percent: Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")] = 20
+    failures: Annotated[int, Meta(ge=1, le=1000000, description="an integer, at least 1")] = 5
+    window: Annotated[float, Meta(ge=1, le=86400, description="seconds, 1 to 86,400")] = 600.0
+
+
+class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Starts a rollout, or updates it if `new` is unchanged.
+
+    Attributes:
+        kind: What is being rolled out.
+        new: The new handler version, strategy or policy. Omit it for a flag.
+        old: The variant being replaced. Defaults to the one currently in use.
+        percent: Percentage of tasks that get the new variant.
+        namespaces: Namespaces to include. If empty, all are included.
+        peers: Peers to include. If empty, all are included.
+        auto_rollback: Thresholds for automatic rollback. If null, only an operator can roll back.
+    """
+
+    kind: RolloutKind = "handler"
+    new: VariantName | None = None
+    old: VariantName | None = None
+    percent: Annotated[float, Meta(ge=0, le=100, description="0 to 100 in steps of 0.01")] = 5.0
+    namespaces: Annotated[
+        tuple[Identifier, ...], Meta(max_length=MAX_ROLLOUT_TARGETS, description="namespace names")
+    ] = ()
+    peers: Annotated[tuple[Identifier, ...], Meta(max_length=MAX_ROLLOUT_TARGETS, description="peer IDs")] = ()
+    auto_rollback: RollbackRuleRequest | None = None
+
+
+class RolloutDecisionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Options for promoting or rolling back a rollout.
+
+    Attributes:
+        reason: Free-text reason, recorded for operators.
+    """
+
+    reason: Reason = ""
+
+
+class VariantInfo(msgspec.Struct):
+    """Attempt statistics of one variant during a rollout.
+
+    Attributes:
+        value: Version or name of the variant.
+        lost: Number of attempts that were lost with their peer.
+        failed_percent: Percentage of attempts that failed or were lost. Null if none has finished.
+        mean_run: Mean run time of successful attempts, in seconds.
+    """
+
+    value: str
+    succeeded: int
+    failed: int
+    lost: int
+    failed_percent: float | None
+    mean_run: float | None
+
+
+class RolloutChangeInfo(msgspec.Struct):
+    """An entry in the history of a rollout.
+
+    Attributes:
+        action: The change, such as `started` or `promoted`.
+        principal: Principal that made the change. Null if it was automatic or unauthenticated.
+    """
+
+    at: datetime
+    action: str
+    principal: str | None
+    detail: str
+
+
+class RollbackRuleInfo(msgspec.Struct):
+    """Thresholds for automatic rollback. See `RollbackRuleRequest` for the fields."""
+
+    percent: int
+    failures: int
+    window: float
+
+
+class RolloutInfo(msgspec.Struct):
+    """The state of a rollout. Fields not listed below have the same meaning as in `RolloutRequest`.
+
+    Attributes:
+        state: `in_progress`, `promoted` or `rolled_back`.
+        variants: Statistics of the old and the new variant, in that order.
+        history: Recent changes, oldest first.
+        missing_versions: Handler versions that no eligible peer provides. Tasks that need them wait.
+    """
+
+    name: str
+    kind: str
+    state: str
+    old: str
+    new: str
+    percent: float
+    namespaces: Sequence[str]
+    peers: Sequence[str]
+    auto_rollback: RollbackRuleInfo | None
+    variants: Sequence[VariantInfo]
+    history: Sequence[RolloutChangeInfo]
+    missing_versions: Sequence[str]
+
+
+class RolloutListInfo(msgspec.Struct):
+    """All rollouts, sorted by name."""
+
+    rollouts: list[RolloutInfo]
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/rollouts",
+    "rollouts",
+    "List rollouts",
+    RolloutListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/rollouts/{name}",
+    "rollout",
+    "Get a rollout with statistics for both variants",
+    RolloutInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+)
+PUT: Final = Endpoint(
+    "PUT",
+    "/v1/rollouts/{name}",
+    "rollout_set",
+    "Start or update a rollout",
+    RolloutInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(RolloutRequest,),
+    body_required=True,
+)
+PROMOTE: Final = Endpoint(
+    "POST",
+    "/v1/rollouts/{name}/promote",
+    "rollout_promote",
+    "Switch all tasks to the new variant",
+    RolloutInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(RolloutDecisionRequest,),
+)
+ROLL_BACK: Final = Endpoint(
+    "POST",
+    "/v1/rollouts/{name}/rollback",
+    "rollout_rollback",
+    "Switch all tasks back to the old variant",
+    RolloutInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(RolloutDecisionRequest,),
+)
+DELETE: Final = Endpoint(
+    "DELETE",
+    "/v1/rollouts/{name}",
+    "rollout_delete",
+    "Delete a rollout, so that each peer uses its local default",
+    bytes,
+    permission="operate",
+    retry=RetrySafety.NOT_IDEMPOTENT,
+    status=204,
+)

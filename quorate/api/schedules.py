@@ -1,0 +1,238 @@
+"""Schemas and endpoints for schedules, which create tasks from a cron expression or an interval."""
+
+from datetime import datetime
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.tasks import TaskRequest
+from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest
+from quorate.scheduling.cron.schedule import MAX_WINDOW_MS, CatchUp, Overlap
+
+MAX_JITTER_S = 86400
+MAX_WINDOW_S = MAX_WINDOW_MS // 1000
+
+
+class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The definition of a schedule.
+
+    Attributes:
+        rule: Cron expression or interval.
+        zone: Time zone in which the rule is evaluated.
+        task: Template of the task that each occurrence creates, in the schedule's namespace. It must not set `key`,
+            `ref`, `after`, `not_before`, `deadline` or `compensate`.
+        jitter: Maximum random delay of each task, in seconds.
+        overlap: What to do when the task of an earlier occurrence has not finished.
+        catch_up: Which occurrences still run after being missed by more than a minute.
+        catch_up_window: Maximum age in seconds of a missed occurrence that still runs.
+        deadline_after: Deadline of each task, in seconds after its scheduled time.
+    """
+
+    rule: Annotated[
+        str,
+        Meta(
+            min_length=1,
+            max_length=200,
+            description="five cron fields (`30 2 * * mon-fri`), a name (`@daily`), or `every 15m [from <RFC 3339>]`",
+        ),
+    ]
+    zone: Annotated[str, Meta(min_length=1, max_length=64, description="IANA time zone, such as Europe/Berlin")] = "UTC"
+    task: TaskRequest
+    jitter: Annotated[float, Meta(ge=0, le=MAX_JITTER_S, description=f"seconds, at most {MAX_JITTER_S}")] = 0.0
+    overlap: Overlap = "skip"
+    catch_up: CatchUp = "last"
+    catch_up_window: Annotated[float, Meta(ge=0, le=MAX_WINDOW_S, description=f"seconds, at most {MAX_WINDOW_S}")] = (
+        3600.0
+    )
+    deadline_after: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no deadline")] = 0.0
+
+
+class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Options for running a schedule manually.
+
+    Attributes:
+        force: Whether to ignore the overlap policy.
+    """
+
+    force: bool = False
+
+
+class ScheduleInfo(msgspec.Struct):
+    """A schedule and its lifetime counters. See `ScheduleRequest` for the fields of the definition.
+
+    Attributes:
+        next: Time of the next occurrence. Null if the schedule is paused or has no further occurrence.
+        last: Time of the latest occurrence.
+        last_task: ID of the latest task.
+        live: IDs of the schedule's unfinished tasks.
+        waiting: Number of occurrences queued behind those tasks.
+        fired: Number of occurrences that created a task.
+        skipped: Number of occurrences that the overlap policy skipped.
+        missed: Number of missed occurrences that were not caught up.
+        triggered: Number of manual runs.
+        problem: Why the schedule cannot fire, if it cannot.
+    """
+
+    namespace: str
+    name: str
+    rule: str
+    zone: str
+    handler: str
+    args: Any
+    queue: str
+    jitter: float
+    overlap: str
+    catch_up: str
+    catch_up_window: float
+    deadline_after: float
+    paused: bool
+    next: datetime | None
+    last: datetime | None
+    last_task: str | None
+    live: list[str]
+    waiting: int
+    fired: int
+    skipped: int
+    missed: int
+    triggered: int
+    problem: str | None
+    changed_at: datetime
+
+
+class ScheduleListInfo(msgspec.Struct):
+    """Schedules, sorted by name."""
+
+    schedules: list[ScheduleInfo]
+
+
+class OccurrenceInfo(msgspec.Struct):
+    """An upcoming occurrence of a schedule.
+
+    Attributes:
+        at: Scheduled time in UTC.
+        local: Scheduled time in the schedule's time zone.
+        note: How a daylight-saving change affects the occurrence, if it does.
+    """
+
+    at: datetime
+    local: datetime
+    note: str | None
+
+
+class OccurrenceListInfo(msgspec.Struct):
+    """The upcoming occurrences of a schedule."""
+
+    namespace: str
+    name: str
+    zone: str
+    occurrences: list[OccurrenceInfo]
+
+
+class TriggerInfo(msgspec.Struct):
+    """The result of running a schedule manually.
+
+    Attributes:
+        task: ID of the new task. Null if the run is queued behind an earlier one.
+    """
+
+    task: str | None
+
+
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/schedules",
+    "schedules",
+    "List schedules",
+    ScheduleListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "consistency"),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/schedules/{name}",
+    "schedule",
+    "Get a schedule",
+    ScheduleInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "consistency"),
+    namespaced=True,
+)
+PUT: Final = Endpoint(
+    "PUT",
+    "/v1/schedules/{name}",
+    "schedule_set",
+    "Create (201) or replace (200) a schedule",
+    ScheduleInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ScheduleRequest,),
+    body_required=True,
+    query=("namespace",),
+    namespaced=True,
+)
+DELETE: Final = Endpoint(
+    "DELETE",
+    "/v1/schedules/{name}",
+    "schedule_delete",
+    "Delete a schedule; its unfinished tasks continue",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    status=204,
+    query=("namespace",),
+    namespaced=True,
+)
+NEXT: Final = Endpoint(
+    "GET",
+    "/v1/schedules/{name}/next",
+    "schedule_next",
+    "List the upcoming occurrences of a schedule",
+    OccurrenceListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "n", "consistency"),
+    namespaced=True,
+)
+PAUSE: Final = Endpoint(
+    "POST",
+    "/v1/schedules/{name}/pause",
+    "schedule_pause",
+    "Pause a schedule",
+    ScheduleInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    query=("namespace",),
+    namespaced=True,
+)
+RESUME: Final = Endpoint(
+    "POST",
+    "/v1/schedules/{name}/resume",
+    "schedule_resume",
+    "Resume a schedule from its next occurrence",
+    ScheduleInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    query=("namespace",),
+    namespaced=True,
+)
+TRIGGER: Final = Endpoint(
+    "POST",
+    "/v1/schedules/{name}/trigger",
+    "schedule_trigger",
+    "Run a schedule once, in addition to its regular occurrences",
+    TriggerInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(TriggerRequest,),
+    status=201,
+    query=("namespace",),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)

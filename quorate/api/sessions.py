@@ -1,0 +1,184 @@
+"""Schemas and endpoints for client sessions. A session is a lease that owns a client's locks and ephemeral keys."""
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.types import EmptyRequest, Identifier, Key, PrimitiveName, ProblemInfo, ShortText, WaitSeconds
+from quorate.scheduling.model.limits import MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
+
+MAX_BATCH_SIZE: Final = 1_000
+
+Ttl = Annotated[
+    float,
+    Meta(
+        ge=MIN_TTL_MS / 1000,
+        le=MAX_TTL_MS / 1000,
+        description=f"seconds, {MIN_TTL_MS // 1000} to {MAX_TTL_MS // 1000:,}",
+    ),
+]
+
+
+class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Options for a new session.
+
+    Attributes:
+        ttl: Seconds after which the session expires unless it is renewed.
+        label: Display name of the client.
+    """
+
+    ttl: Ttl
+    label: ShortText = ""
+
+
+class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One acquisition in a batch.
+
+    Attributes:
+        kind: Type of the primitive.
+        name: Name of the primitive.
+        key: Idempotency key, unique within the batch.
+        body: Body of the equivalent single request, without `session` and `ttl`.
+        namespace: Namespace name.
+    """
+
+    kind: PrimitiveKind
+    name: PrimitiveName
+    key: Key
+    body: msgspec.Raw
+    namespace: Identifier = "default"
+
+
+class BatchAcquireRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Several independent acquisitions for one session.
+
+    Attributes:
+        wait: Seconds to keep the response open while any acquisition is waiting.
+    """
+
+    requests: Annotated[
+        list[BatchItemRequest],
+        Meta(min_length=1, max_length=MAX_BATCH_SIZE, description=f"1 to {MAX_BATCH_SIZE:,} requests"),
+    ]
+    wait: WaitSeconds = 30.0
+
+
+class SessionInfo(msgspec.Struct):
+    """A client session.
+
+    Attributes:
+        ttl: Time to live, in seconds.
+        expires_in: Seconds until expiry. Count them from the time when the request was sent.
+        acquisition_count: Number of primitives that the session holds or waits for.
+    """
+
+    id: str
+    ttl: float
+    label: str
+    expires_in: float
+    acquisition_count: int
+
+
+class AcquisitionInfo(msgspec.Struct):
+    """A lock or other primitive that a session holds or waits for.
+
+    Attributes:
+        fence: Fencing token. Null while waiting.
+        keys: Idempotency keys of the requests that hold it.
+    """
+
+    kind: str
+    namespace: str
+    name: str
+    owner: str
+    fence: int | None
+    keys: list[str]
+
+
+class SessionDetailInfo(SessionInfo):
+    """A client session with its oldest 1,000 acquisitions."""
+
+    acquisitions: list[AcquisitionInfo]
+
+
+class BatchItemInfo(msgspec.Struct, omit_defaults=True):
+    """The status of one acquisition in a batch.
+
+    Each acquisition gets one line immediately. A waiting acquisition gets a second line when it is granted or fails. If
+    the response ends first, repeat the request with the same key.
+
+    Attributes:
+        key: Idempotency key of the acquisition.
+        status: 200 if granted, 202 if waiting, otherwise the status of the problem.
+        fences: Fencing tokens by name, if granted.
+        problem: Why the acquisition failed.
+    """
+
+    key: str
+    status: int
+    fences: dict[str, int] = {}
+    problem: ProblemInfo | None = None
+
+
+OPEN: Final = Endpoint(
+    "POST",
+    "/v1/sessions",
+    "session_open",
+    "Open a session",
+    SessionInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(SessionRequest,),
+    body_required=True,
+    status=201,
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/sessions/{id}",
+    "session",
+    "Get a session and its acquisitions",
+    SessionDetailInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+RENEW: Final = Endpoint(
+    "POST",
+    "/v1/sessions/{id}/renew",
+    "session_renew",
+    "Renew a session",
+    SessionInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    namespaced=True,
+)
+ACQUIRE: Final = Endpoint(
+    "POST",
+    "/v1/sessions/{id}/acquire",
+    "session_acquire",
+    "Request several locks or other primitives and stream the grants",
+    BatchItemInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(BatchAcquireRequest,),
+    body_required=True,
+    content_type=NDJSON,
+    namespaced=True,
+)
+CLOSE: Final = Endpoint(
+    "DELETE",
+    "/v1/sessions/{id}",
+    "session_close",
+    "Close a session and release everything that it holds",
+    bytes,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    status=204,
+    namespaced=True,
+)

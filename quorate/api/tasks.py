@@ -1,0 +1,678 @@
+"""Schemas and endpoints for submitting, reading, awaiting, cancelling and retrying tasks, and for their checkpoints."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.types import (
+    MAX_QUOTA,
+    MAX_TIMEOUT_S,
+    PATTERN_END,
+    EmptyRequest,
+    ErrorName,
+    ErrorNames,
+    HandlerName,
+    Identifier,
+    Key,
+    Labels,
+    Priority,
+    ProblemInfo,
+    Reason,
+    Ref,
+    Timestamp,
+    UlidString,
+    WaitSeconds,
+)
+from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
+from quorate.scheduling.model.task import Count, State, TaskId
+from quorate.scheduling.model.types import TERMINAL_STATES
+from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
+from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
+
+MAX_RETRY_ERRORS: Final = 50
+MAX_THROTTLE_STARTS: Final = 1_000
+MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
+MAX_FILTER_LABELS: Final = 16
+EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "group", "schedule")
+"""Query parameters that filter both the task list and the event stream."""
+TASK_FILTERS: Final = (
+    *EVENT_FILTERS,
+    "reason",
+    "error",
+    "submitted_before",
+    "submitted_after",
+    "ended_before",
+    "ended_after",
+)
+
+AttemptSeconds = Annotated[
+    float, Meta(ge=0, le=MAX_TIMEOUT_S, description=f"seconds per attempt, at most {MAX_TIMEOUT_S}; 0 for none")
+]
+StrategyName = Annotated[
+    str,
+    Meta(
+        pattern="^[a-z0-9][a-z0-9._-]{0,62}" + PATTERN_END,
+        description="spread, round-robin, load, capability, geographic, cost, or the name of a plugin",
+    ),
+]
+_ResourceName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}")]
+Requires = Annotated[
+    dict[_ResourceName, float | str],
+    Meta(
+        max_length=MAX_RESOURCES,
+        description='resource requests, e.g. {"cpu": 1.5, "memory": "2GiB", "gpu": 1}: '
+        f"at most {MAX_RESOURCES} names, each with {AMOUNT_DESCRIPTION}",
+    ),
+]
+Where = Annotated[
+    dict[str, Any],
+    Meta(
+        max_length=64,
+        description=f"constraints on {ATTRIBUTE_DESCRIPTION}, e.g. "
+        '{"region": "eu-west", "capability": ["disk"], "label:zone": {"not in": ["c"]}}',
+    ),
+]
+
+
+class RetryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A retry policy for attempts that fail with a handler error.
+
+    Attributes:
+        max: Maximum number of retries. Defaults to the length of the preset or schedule, otherwise 0.
+        schedule: Seconds to wait before each retry. The last delay repeats.
+        preset: A built-in schedule.
+        on: Errors to retry. If empty, all errors are retried.
+    """
+
+    max: Annotated[int, Meta(ge=0, le=1000, description="retries after handler errors, 0 to 1,000")] | UnsetType = UNSET
+    schedule: Annotated[
+        tuple[Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S)], ...],
+        Meta(max_length=100, description=f"at most 100 delays in seconds, each 0 to {MAX_TIMEOUT_S}"),
+    ] = ()
+    preset: Annotated[
+        Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`, in place of a schedule")
+    ] = ""
+    on: (
+        Annotated[
+            tuple[ErrorName, ...], Meta(max_length=MAX_RETRY_ERRORS, description="errors as `Class` or `Class:code`")
+        ]
+        | ErrorNames
+    ) = ()
+
+
+class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A handler that runs after the task's final failure. The task still ends as `failed`.
+
+    Attributes:
+        handler: Name of the registered handler.
+        args: Keyword arguments (object) or positional arguments (array).
+    """
+
+    handler: HandlerName
+    args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
+
+
+class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The handler that undoes a saga step or a task that ran in a minority partition.
+
+    Attributes:
+        handler: Name of the registered handler.
+        args: Arguments of the handler. Defaults to the step's arguments. `$result` may refer to any step of the saga
+            and yields null if that step has no result.
+        retries: Number of retries before an operator has to intervene.
+        timeout: Timeout of each attempt, in seconds.
+    """
+
+    handler: HandlerName
+    args: dict[str, Any] | list[Any] | None = None
+    retries: Annotated[int, Meta(ge=0, le=1000, description="an integer from 0 to 1,000")] = 20
+    timeout: AttemptSeconds | None = None
+
+
+class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Concurrency and rate limits shared by all tasks in a namespace that use the same key.
+
+    Attributes:
+        key: Name of the throttle.
+        running: Maximum number of concurrent attempts.
+        starts: Maximum number of attempts that start in any period of `per` seconds.
+        per: Length of the period, in seconds.
+    """
+
+    key: Key
+    running: Annotated[int, Meta(ge=1, le=MAX_QUOTA, description="an integer, at least 1")] | None = None
+    starts: (
+        Annotated[int, Meta(ge=1, le=MAX_THROTTLE_STARTS, description=f"an integer from 1 to {MAX_THROTTLE_STARTS:,}")]
+        | None
+    ) = None
+    per: (
+        Annotated[
+            float, Meta(ge=0.001, le=MAX_THROTTLE_PERIOD_S, description=f"seconds, 0.001 to {MAX_THROTTLE_PERIOD_S:,}")
+        ]
+        | None
+    ) = None
+
+
+class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A task to submit.
+
+    Attributes:
+        handler: Name of the registered handler.
+        args: Keyword arguments (object) or positional arguments (array). `{"$result": "<ref or id>", "path": "a.b"}` is
+            replaced by the result of a task listed in `after`.
+        key: Idempotency key. Repeating the request returns the first task. Reusing the key with a different body fails
+            with 422.
+        namespace: Namespace name.
+        queue: Queue name. Defaults to the handler's queue, then to `default`.
+        priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
+        deadline: Time by which the task should finish.
+        not_before: Earliest start time.
+        timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
+        at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
+        total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
+        held: Whether to hold the task until `POST /v1/tasks/{id}/ready` releases it.
+        after: Tasks that must finish before this one starts.
+        ref: Name by which other tasks in the same request can depend on this one.
+        retry: Retry policy. Defaults to that of the handler, then the namespace, then the cluster.
+        on_failure: Handler to run after the final failure.
+        labels: User-defined labels for filtering.
+        on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
+        compensate: Handler that undoes the task, in a saga or after a conflict.
+        on_partition: What happens to a running attempt when its peer loses quorum. This field and the next three
+            default to the handler's settings, then to the queue's.
+        island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
+        on_conflict: How to resolve a conflict between an island's result and the majority's.
+        merge: Handler that combines the two results when `on_conflict` is `merge`.
+        requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
+        where: Placement constraints. The task runs only on peers that satisfy all of them.
+        prefer: Placement preferences. Peers that satisfy more of them rank higher.
+        strategy: Placement strategy. Defaults to the cluster's.
+        throttle: Concurrency and rate limits shared with other tasks.
+        config: Name of a task config that supplies defaults.
+        allow_unknown_handler: Whether to accept a handler that no peer has registered yet.
+    """
+
+    handler: HandlerName
+    args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
+    key: Key | None = None
+    namespace: Identifier = "default"
+    queue: Identifier | UnsetType = UNSET
+    priority: Priority | UnsetType = UNSET
+    deadline: Timestamp | None = None
+    not_before: Timestamp | None = None
+    timeout: AttemptSeconds | None = None
+    at_deadline: DeadlineAction = "nothing"
+    total_timeout: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no limit")] = 0.0
+    held: bool = False
+    after: Annotated[tuple[Ref, ...], Meta(max_length=10000, description="task IDs, or refs from this request")] = ()
+    ref: Ref | None = None
+    retry: RetryRequest | None = None
+    on_failure: FailureHandlerRequest | None = None
+    labels: Labels = {}
+    on_dependency_failure: Literal["fail", "run"] = "fail"
+    compensate: CompensationRequest | None = None
+    on_partition: OnPartition | None = None
+    island: Literal["wait", "run"] | None = None
+    on_conflict: OnConflict | None = None
+    merge: HandlerName | None = None
+    requires: Requires = {}
+    where: Where = {}
+    prefer: Where = {}
+    strategy: StrategyName | None = None
+    throttle: ThrottleRequest | None = None
+    config: Identifier | None = None
+    allow_unknown_handler: bool = False
+
+
+class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Several tasks to submit atomically."""
+
+    tasks: Annotated[list[TaskRequest], Meta(min_length=1)]
+
+
+class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The tasks to wait for on one connection.
+
+    Attributes:
+        ids: Task IDs, without duplicates.
+        wait: Maximum time to wait, in seconds.
+    """
+
+    ids: Annotated[list[UlidString], Meta(min_length=1)]
+    wait: WaitSeconds = 30.0
+
+
+class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Options for releasing a held task.
+
+    Attributes:
+        not_before: Earliest start time.
+    """
+
+    not_before: Timestamp | None = None
+
+
+class CancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Options for cancelling a task or group.
+
+    Attributes:
+        reason: Free-text reason, recorded for operators.
+    """
+
+    reason: Reason = ""
+
+
+class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Selects the checkpoint from which the next attempt resumes."""
+
+    checkpoint: Annotated[int, Meta(ge=1, le=1 << 48, description="a checkpoint number of this task")]
+
+
+class ErrorInfo(msgspec.Struct):
+    """The exception that failed an attempt.
+
+    Attributes:
+        type: Name of the exception class.
+        message: Exception message.
+        code: Application-specific error code, if any.
+        traceback: Formatted traceback.
+    """
+
+    type: str = ""
+    message: str = ""
+    code: str = ""
+    traceback: str = ""
+
+
+class RetryInfo(msgspec.Struct, omit_defaults=True):
+    """A retry policy with its defaults applied. See `RetryRequest` for the fields."""
+
+    max: int
+    schedule: tuple[float, ...]
+    on: tuple[str, ...]
+    preset: str = ""
+
+
+class HandlerCallInfo(msgspec.Struct):
+    """A handler and its arguments."""
+
+    handler: str
+    args: Any
+
+
+class ThrottleInfo(msgspec.Struct, omit_defaults=True):
+    """The throttle of a task. See `ThrottleRequest` for the fields."""
+
+    key: str
+    running: int | None = None
+    starts: int | None = None
+    per: float | None = None
+
+
+class RecoveryPlanInfo(msgspec.Struct):
+    """The recovery decision made after a failed attempt.
+
+    Attributes:
+        failure: Failure type, such as `handler_error` or `peer_lost`.
+        action: The chosen action, such as `retry` or `fail`.
+        strategy: Recovery strategy that made the decision.
+        impact: Number of unfinished tasks that depend on this one.
+        delay: Seconds until the next attempt.
+        recovery: Estimated seconds until the task succeeds, or 0 if success is not expected.
+        outcome: `succeeded`, `failed again` or `ended`. Null while the plan is in progress.
+    """
+
+    failure: str
+    action: str
+    strategy: str
+    attempt: int
+    impact: int
+    delay: float
+    recovery: float
+    outcome: str | None
+
+
+class TaskInfo(msgspec.Struct):
+    """The current state of a task.
+
+    Fields not listed below have the same meaning as in `TaskRequest`. The server omits the fields after `principal`
+    when they do not apply to the task.
+
+    Attributes:
+        id: Task ID.
+        state: Lifecycle state.
+        reason: Why the task is in this state, such as `quota` or a cancellation reason.
+        attempt: Number of the latest attempt, or 0 before the first.
+        fence: Fencing token of the latest attempt.
+        peer: Peer that ran the latest attempt.
+        result: Return value of the handler.
+        error: The most recent error.
+        submitted_at: When the cluster accepted the submission.
+        started_at: When the latest attempt started.
+        ended_at: Completion time. Null until then.
+        principal: Principal that submitted the task.
+        phase: `main`, or `failure` once the task has moved on to its failure handler.
+        failure_result: Return value of the failure handler.
+        failure_error: Error raised by the failure handler.
+        recovery: Recovery decisions for the latest failures, oldest first.
+        schedule: Schedule that created the task, as `namespace/name`.
+        occurrence: Scheduled time of the task. Null if it was triggered manually.
+        group: ID of the task's group.
+        stage: Role of the task in its group, such as `map` or `reduce`.
+        config: The task config that was applied, as `name@version`.
+        version: Handler version that a rollout selected for the latest attempt.
+    """
+
+    id: str
+    state: State
+    reason: str | None = None
+    handler: str = ""
+    args: Any = None
+    namespace: str = "default"
+    queue: str = "default"
+    priority: int = 0
+    key: str | None = None
+    after: tuple[str, ...] = ()
+    on_dependency_failure: str = "fail"
+    not_before: datetime | None = None
+    deadline: datetime | None = None
+    timeout: float = 0.0
+    retry: RetryInfo | None = None
+    labels: Mapping[str, str] = {}
+    attempt: int = 0
+    fence: int = 0
+    peer: str | None = None
+    result: Any = None
+    error: ErrorInfo | None = None
+    submitted_at: datetime | None = None
+    started_at: datetime | None = None
+    ended_at: datetime | None = None
+    principal: str = ""
+    phase: str = "main"
+    on_failure: HandlerCallInfo | None = None
+    failure_result: Any = None
+    failure_error: ErrorInfo | None = None
+    recovery: Sequence[RecoveryPlanInfo] = ()
+    requires: Mapping[str, int | float] = {}
+    where: Mapping[str, Any] = {}
+    prefer: Mapping[str, Any] = {}
+    strategy: str | None = None
+    at_deadline: str = "nothing"
+    total_timeout: float = 0.0
+    schedule: str | None = None
+    occurrence: datetime | None = None
+    throttle: ThrottleInfo | None = None
+    group: str = ""
+    stage: str = ""
+    compensate: HandlerCallInfo | None = None
+    on_partition: str = "stop"
+    island: str = "wait"
+    on_conflict: str = "keep_majority"
+    merge: str | None = None
+    config: str = ""
+    version: str = ""
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the task has succeeded, failed or been cancelled."""
+        return self.state in TERMINAL_STATES
+
+
+class TaskBatchInfo(msgspec.Struct):
+    """The tasks of an atomic submission, in request order."""
+
+    tasks: list[TaskInfo]
+
+
+class TaskListInfo(msgspec.Struct):
+    """A page of tasks, newest first.
+
+    Attributes:
+        cursor: Cursor of the next page. Null on the last page.
+    """
+
+    tasks: list[TaskInfo]
+    cursor: str | None = None
+
+
+class AcceptedLineInfo(msgspec.Struct):
+    """The response to an accepted line of an NDJSON submission.
+
+    Attributes:
+        line: Line number, starting at 1.
+        id: Task ID.
+        replayed: Whether the idempotency key matched an existing task.
+    """
+
+    line: int
+    status: int
+    id: TaskId
+    state: State | None
+    replayed: bool
+
+
+class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
+    """The response to a rejected line of an NDJSON submission: its number and the fields of `ProblemInfo`."""
+
+    line: int
+    status: int
+    kind: str
+    title: str
+    detail: str
+    outcome: str
+    field: str = ""
+
+
+class MissingTaskInfo(msgspec.Struct):
+    """The line that `POST /v1/tasks/wait` returns for an unknown task ID."""
+
+    id: str
+    status: int
+    problem: ProblemInfo
+
+
+class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
+    """One event in the timeline of a task.
+
+    Attributes:
+        kind: Event type. Custom events have the type `event`.
+        detail: Additional information, or the name of a custom event.
+        data: Payload of a custom event.
+        description: Human-readable description of the event type.
+    """
+
+    kind: str
+    at: datetime
+    attempt: int
+    peer: str | None
+    detail: str
+    data: Any = None
+    description: str = ""
+
+
+class TimelineInfo(msgspec.Struct):
+    """The timeline of a task.
+
+    Attributes:
+        events: Retained events, oldest first.
+        dropped: Number of older events that were discarded.
+    """
+
+    id: str
+    events: list[TimelineEventInfo]
+    dropped: int
+
+
+class CheckpointInfo(msgspec.Struct):
+    """A checkpoint that an attempt saved.
+
+    Attributes:
+        checkpoint: Checkpoint number.
+        valid: Whether the checksum matches and no validator has rejected the checkpoint.
+        rejected: The validator's reason for rejecting it.
+        selected: Whether an operator selected it for future attempts.
+        state: The saved data.
+    """
+
+    checkpoint: Count
+    at: datetime
+    attempt: int
+    fence: int
+    size_bytes: int
+    valid: bool
+    rejected: str | None
+    selected: bool
+    state: Any
+
+
+class CheckpointListInfo(msgspec.Struct):
+    """The checkpoints of a task, newest first.
+
+    Attributes:
+        resumes_from: Checkpoint from which the next attempt resumes. Null if it starts from scratch.
+    """
+
+    id: str
+    checkpoints: list[CheckpointInfo]
+    resumes_from: int | None
+
+
+SUBMIT: Final = Endpoint(
+    "POST",
+    "/v1/tasks",
+    "submit",
+    "Submit a task, an atomic batch or an NDJSON stream of tasks",
+    TaskInfo,
+    permission="submit",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(TaskRequest, TaskBatchRequest),
+    body_required=True,
+    accepts_stream=True,
+    status=201,
+    other_responses=(TaskBatchInfo,),
+    query=("accept",),
+    headers=("Idempotency-Key", "traceparent", *WAIT_HEADERS),
+    namespaced=True,
+)
+LIST: Final = Endpoint(
+    "GET",
+    "/v1/tasks",
+    "list",
+    "List tasks, newest first",
+    TaskListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=(*TASK_FILTERS, "limit", "cursor", "consistency"),
+    namespaced=True,
+)
+WAIT: Final = Endpoint(
+    "POST",
+    "/v1/tasks/wait",
+    "wait",
+    "Wait for several tasks and stream each one as it finishes",
+    TaskInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    requests=(WaitRequest,),
+    body_required=True,
+    content_type=NDJSON,
+    other_responses=(MissingTaskInfo,),
+    namespaced=True,
+)
+GET: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}",
+    "get",
+    "Get a task, optionally waiting for it to finish",
+    TaskInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("wait", "consistency"),
+    headers=WAIT_HEADERS,
+    namespaced=True,
+)
+EXISTS: Final = Endpoint(
+    "HEAD",
+    "/v1/tasks/{id}",
+    "exists",
+    "Check whether a task exists",
+    bytes,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+TIMELINE: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}/events",
+    "timeline",
+    "Get the timeline of a task",
+    TimelineInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+READY: Final = Endpoint(
+    "POST",
+    "/v1/tasks/{id}/ready",
+    "ready",
+    "Release a held task",
+    TaskInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(ReadyRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+CANCEL: Final = Endpoint(
+    "POST",
+    "/v1/tasks/{id}/cancel",
+    "cancel",
+    "Cancel a task",
+    TaskInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(CancelRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+RETRY: Final = Endpoint(
+    "POST",
+    "/v1/tasks/{id}/retry",
+    "retry",
+    "Retry a failed task",
+    TaskInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(EmptyRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    namespaced=True,
+)
+CHECKPOINTS: Final = Endpoint(
+    "GET",
+    "/v1/tasks/{id}/checkpoints",
+    "checkpoints",
+    "List the checkpoints of a task",
+    CheckpointListInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
+    namespaced=True,
+)
+RESTORE: Final = Endpoint(
+    "POST",
+    "/v1/tasks/{id}/restore",
+    "restore",
+    "Select the checkpoint from which the next attempt resumes",
+    CheckpointListInfo,
+    permission="operate",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(CheckpointRestoreRequest,),
+    body_required=True,
+    namespaced=True,
+)

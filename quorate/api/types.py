@@ -1,0 +1,117 @@
+"""Field types and limits that several resources share.
+
+The `description` of a type appears in OpenAPI and in validation errors, after the word "expected".
+
+Invariant: identifiers, handler names and IDs need no quoting in logs, metrics, headers or paths.
+"""
+
+from datetime import datetime
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN, TIMEOUT_MAX_S
+from quorate.scheduling.model.ulid import PATTERN
+
+MAX_TIMEOUT_S: Final = round(TIMEOUT_MAX_S)
+MAX_WAIT_S: Final = 3600
+MAX_LABELS: Final = 64
+MAX_NAME_LENGTH: Final = 256
+MAX_QUOTA: Final = 1_000_000_000
+DEFAULT_PAGE_SIZE: Final = 100
+MAX_PAGE_SIZE: Final = 1_000
+
+PATTERN_END: Final = r"$(?!\n)"
+"""Matches the end of a string. In Python, `$` alone also matches before a trailing newline."""
+
+UlidString = Annotated[str, Meta(pattern=f"^{PATTERN.pattern}{PATTERN_END}", description="a task ID (ULID)")]
+HandlerName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}", description=NAME_DESCRIPTION)]
+Identifier = Annotated[
+    str,
+    Meta(
+        pattern="^[A-Za-z0-9][A-Za-z0-9._-]{0,62}" + PATTERN_END,
+        description="1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit",
+    ),
+]
+ScheduleName = Annotated[
+    str,
+    Meta(
+        pattern="^[A-Za-z0-9][A-Za-z0-9._-]{0,62}/[A-Za-z0-9][A-Za-z0-9._-]{0,62}" + PATTERN_END,
+        description="a schedule as `namespace/name`, e.g. `default/nightly`",
+    ),
+]
+Key = Annotated[
+    str,
+    Meta(pattern=r"^[^\x00-\x1f\x7f]{1,200}" + PATTERN_END, description="1 to 200 characters, no control characters"),
+]
+Ref = Annotated[
+    str,
+    Meta(
+        pattern="^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}" + PATTERN_END,
+        description="1 to 128 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`",
+    ),
+]
+LabelValue = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
+_ERROR: Final = r"[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?"
+ErrorName = Annotated[
+    str,
+    Meta(pattern=f"^{_ERROR}{PATTERN_END}", description="an error as `Class` or `Class:code`, e.g. `GatewayDown:503`"),
+]
+ErrorNames = Annotated[
+    str,
+    Meta(
+        max_length=8000,
+        pattern=f"^ *{_ERROR} *(; *{_ERROR} *)*;?{PATTERN_END}",
+        description="errors as `Class` or `Class:code`, separated by `;`",
+    ),
+]
+Timestamp = Annotated[
+    datetime, Meta(tz=True, description="an RFC 3339 timestamp with a time zone, e.g. 2026-11-20T18:00:00Z")
+]
+WaitSeconds = Annotated[float, Meta(ge=0, le=MAX_WAIT_S, description=f"seconds, at most {MAX_WAIT_S}")]
+SessionId = Annotated[
+    str, Meta(pattern="^[A-Za-z0-9_-]{1,64}" + PATTERN_END, description="a session ID returned by POST /v1/sessions")
+]
+Owner = Annotated[
+    str,
+    Meta(pattern=r"^[^\x00-\x1f\x7f]{1,128}" + PATTERN_END, description="1 to 128 characters, no control characters"),
+]
+PrimitiveName = Annotated[
+    str,
+    Meta(
+        pattern=rf"^[^\x00-\x1f\x7f]{{1,{MAX_NAME_LENGTH}}}" + PATTERN_END,
+        description=f"1 to {MAX_NAME_LENGTH} characters, no control characters",
+    ),
+]
+Priority = Annotated[int, Meta(ge=-100, le=100, description="an integer from -100 to 100; higher goes first")]
+Labels = Annotated[
+    dict[Identifier, LabelValue],
+    Meta(max_length=MAX_LABELS, description=f"at most {MAX_LABELS} names with string values"),
+]
+Reason = Annotated[str, Meta(max_length=500, description="at most 500 characters")]
+ShortText = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
+
+
+class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of an operation that takes no parameters."""
+
+
+class ProblemInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
+    """An error response in the format of RFC 9457.
+
+    Attributes:
+        kind: URN of the problem type. The JSON field is named `type`.
+        title: Short summary of the problem type.
+        status: HTTP status code.
+        detail: Explanation of this error.
+        outcome: `refused` if the request had no effect, or `unknown` if it may have been applied.
+        field: The offending body field (such as `tasks[3].args`), header or query parameter.
+    """
+
+    kind: str
+    title: str
+    status: int
+    detail: str
+    outcome: str
+    field: str = ""

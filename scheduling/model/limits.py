@@ -1,0 +1,24 @@
+"""Bounds and enumerations that API requests and log commands share, so that both accept the same values."""
+
+from typing import Literal
+
+MIN_TTL_MS = 1_000
+"""Shortest time to live of a client session."""
+MAX_TTL_MS = 24 * 3600 * 1000
+"""Longest time to live of a client session."""
+MAX_LOCK_NAMES = 16
+"""Maximum number of locks that one request can acquire together."""
+MAX_RATE = 1_000_000
+"""Maximum number of permits per period of a rate limiter."""
+MAX_VOTERS = 1_000
+MAX_VOTER_WEIGHT = 1_000_000
+MAX_WEIGHT = 1_000
+"""Maximum fair-share weight of a namespace or queue."""
+MAX_QUEUE_WEIGHTS = 1_000
+"""Maximum number of weighted queues in a namespace."""
+MAX_ROLLOUT_TARGETS = 100
+"""Maximum number of namespaces, and of peers, that a rollout can list."""
+
+PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
+ConflictResolution = Literal["cluster", "island", "merge", "undo"]
+"""An operator's decision on a conflict: keep one side's result, merge both, or compensate the island's run."""
