@@ -6,12 +6,12 @@ blocks for I/O, except the reads marked "at start" or "point look-up".
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, tzinfo
 from typing import Protocol
 
 import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
-from quorate.scheduling.cron.calendar import Zone, utc
 from quorate.scheduling.model.task import Attempt, Task, TaskId
 
 PeerId = str
@@ -171,13 +171,13 @@ class HistoryPort(Protocol):
         """
 
 
-Zones = Callable[[str], Zone | None]
+Zones = Callable[[str], tzinfo | None]
 """The table of time zones, by IANA name; None: not known here. It may differ from peer to peer."""
 
 
-def only_utc(name: str) -> Zone | None:
+def only_utc(name: str) -> tzinfo | None:
     """The least of tables."""
-    return utc if name == "UTC" else None
+    return UTC if name == "UTC" else None
 
 
 class Ports(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ Laws:
 """
 
 from collections.abc import Callable
+from datetime import UTC
 
 import msgspec
 
@@ -57,7 +58,7 @@ from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
-from quorate.scheduling.cron.calendar import next_ms, parse_rule, utc
+from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.effects import DeleteValue, PutValue
@@ -349,7 +350,7 @@ def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:
 
 
 def _next_ms(rule: str, peer: Peer) -> int:
-    return next_ms(parse_rule(rule), utc, peer.wall_ms()) or 0
+    return next_ms(parse_rule(rule), UTC, peer.wall_ms()) or 0
 
 
 def _ignore_reply(_outcome: Outcome, _index: int) -> None:

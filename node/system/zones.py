@@ -5,28 +5,20 @@ goes as data into the log, so tables of different years do no harm to the state.
 """
 
 import re
-from datetime import datetime
+from datetime import tzinfo
 from functools import lru_cache
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
-
-from quorate.scheduling.cron.calendar import Zone
 
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+){0,2}", re.ASCII)
 
 
 @lru_cache(maxsize=1_000)
-def load_zone(name: str) -> Zone | None:
+def load_zone(name: str) -> tzinfo | None:
     """By its IANA name, such as `Europe/Berlin`; None if it is not known here."""
     if not _NAME.fullmatch(name):
         return None
     try:
-        table = ZoneInfo(name)
+        return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         return None
-
-    def offset_s(at_s: int) -> int:
-        shift = datetime.fromtimestamp(at_s, table).utcoffset()
-        return round(shift.total_seconds()) if shift is not None else 0
-
-    return offset_s

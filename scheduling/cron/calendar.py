@@ -1,49 +1,60 @@
-"""When a recurring task comes: the occasions of a rule in a zone.
+"""Parse schedule rules and compute their occurrences in a time zone.
 
-Law: pure. What a zone's clocks show is given, as a function of the moment, so nothing here reads a table. An occasion
-is a moment in UTC, and the rule, the zone and the moment before it decide the next one.
+A rule is a five-field cron expression, which cronsim evaluates, or an interval such as `every 15m` or
+`every 1h30m from 2026-01-01T00:00:00Z`. Intervals are fixed durations and ignore the time zone.
 
-A rule is a cron rule (`quorate.scheduling.cron.parser`) or an interval, `every 15m`, perhaps anchored: `every 1h30m from
-2026-01-01T00:00:00Z` (default: 1970). Intervals are lengths of time and know no zone.
+Daylight saving time affects cron expressions as follows:
 
-Cron rules and clocks that are set forward and back:
+- An expression with specific hours (`30 2 * * *`) fires once per matching local time. Times that the clock skips fire
+  as one occurrence at the end of the gap. A repeated time fires only the first time.
+- An expression that matches every hour (`*/15 * * * *`) follows the clock. It fires in both passes of a repeated hour
+  and does not make up for skipped minutes.
 
-- A rule that *names hours* (`30 2 * * *`) means times of the day, each of which counts once. A time comes when the
-  clock first shows it, or has jumped over it: what lies in a gap comes at the first moment after it, all of it as one
-  occasion; what is shown twice comes the first time.
-- A rule that lets *every hour* pass (`*/15 * * * *`) means the minutes a clock shows. It comes whenever one is
-  shown: also in the hour shown twice, and not for minutes that never were.
-
-So a nightly task is neither lost nor done twice, and an hourly one goes on every hour. Debian's cron does the same;
-Quartz skips what lies in a gap, and systemd fires twice in some overlaps, which is how nightly reports are lost and
-doubled.
+Invariant: the state machine never computes occurrences. The leader computes them and writes them to the log, so peers
+may have different versions of cronsim and of the time zone database.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
 from hashlib import blake2b
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorate.scheduling.cron.parser import Cron, parse_cron
+from cronsim import CronSim, CronSimError
+
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.types import MAX_MS
 
-Zone = Callable[[int], int]
-"""From a moment (seconds since 1970, UTC) to the seconds by which local clocks are ahead of UTC then."""
-
-REACH_S: Final = 26 * 3600
-"""No clock differs from UTC, or has been set, by more than this since 1970, and none was set twice within it."""
 MAX_RULE_CHARS: Final = 200
 MAX_INTERVAL_S: Final = 366 * 24 * 3600
+ALIASES: Final = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
 
-_EVERY: Final = re.compile(r"every ((?:\d{1,9}[smhdw])+)(?: from (\S+))?", re.ASCII)
-_PART: Final = re.compile(r"(\d+)([smhdw])", re.ASCII)
+_CRON_FIELDS: Final = "minute (0-59), hour (0-23), day of month (1-31), month (1-12), day of week (0-7)"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_INTERVAL: Final = re.compile(r"every ((?:\d{1,9}[smhdw])+)(?: from (\S+))?", re.ASCII)
+_DURATION_PART: Final = re.compile(r"(\d+)([smhdw])", re.ASCII)
 _UNIT_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
+class Cron(NamedTuple):
+    """A valid cron expression, normalized for cronsim."""
+
+    expression: str
+
+
 class Interval(NamedTuple):
+    """A rule that fires at `anchor_ms` (Unix time) and then every `every_s` seconds."""
+
     every_s: int
     anchor_ms: int
 
@@ -52,135 +63,120 @@ ScheduleRule = Cron | Interval
 
 
 class DstAnomaly(StrEnum):
-    """What a change of the clocks has to do with an occasion."""
+    """The effect of a daylight saving transition on an occurrence. The values are shown to users."""
 
     NONE = ""
-    MOVED = "the clock jumps over the time asked for: it comes right after the gap"
-    FIRST_OF_TWO = "the clock shows this time twice: it comes the first time"
-    SECOND_OF_TWO = "the clock shows this time twice: this is the second"
-
-
-def utc(_at_s: int) -> int:
-    """The zone of those who need none."""
-    return 0
+    MOVED = "the clock skips the scheduled time; the schedule fires right after the gap"
+    FIRST_OF_TWO = "this local time occurs twice; this is the first time"
+    SECOND_OF_TWO = "this local time occurs twice; this is the second time"
 
 
 def parse_rule(text: str) -> ScheduleRule:
-    """Raises ValueError saying what was got and what is expected."""
+    """Parse a cron expression, an alias such as `@daily`, or an interval.
+
+    Raises:
+        ValueError: The rule is invalid or never matches.
+    """
     if len(text) > MAX_RULE_CHARS:
         raise ValueError(f"the rule has {len(text)} characters, expected at most {MAX_RULE_CHARS}")
-    words = " ".join(text.split())
-    if not words.startswith("every"):
-        return parse_cron(words)
-    found = _EVERY.fullmatch(words)
-    if found is None:
-        raise ValueError(
-            f"got {text!r}, expected e.g. `every 15m` or `every 1h30m from 2026-01-01T00:00:00Z` (s, m, h, d, w)"
-        )
-    every_s = sum(int(number) * _UNIT_S[unit] for number, unit in _PART.findall(found[1]))
-    if not 1 <= every_s <= MAX_INTERVAL_S:
-        raise ValueError(f"got an interval of {every_s} s, expected 1 s to 366 days")
-    anchor_ms = hlc.parse_rfc3339(found[2]) if found[2] else 0
-    if anchor_ms > MAX_MS:
-        raise ValueError(f"got {found[2]}, expected a time before {hlc.format_rfc3339(MAX_MS)}")
-    return Interval(every_s, anchor_ms)
+    text = " ".join(text.split())
+    return _parse_interval(text) if text.startswith("every") else _parse_cron(text)
 
 
-def next_ms(rule: ScheduleRule, zone: Zone, after_ms: int) -> int | None:
-    """The first occasion after a moment, both in milliseconds since 1970; None: there is none."""
+def next_ms(rule: ScheduleRule, zone: tzinfo, after_ms: int) -> int | None:
+    """Return the first occurrence strictly after `after_ms`, in Unix milliseconds, or None if there is none."""
     if isinstance(rule, Interval):
         every_ms = rule.every_s * 1000
         return max(rule.anchor_ms, rule.anchor_ms + ((after_ms - rule.anchor_ms) // every_ms + 1) * every_ms)
-    step = _next_shown if rule.every_hour else _next_once
-    at_s = step(rule, zone, after_ms // 1000)
-    return None if at_s is None else at_s * 1000
+    for match in _matches(rule, datetime.fromtimestamp(after_ms // 1000, zone)):
+        # During the second pass of a repeated hour, cronsim also yields times from the first pass.
+        if (at_ms := int(match.timestamp()) * 1000) > after_ms:
+            return at_ms
+    return None
 
 
-def occurrences(rule: ScheduleRule, zone: Zone, after_ms: int) -> Iterator[int]:
-    """All that follow a moment, in order."""
-    at_ms: int | None = after_ms
-    while at_ms is not None:
-        at_ms = next_ms(rule, zone, at_ms)
-        if at_ms is not None:
-            yield at_ms
+def occurrences(rule: ScheduleRule, zone: tzinfo, after_ms: int) -> Iterator[int]:
+    """Yield the occurrences after `after_ms` in order, in Unix milliseconds."""
+    while (at_ms := next_ms(rule, zone, after_ms)) is not None:
+        yield at_ms
+        after_ms = at_ms
 
 
-def first_occurrences(rule: ScheduleRule, zone: Zone, after_ms: int, count: int) -> list[int]:
+def first_occurrences(rule: ScheduleRule, zone: tzinfo, after_ms: int, count: int) -> list[int]:
+    """Return up to `count` occurrences after `after_ms`, in Unix milliseconds."""
     return list(islice(occurrences(rule, zone, after_ms), count))
 
 
-def dst_anomaly(rule: ScheduleRule, zone: Zone, at_ms: int) -> DstAnomaly:
-    """Of an occasion of the rule."""
+def dst_anomaly(rule: ScheduleRule, zone: tzinfo, at_ms: int) -> DstAnomaly:
+    """Report how a daylight saving transition affects the rule's occurrence at `at_ms`."""
     if isinstance(rule, Interval):
         return DstAnomaly.NONE
-    at_s = at_ms // 1000
-    offset, before, after = zone(at_s), zone(at_s - REACH_S), zone(at_s + REACH_S)
-    local_s = at_s + offset
-    if not rule.has_minute(local_s // 60):
+    local = datetime.fromtimestamp(at_ms // 1000, zone)
+    naive = local.replace(tzinfo=None)
+    if next(CronSim(rule.expression, naive - timedelta(seconds=1)), None) != naive:
         return DstAnomaly.MOVED
-    if before > offset and _set_at(zone, at_s - REACH_S, at_s) > local_s - before:
+    if local.fold:
         return DstAnomaly.SECOND_OF_TWO
-    if after < offset and _set_at(zone, at_s, at_s + REACH_S) <= local_s - after:
+    if local.replace(fold=1).utcoffset() != local.utcoffset():
         return DstAnomaly.FIRST_OF_TWO
     return DstAnomaly.NONE
 
 
-def jitter_ms(schedule: str, occasion_ms: int, most_ms: int) -> int:
-    """By how much an occasion is put off: 0 to `most_ms`, the same for everybody who asks."""
-    digest = blake2b(f"{schedule} {occasion_ms}".encode(), digest_size=8).digest()
-    return int.from_bytes(digest, "big") % (most_ms + 1)
+def jitter_ms(schedule: str, occurrence_ms: int, max_ms: int) -> int:
+    """Return the delay of an occurrence, from 0 to `max_ms`. Every peer computes the same value."""
+    digest = blake2b(f"{schedule} {occurrence_ms}".encode(), digest_size=8).digest()
+    return int.from_bytes(digest, "big") % (max_ms + 1)
 
 
-def _next_once(cron: Cron, zone: Zone, after_s: int) -> int | None:
-    """Of a rule that names hours: the first matching minute that no clock has shown or passed yet."""
-    minute = cron.first_from(_latest_shown_s(zone, after_s) // 60 + 1)
-    return None if minute is None else _reaches(zone, minute * 60)
+def _matches(cron: Cron, after: datetime) -> Iterator[datetime]:
+    matches = CronSim(cron.expression, after)
+    _, hour, days = cron.expression.split(maxsplit=2)
+    if hour != "*":
+        return matches
+    # When cronsim follows the clock, it can jump over a match at a half-hour transition (Lord Howe) or land on a
+    # skipped day (Samoa, 2011). Checking each minute of the matching days avoids both.
+    minutes = (datetime.fromtimestamp(at.timestamp(), after.tzinfo) for at in CronSim(f"* * {days}", after))
+    return (at for at in minutes if at.minute in matches.minutes and matches.match_day(at.date()))
 
 
-def _latest_shown_s(zone: Zone, at_s: int) -> int:
-    """The highest local time that the clock has shown up to a moment: not that of the moment if it was set back."""
-    offset, before = zone(at_s), zone(at_s - REACH_S)
-    if before <= offset:
-        return at_s + offset
-    return max(at_s + offset, _set_at(zone, at_s - REACH_S, at_s) - 1 + before)
+def _parse_interval(text: str) -> Interval:
+    match = _INTERVAL.fullmatch(text)
+    if match is None:
+        raise ValueError(
+            f"invalid interval {text!r}; use a form such as `every 15m` or `every 1h30m from 2026-01-01T00:00:00Z` "
+            "(units: s, m, h, d, w)"
+        )
+    every_s = sum(int(number) * _UNIT_S[unit] for number, unit in _DURATION_PART.findall(match[1]))
+    if not 1 <= every_s <= MAX_INTERVAL_S:
+        raise ValueError(f"the interval is {every_s} s, expected 1 s to 366 days")
+    anchor_ms = hlc.parse_rfc3339(match[2]) if match[2] else 0
+    if anchor_ms > MAX_MS:
+        raise ValueError(f"the interval starts at {match[2]}, expected a time before {hlc.format_rfc3339(MAX_MS)}")
+    return Interval(every_s, anchor_ms)
 
 
-def _reaches(zone: Zone, local_s: int) -> int:
-    """The first moment at which the clock shows that local time or a later one."""
-    before, after = zone(local_s - REACH_S), zone(local_s + REACH_S)
-    if before == after:
-        return local_s - before
-    set_at = _set_at(zone, local_s - REACH_S, local_s + REACH_S)
-    return local_s - before if local_s - before < set_at else max(set_at, local_s - after)
-
-
-def _next_shown(cron: Cron, zone: Zone, after_s: int) -> int | None:
-    """Of a rule that lets every hour pass: the next moment at which the clock shows a matching minute."""
-    while True:
-        offset = zone(after_s)
-        minute = cron.first_from((after_s + offset) // 60 + 1)
-        if minute is None:
-            return None
-        at_s = minute * 60 - offset
-        end_s = min(at_s, after_s + REACH_S)
-        if zone(end_s) == offset:
-            if end_s == at_s:
-                return at_s
-            after_s = at_s - REACH_S  # nothing matches before, however clocks are set meanwhile
-            continue
-        after_s = _set_at(zone, after_s, end_s)
-        local_s = after_s + zone(after_s)
-        if local_s % 60 == 0 and cron.has_minute(local_s // 60):
-            return after_s
-
-
-def _set_at(zone: Zone, low_s: int, high_s: int) -> int:
-    """The moment between the two at which clocks are set; they differ there."""
-    before = zone(low_s)
-    while high_s - low_s > 1:
-        middle_s = (low_s + high_s) // 2
-        if zone(middle_s) == before:
-            low_s = middle_s
-        else:
-            high_s = middle_s
-    return high_s
+def _parse_cron(text: str) -> Cron:
+    lowered = text.lower()
+    if lowered.startswith("@") and lowered not in ALIASES:
+        raise ValueError(f"unknown cron alias {text!r}; use one of {', '.join(ALIASES)}")
+    fields = ALIASES.get(lowered, lowered).split()
+    if len(fields) != 5:
+        raise ValueError(f"cron expression {text!r} has {len(fields)} fields, expected 5: {_CRON_FIELDS}")
+    # cronsim reads `sun` as 0, which would make `mon-sun` a descending range.
+    fields[4] = re.sub(r"(?<!sun)(?<!0)-sun", "-7", fields[4])
+    try:
+        parsed = CronSim(" ".join(fields), _EPOCH)
+    except CronSimError as error:
+        raise ValueError(
+            f"invalid cron expression {text!r}: {str(error).lower()}; the fields are {_CRON_FIELDS}. "
+            "Ranges must ascend, steps must be at least 1, and the day must exist in the month"
+        ) from None
+    if next(parsed, None) is None:
+        raise ValueError(f"cron expression {text!r} never matches; check the day and month fields")
+    # cronsim follows the clock if the minute or hour field starts with `*`. Quorate does so only if every hour matches,
+    # so that a nightly `*/20 2 * * *` is neither skipped nor repeated.
+    if len(parsed.hours) == 24:
+        fields[1] = "*"
+    else:
+        fields[0], fields[1] = fields[0].replace("*", "0-59"), fields[1].replace("*", "0-23")
+    return Cron(" ".join(fields))

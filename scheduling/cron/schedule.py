@@ -4,11 +4,12 @@ Law: pure. `decide` looks at one due occasion and says what becomes of it; whoev
 the log, where it counts only if the occasion is still the next one. Occasions are decided oldest first, and each once.
 """
 
+from datetime import tzinfo
 from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
-from quorate.scheduling.cron.calendar import Interval, ScheduleRule, Zone, next_ms
+from quorate.scheduling.cron.calendar import Interval, ScheduleRule, next_ms
 from quorate.scheduling.model.configs import NAME_CHARS_MAX, ConfigOverride
 from quorate.scheduling.model.options import PriorityOffset
 from quorate.scheduling.model.task import Ms, NewTask, TaskId
@@ -68,7 +69,7 @@ class FireDecision(NamedTuple):
     """How many were passed over (at most `MOST_COUNTED` are counted)."""
 
 
-def decide(asked: ScheduleSpec, rule: ScheduleRule, zone: Zone, due_ms: int, now_ms: int) -> FireDecision:
+def decide(asked: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> FireDecision:
     """`due_ms`: the oldest occasion not yet decided; it has come (`due_ms <= now_ms`)."""
     if due_ms >= now_ms - MISFIRE_GRACE_MS:
         return _fire(rule, zone, due_ms, due_ms)
@@ -91,16 +92,16 @@ def fits_window(rule: ScheduleRule, window_ms: int) -> bool:
     return window_ms // every_ms <= MAX_CATCH_UP
 
 
-def _fire(rule: ScheduleRule, zone: Zone, due_ms: int, fires_ms: int) -> FireDecision:
+def _fire(rule: ScheduleRule, zone: tzinfo, due_ms: int, fires_ms: int) -> FireDecision:
     return FireDecision(fires_ms, next_ms(rule, zone, fires_ms) or 0, _count_occurrences(rule, zone, due_ms, fires_ms))
 
 
-def _skip_until(rule: ScheduleRule, zone: Zone, due_ms: int, until_ms: int) -> FireDecision:
+def _skip_until(rule: ScheduleRule, zone: tzinfo, due_ms: int, until_ms: int) -> FireDecision:
     """Everything before `until_ms`."""
     return FireDecision(0, next_ms(rule, zone, until_ms - 1) or 0, _count_occurrences(rule, zone, due_ms, until_ms))
 
 
-def _count_occurrences(rule: ScheduleRule, zone: Zone, due_ms: int, before_ms: int) -> int:
+def _count_occurrences(rule: ScheduleRule, zone: tzinfo, due_ms: int, before_ms: int) -> int:
     """Occasions from the one that is due to another moment, that excluded."""
     count, at_ms = 0, due_ms
     while 0 < at_ms < before_ms and count < MAX_MISSED_COUNT:
@@ -109,7 +110,7 @@ def _count_occurrences(rule: ScheduleRule, zone: Zone, due_ms: int, before_ms: i
     return count
 
 
-def _last_due(rule: ScheduleRule, zone: Zone, due_ms: int, now_ms: int) -> int:
+def _last_due(rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> int:
     """The last occasion that has come. What follows a moment comes no earlier than what follows an earlier one, so
     the moment after which nothing has come can be halved in on."""
     low_ms, high_ms = due_ms - 1, now_ms

@@ -3,7 +3,7 @@
 Invariant: the receiving peer validates the rule and the time zone before anything reaches the log.
 """
 
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, tzinfo
 from typing import Final, get_args
 
 import msgspec
@@ -35,7 +35,7 @@ from quorate.node.wire.model import EmptyRequest
 from quorate.node.wire.names import Identifier
 from quorate.node.wire.schedule_model import ScheduleRequest, TriggerRequest
 from quorate.scheduling.cron import calendar
-from quorate.scheduling.cron.calendar import DstAnomaly, ScheduleRule, Zone, next_ms, parse_rule
+from quorate.scheduling.cron.calendar import DstAnomaly, ScheduleRule, next_ms, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_window
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import ConfigOverride
@@ -121,7 +121,7 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
 
 
 def render_occurrences(
-    schedule: ScheduleRecord, rule: ScheduleRule, zone: Zone, after_ms: int, count: int
+    schedule: ScheduleRecord, rule: ScheduleRule, zone: tzinfo, after_ms: int, count: int
 ) -> OccurrenceListInfo:
     occurrences = []
     for at_ms in calendar.first_occurrences(rule, zone, after_ms, count):
@@ -140,9 +140,8 @@ def _format_optional_time(at_ms: int) -> str | None:
     return hlc.format_rfc3339(at_ms) if at_ms else None
 
 
-def _format_local_time(at_ms: int, zone: Zone) -> str:
-    offset = timezone(timedelta(seconds=zone(at_ms // 1000)))
-    return (datetime.fromtimestamp(at_ms // 1000, UTC)).astimezone(offset).isoformat()
+def _format_local_time(at_ms: int, zone: tzinfo) -> str:
+    return datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
 
 
 MAX_OCCURRENCES: Final = 1_000
@@ -324,7 +323,7 @@ def _parse_rule(text: str) -> ScheduleRule:
         raise invalid_field("rule", str(error)) from None
 
 
-def _load_zone(service: HttpService, name: str) -> Zone:
+def _load_zone(service: HttpService, name: str) -> tzinfo:
     zone = service.peer.ports.zones(name)
     if zone is None:
         raise invalid_field(

@@ -1,6 +1,7 @@
 """Promise 8 in a whole cluster: leaders die, wall clocks jump, tables of time zones differ."""
 
 from collections import Counter
+from datetime import timedelta, timezone, tzinfo
 
 import pytest
 
@@ -17,7 +18,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.world import World
-from quorate.scheduling.cron.calendar import Zone, next_ms, parse_rule
+from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import CatchUp, Overlap, ScheduleSpec
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from tests.netsim.cluster import (
@@ -164,8 +165,8 @@ def test_without_catching_up_what_nobody_could_fire_is_counted_and_left() -> Non
     assert len(seen) + schedule.missed == (schedule.next_ms - seen[0]) // 10_000
 
 
-def fixed_offset_zone(hours: int) -> Zone:
-    return lambda _at_s: hours * 3600
+def fixed_offset_zone(hours: int) -> tzinfo:
+    return timezone(timedelta(hours=hours))
 
 
 def test_peers_with_different_tables_of_time_zones_have_equal_states() -> None:

@@ -1,16 +1,17 @@
 """The table of time zones."""
 
+from datetime import datetime, timedelta
+
 import pytest
 
 from quorate.node.system.zones import load_zone
-from quorate.scheduling.model import hlc
 
 
 def test_a_zone_says_by_how_much_its_clocks_are_ahead() -> None:
     berlin = load_zone("Europe/Berlin")
     assert berlin is not None
-    assert berlin(hlc.parse_rfc3339("2026-01-01T00:00:00Z") // 1000) == 3_600
-    assert berlin(hlc.parse_rfc3339("2026-07-01T00:00:00Z") // 1000) == 7_200
+    assert datetime(2026, 1, 1, tzinfo=berlin).utcoffset() == timedelta(seconds=3_600)
+    assert datetime(2026, 7, 1, tzinfo=berlin).utcoffset() == timedelta(seconds=7_200)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""Occasions beside a dumb model that looks at the clock every minute."""
+"""Compare schedule occurrences with a reference model that checks the local time every minute."""
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.scheduling.cron import calendar
-from quorate.scheduling.cron.calendar import DstAnomaly, Zone, parse_rule
+from quorate.scheduling.cron.calendar import DstAnomaly, parse_rule
 from quorate.scheduling.model import hlc
 
 CHANGES = {
@@ -22,67 +22,54 @@ CHANGES = {
     "Pacific/Chatham": ("2026-04-04T14:00:00Z", "2026-09-26T14:00:00Z"),
     "UTC": ("2026-01-01T00:00:00Z", "2028-02-28T23:00:00Z"),
 }
-"""Zones, each with moments about which something happens there: an hour, half an hour, a whole day, at midnight, a
-new offset for good."""
-
-
-def zone_of(name: str) -> Zone:
-    table = ZoneInfo(name)
-
-    def offset(at_s: int) -> int:
-        shift = datetime.fromtimestamp(at_s, table).utcoffset()
-        assert shift is not None
-        return round(shift.total_seconds())
-
-    return offset
-
-
-# --- the model: the clock on the wall, read every minute ----------------------------------------------------------
+"""Time zones and their offset transitions: one hour, half an hour, a whole day, at midnight, and permanent."""
 
 
 def matches(rule: str, at: datetime) -> bool:
-    """Words of the rule against one local time, by the book; only what the strategies below can write."""
+    """Match one local time against a rule. Only the syntax that `RULES` generates is supported."""
     minute, hour, day, month, weekday = rule.split()
-    in_month = has(day, at.day, 1, 31)
-    in_week = has(weekday, at.isoweekday() % 7, 0, 7) or has(weekday, 7 if at.isoweekday() == 7 else -1, 0, 7)
-    both_said = not day.startswith("*") and not weekday.startswith("*")
+    in_month = field_matches(day, at.day, 1, 31)
+    in_week = field_matches(weekday, at.isoweekday() % 7, 0, 7) or field_matches(
+        weekday, 7 if at.isoweekday() == 7 else -1, 0, 7
+    )
+    both_restricted = not day.startswith("*") and not weekday.startswith("*")
     return (
-        has(minute, at.minute, 0, 59)
-        and has(hour, at.hour, 0, 23)
-        and has(month, at.month, 1, 12)
-        and (in_month or in_week if both_said else in_month and in_week)
+        field_matches(minute, at.minute, 0, 59)
+        and field_matches(hour, at.hour, 0, 23)
+        and field_matches(month, at.month, 1, 12)
+        and (in_month or in_week if both_restricted else in_month and in_week)
     )
 
 
-def has(field: str, value: int, least: int, most: int) -> bool:
+def field_matches(field: str, value: int, minimum: int, maximum: int) -> bool:
     for part in field.split(","):
         span, _, step = part.partition("/")
         low, dash, high = span.partition("-")
-        begin = least if span == "*" else int(low)
-        end = most if span == "*" or (step and not dash) else int(high or low)
+        begin = minimum if span == "*" else int(low)
+        end = maximum if span == "*" or (step and not dash) else int(high or low)
         if begin <= value <= end and (value - begin) % int(step or 1) == 0:
             return True
     return False
 
 
-def scan(rule: str, zone: Zone, begin_s: int, end_s: int) -> Iterator[int]:
-    """Every minute from a day before: what does the clock show, and what has it jumped over?"""
-    every_hour = all(has(rule.split()[1], hour, 0, 23) for hour in range(24))
+def scan(rule: str, zone: tzinfo, begin_s: int, end_s: int) -> Iterator[int]:
+    """Yield the expected occurrences by checking every minute, starting two days early."""
+    every_hour = all(field_matches(rule.split()[1], hour, 0, 23) for hour in range(24))
     highest = None
     for at_s in range(begin_s - 2 * 86_400, end_s, 60):
-        shown = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=at_s + zone(at_s))
-        passed = [shown]
+        local = datetime.fromtimestamp(at_s, zone).replace(tzinfo=None)
+        passed = [local]
         if not every_hour:
-            # All that is newly shown or jumped over; nothing if the clock has been there before.
-            since = shown - timedelta(minutes=1) if highest is None else highest
-            passed = [since + timedelta(minutes=n) for n in range(1, int((shown - since).total_seconds()) // 60 + 1)]
-        highest = shown if highest is None else max(highest, shown)
+            # Include skipped local times, and exclude local times that have already occurred.
+            since = local - timedelta(minutes=1) if highest is None else highest
+            passed = [since + timedelta(minutes=n) for n in range(1, int((local - since).total_seconds()) // 60 + 1)]
+        highest = local if highest is None else max(highest, local)
         if at_s > begin_s and any(matches(rule, one) for one in passed):
             yield at_s
 
 
-def field(least: int, most: int) -> st.SearchStrategy[str]:
-    number = st.integers(least, most)
+def field(minimum: int, maximum: int) -> st.SearchStrategy[str]:
+    number = st.integers(minimum, maximum)
     span = st.tuples(number, number).map(lambda pair: f"{min(pair)}-{max(pair)}")
     step = st.tuples(st.one_of(st.just("*"), span, number.map(str)), st.sampled_from([2, 5, 7, 15])).map(
         lambda pair: f"{pair[0]}/{pair[1]}"
@@ -105,11 +92,9 @@ RULES = st.tuples(
 @given(
     RULES, st.sampled_from([(name, at) for name, moments in CHANGES.items() for at in moments]), st.integers(-30, 20)
 )
-def test_occasions_are_those_that_somebody_sees_who_reads_the_clock_every_minute(
-    rule: str, where: tuple[str, str], hours: int
-) -> None:
+def test_occurrences_match_reference_model(rule: str, where: tuple[str, str], hours: int) -> None:
     name, moment = where
-    zone = zone_of(name)
+    zone = ZoneInfo(name)
     begin_s = hlc.parse_rfc3339(moment) // 1000 + hours * 3600
     end_s = begin_s + 3 * 86_400
     seen = []
@@ -120,12 +105,9 @@ def test_occasions_are_those_that_somebody_sees_who_reads_the_clock_every_minute
     assert seen == list(scan(rule, zone, begin_s, end_s))
 
 
-# --- what the guide says, word for word ---------------------------------------------------------------------------
-
-
-def shown(rule: str, name: str, after: str, count: int) -> list[tuple[str, DstAnomaly]]:
-    """Local times, with what is odd about them."""
-    zone, parsed = zone_of(name), parse_rule(rule)
+def local_occurrences(rule: str, name: str, after: str, count: int) -> list[tuple[str, DstAnomaly]]:
+    """Return the next occurrences as local times, each with its daylight saving anomaly."""
+    zone, parsed = ZoneInfo(name), parse_rule(rule)
     moments = calendar.first_occurrences(parsed, zone, hlc.parse_rfc3339(after), count)
     return [
         (
@@ -136,85 +118,83 @@ def shown(rule: str, name: str, after: str, count: int) -> list[tuple[str, DstAn
     ]
 
 
-def test_a_time_in_the_gap_comes_at_the_first_moment_after_it() -> None:
-    assert shown("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", 3) == [
+def test_skipped_time_fires_at_end_of_gap() -> None:
+    assert local_occurrences("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", 3) == [
         ("03-28 02:30 +0100", DstAnomaly.NONE),
         ("03-29 03:00 +0200", DstAnomaly.MOVED),
         ("03-30 02:30 +0200", DstAnomaly.NONE),
     ]
 
 
-def test_several_times_in_one_gap_are_one_occasion() -> None:
-    assert [at for at, _ in shown("*/20 2,3 * * *", "Europe/Berlin", "2026-03-29T00:00:00Z", 3)] == [
+def test_skipped_times_in_one_gap_fire_once() -> None:
+    assert [at for at, _ in local_occurrences("*/20 2,3 * * *", "Europe/Berlin", "2026-03-29T00:00:00Z", 3)] == [
         "03-29 03:00 +0200",
         "03-29 03:20 +0200",
         "03-29 03:40 +0200",
     ]
 
 
-def test_a_time_that_is_shown_twice_comes_the_first_time() -> None:
-    assert shown("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", 2) == [
+def test_repeated_time_fires_on_first_pass() -> None:
+    assert local_occurrences("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", 2) == [
         ("10-25 02:30 +0200", DstAnomaly.FIRST_OF_TWO),
         ("10-26 02:30 +0100", DstAnomaly.NONE),
     ]
 
 
-def test_an_hourly_rule_goes_on_every_hour_whatever_the_clocks_do() -> None:
-    assert shown("30 * * * *", "Europe/Berlin", "2026-10-25T00:00:00Z", 3) == [
+def test_hourly_rule_follows_clock_through_transitions() -> None:
+    assert local_occurrences("30 * * * *", "Europe/Berlin", "2026-10-25T00:00:00Z", 3) == [
         ("10-25 02:30 +0200", DstAnomaly.FIRST_OF_TWO),
         ("10-25 02:30 +0100", DstAnomaly.SECOND_OF_TWO),
         ("10-25 03:30 +0100", DstAnomaly.NONE),
     ]
-    assert [at for at, _ in shown("30 * * * *", "Europe/Berlin", "2026-03-29T00:00:00Z", 2)] == [
+    assert [at for at, _ in local_occurrences("30 * * * *", "Europe/Berlin", "2026-03-29T00:00:00Z", 2)] == [
         "03-29 01:30 +0100",
         "03-29 03:30 +0200",
     ]
 
 
-def test_an_hour_shown_twice_at_the_end_of_a_day_is_served_twice_though_that_day_comes_once_a_year() -> None:
-    """In Cairo clocks are set back at midnight: a year later they show the same offset as before."""
-    assert [at for at, _ in shown("30 * 29 10 *", "Africa/Cairo", "2026-10-29T19:00:00Z", 3)] == [
+def test_hourly_rule_fires_twice_in_repeated_last_hour_of_day() -> None:
+    """Cairo sets its clocks back at midnight, so the last hour of the matching day is repeated."""
+    assert [at for at, _ in local_occurrences("30 * 29 10 *", "Africa/Cairo", "2026-10-29T19:00:00Z", 3)] == [
         "10-29 22:30 +0300",
         "10-29 23:30 +0300",
         "10-29 23:30 +0200",
     ]
 
 
-def test_a_day_that_a_zone_skips_comes_at_its_end_once() -> None:
-    assert shown("0 9 * * *", "Pacific/Apia", "2011-12-29T10:00:00Z", 3) == [
+def test_skipped_day_fires_once_at_end_of_gap() -> None:
+    assert local_occurrences("0 9 * * *", "Pacific/Apia", "2011-12-29T10:00:00Z", 3) == [
         ("12-29 09:00 -1000", DstAnomaly.NONE),
         ("12-31 00:00 +1400", DstAnomaly.MOVED),
         ("12-31 09:00 +1400", DstAnomaly.NONE),
     ]
 
 
-def test_half_an_hour_is_a_gap_too() -> None:
-    assert shown("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T00:00:00Z", 1) == [
+def test_half_hour_gap_moves_occurrence() -> None:
+    assert local_occurrences("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T00:00:00Z", 1) == [
         ("10-04 02:30 +1100", DstAnomaly.MOVED)
     ]
 
 
-def test_either_of_two_restricted_days_counts() -> None:
-    assert [at for at, _ in shown("0 0 13 * fri", "UTC", "2026-02-12T12:00:00Z", 3)] == [
+def test_day_of_month_or_day_of_week_matches() -> None:
+    assert [at for at, _ in local_occurrences("0 0 13 * fri", "UTC", "2026-02-12T12:00:00Z", 3)] == [
         "02-13 00:00 +0000",
         "02-20 00:00 +0000",
         "02-27 00:00 +0000",
     ]
 
 
-def test_the_29th_of_february_is_found_over_a_century_that_has_none() -> None:
+def test_leap_day_rule_skips_non_leap_century() -> None:
     rule = parse_rule("0 0 29 2 *")
-    assert calendar.first_occurrences(rule, calendar.utc, hlc.parse_rfc3339("2096-03-01T00:00:00Z"), 1) == [
+    assert calendar.first_occurrences(rule, UTC, hlc.parse_rfc3339("2096-03-01T00:00:00Z"), 1) == [
         hlc.parse_rfc3339("2104-02-29T00:00:00Z")
     ]
 
 
 @given(st.integers(1, 10**7), st.integers(0, 10**10), st.integers(0, 10**13))
-def test_an_interval_comes_at_its_anchor_and_every_so_often_after_it(
-    every_s: int, anchor_s: int, after_ms: int
-) -> None:
+def test_interval_fires_at_multiples_from_anchor(every_s: int, anchor_s: int, after_ms: int) -> None:
     anchor = (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=anchor_s)).strftime("%Y-%m-%dT%H:%M:%SZ")
-    at_ms = calendar.next_ms(parse_rule(f"every {every_s}s from {anchor}"), calendar.utc, after_ms)
+    at_ms = calendar.next_ms(parse_rule(f"every {every_s}s from {anchor}"), UTC, after_ms)
     assert at_ms is not None
     assert at_ms > after_ms
     assert (at_ms - anchor_s * 1000) % (every_s * 1000) == 0
@@ -222,18 +202,20 @@ def test_an_interval_comes_at_its_anchor_and_every_so_often_after_it(
 
 
 @pytest.mark.parametrize(
-    ("rule", "words"),
+    ("rule", "message"),
     [
         ("* * * *", "4 fields"),
-        ("60 * * * *", "minute"),
-        ("* 24 * * *", "hour"),
-        ("* * 0 * *", "day of the month"),
-        ("* * * foo *", "month"),
-        ("* * * * 8", "day of the week"),
-        ("*/0 * * * *", "step of 1"),
-        ("5-2 * * * *", "rises"),
-        ("0 0 30 2 *", "never comes"),
-        ("0 0 31 4,6,9,11 *", "never comes"),
+        ("60 * * * *", "bad minute"),
+        ("* 24 * * *", "bad hour"),
+        ("* * 0 * *", "bad day-of-month"),
+        ("* * * foo *", "bad month"),
+        ("* * * * 8", "bad day-of-week"),
+        ("*/0 * * * *", "bad minute"),
+        ("5-2 * * * *", "bad minute"),
+        ("0 0 30 2 *", "bad day-of-month"),
+        ("0 0 31 4,6,9,11 *", "bad day-of-month"),
+        ("0 0 */20 * 1#2", "never matches"),
+        ("* * * * * *", "6 fields"),
         ("@noon", "@daily"),
         ("every 0s", "interval"),
         ("every 5 minutes", "every 15m"),
@@ -242,23 +224,39 @@ def test_an_interval_comes_at_its_anchor_and_every_so_often_after_it(
         ("every 5m from yesterday", "RFC 3339"),
         ("1" * 300, "at most 200"),
         ("", "0 fields"),
-        ("¹ * * * *", "minute"),
+        ("¹ * * * *", "bad minute"),
     ],
 )
-def test_a_rule_that_is_none_is_refused_with_the_field_and_what_is_expected(rule: str, words: str) -> None:
-    with pytest.raises(ValueError, match=words):
+def test_parse_rule_rejects_invalid_rule(rule: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         parse_rule(rule)
 
 
 @pytest.mark.parametrize(
     "rule", ["@Daily", "@hourly", "0 0 * JAN-mar Sun,7", " 0  0 1 1 * ", "0/15 * * * *", "every 1h30m"]
 )
-def test_forms_that_people_write_are_understood(rule: str) -> None:
-    assert calendar.next_ms(parse_rule(rule), calendar.utc, 0) is not None
+def test_parse_rule_accepts_common_forms(rule: str) -> None:
+    assert calendar.next_ms(parse_rule(rule), UTC, 0) is not None
 
 
 @given(st.text(max_size=20), st.integers(0, 1 << 46), st.integers(0, 10_000))
-def test_jitter_stays_within_its_bound_and_is_the_same_for_everybody(schedule: str, at_ms: int, most_ms: int) -> None:
-    drawn = calendar.jitter_ms(schedule, at_ms, most_ms)
-    assert 0 <= drawn <= most_ms
-    assert drawn == calendar.jitter_ms(schedule, at_ms, most_ms)
+def test_jitter_is_bounded_and_deterministic(schedule: str, at_ms: int, max_ms: int) -> None:
+    jitter = calendar.jitter_ms(schedule, at_ms, max_ms)
+    assert 0 <= jitter <= max_ms
+    assert jitter == calendar.jitter_ms(schedule, at_ms, max_ms)
+
+
+@pytest.mark.parametrize(
+    ("rule", "zone", "after", "expected"),
+    [
+        ("0 0 L * *", "UTC", "2026-02-01T00:00:00Z", "02-28 00:00 +0000"),
+        ("0 0 * * mon-sun", "UTC", "2026-02-07T12:00:00Z", "02-08 00:00 +0000"),
+        ("0 0 * * sun-sun", "UTC", "2026-02-02T12:00:00Z", "02-08 00:00 +0000"),
+        ("30 2 * * *", "Europe/Berlin", "2026-10-25T01:10:00Z", "10-26 02:30 +0100"),
+        ("*/20 2 * * *", "Europe/Berlin", "2026-10-25T00:45:00Z", "10-26 02:00 +0100"),
+        ("45 * * * *", "Australia/Lord_Howe", "2026-04-04T14:50:00Z", "04-05 01:45 +1030"),
+        ("0 * 30 * *", "Pacific/Apia", "2011-12-29T00:00:00Z", "01-30 00:00 +1400"),
+    ],
+)
+def test_next_occurrence_in_edge_case(rule: str, zone: str, after: str, expected: str) -> None:
+    assert local_occurrences(rule, zone, after, 1)[0][0] == expected

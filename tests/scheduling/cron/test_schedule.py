@@ -1,10 +1,12 @@
 """Which occasions fire, beside a dumb list of all of them."""
 
+from datetime import UTC
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.scheduling.cron import calendar
-from quorate.scheduling.cron.calendar import parse_rule, utc
+from quorate.scheduling.cron.calendar import parse_rule
 from quorate.scheduling.cron.schedule import (
     MAX_MISSED_COUNT,
     MISFIRE_GRACE_MS,
@@ -49,13 +51,13 @@ def test_what_fires_after_a_time_without_anybody_is_what_the_rule_of_catching_up
     rule_text: str, catch_up: CatchUp, window_ms: int, away_ms: int
 ) -> None:
     rule, what = parse_rule(rule_text), make_spec(rule_text, catch_up, window_ms)
-    due_ms = calendar.next_ms(rule, utc, START_MS)
+    due_ms = calendar.next_ms(rule, UTC, START_MS)
     assert due_ms is not None
     now_ms = due_ms + away_ms
-    come = [at for at in calendar.first_occurrences(rule, utc, START_MS, 2_000) if at <= now_ms]
+    come = [at for at in calendar.first_occurrences(rule, UTC, START_MS, 2_000) if at <= now_ms]
     fired, missed = [], 0
     while 0 < due_ms <= now_ms:
-        decision = decide(what, rule, utc, due_ms, now_ms)
+        decision = decide(what, rule, UTC, due_ms, now_ms)
         assert decision.next_ms > due_ms
         if decision.fires_ms:
             fired.append(decision.fires_ms)
@@ -68,16 +70,16 @@ def test_what_fires_after_a_time_without_anybody_is_what_the_rule_of_catching_up
 def test_a_little_late_is_not_missed() -> None:
     """An election costs no occasion, whatever the rule of catching up."""
     what, rule = make_spec("every 1h", "none", 0), parse_rule("every 1h")
-    due_ms = calendar.first_occurrences(rule, utc, START_MS, 1)[0]
-    assert decide(what, rule, utc, due_ms, due_ms + MISFIRE_GRACE_MS) == FireDecision(due_ms, due_ms + 3_600_000, 0)
-    assert decide(what, rule, utc, due_ms, due_ms + MISFIRE_GRACE_MS + 1) == FireDecision(0, due_ms + 3_600_000, 1)
+    due_ms = calendar.first_occurrences(rule, UTC, START_MS, 1)[0]
+    assert decide(what, rule, UTC, due_ms, due_ms + MISFIRE_GRACE_MS) == FireDecision(due_ms, due_ms + 3_600_000, 0)
+    assert decide(what, rule, UTC, due_ms, due_ms + MISFIRE_GRACE_MS + 1) == FireDecision(0, due_ms + 3_600_000, 1)
 
 
 def test_a_year_away_is_decided_at_once_and_counted_up_to_a_bound() -> None:
     rule = parse_rule("* * * * *")
-    due_ms = calendar.first_occurrences(rule, utc, START_MS, 1)[0]
+    due_ms = calendar.first_occurrences(rule, UTC, START_MS, 1)[0]
     now_ms = due_ms + 366 * 24 * 3_600_000
-    assert decide(make_spec("* * * * *", "last", 3_600_000), rule, utc, due_ms, now_ms) == FireDecision(
+    assert decide(make_spec("* * * * *", "last", 3_600_000), rule, UTC, due_ms, now_ms) == FireDecision(
         now_ms, now_ms + MINUTE_MS, MAX_MISSED_COUNT
     )
 
