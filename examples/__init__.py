@@ -1,1 +1,1 @@
-"""Programs that show what Quorate is for; each runs from a checkout as `python -m examples.<name>`."""
+"""Example programs. Run them from a checkout with `python -m examples.<name>`."""

@@ -1,6 +1,5 @@
-"""The rules of tasks: what a task is, which states it may take, what it waits for, who should run it and when.
+"""The task model and the scheduling rules: states, dependencies, placement, priority, retries and cron.
 
-Law: pure. Everything here is a function of its arguments: no input or output, no clock, no randomness, no thread, no
-hash order. Whatever depends on time is given the time. It imports none of the other layers, so every rule can be
-tested, and believed, on its own.
+Invariant: everything in this package is a pure function of its arguments. It uses no I/O, clocks, randomness, threads
+or hash ordering, and it imports no other Quorate layer. Callers pass in the current time.
 """

@@ -1,1 +1,1 @@
-"""Three programs, each with a peer of one cluster inside: see README.md."""
+"""Programs that embed a peer in their own process. See README.md."""

@@ -1,4 +1,4 @@
-"""One edge site: a program of its own with a peer inside, no broker and no database beside it. See README.md."""
+"""An asyncio program for an edge site that embeds a peer and needs no broker or database. See README.md."""
 
 import asyncio
 import sys
@@ -9,7 +9,7 @@ import quorate
 
 @quorate.task("site.evaluate", timeout=10)
 def evaluate(site: str, celsius: float) -> dict[str, object]:
-    """Runs on whichever site takes it."""
+    """Evaluate a temperature reading. Any site can run this task."""
     return {"site": site, "alarm": celsius > 80.0, "evaluated_by_attempt": quorate.current().attempt}
 
 

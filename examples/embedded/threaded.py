@@ -1,4 +1,4 @@
-"""The same peer in a program that knows no asyncio: it lives on a thread of its own. See README.md."""
+"""A synchronous program that embeds a peer, which runs on a background thread. See README.md."""
 
 import sys
 

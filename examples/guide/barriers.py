@@ -1,6 +1,6 @@
-"""Barriers, latches, votes and rings: `docs/guide/barriers.md` explains this program.
+"""Coordinate workers with barriers, latches, votes and token rings.
 
-python -m examples.guide.barriers examples/guide/cluster.yaml a
+Run with `python -m examples.guide.barriers examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -15,7 +15,7 @@ WORKERS = ("ann", "bob", "cem")
 
 @quorate.task("guide.load")
 def load(shard: str) -> str:
-    """That it is loaded is counted with the result, or not at all, however many attempts it takes."""
+    """Count down the latch atomically with the result, so that retries cannot count twice."""
     quorate.current().count_down("loaded", 2)
     return shard
 
@@ -30,7 +30,7 @@ def wait_for_shards(client: quorate.Client) -> bool:
 
 
 def run_in_lockstep(client: quorate.Client) -> list[str]:
-    """Nobody begins the second step before all have done the first."""
+    """Make all workers finish the first step before any of them starts the second."""
     done: list[str] = []
 
     def work(_: str) -> None:
@@ -45,9 +45,9 @@ def run_in_lockstep(client: quorate.Client) -> list[str]:
 
 
 def wait_until_ready(client: quorate.Client) -> bool:
-    """One waits until two have said that they are ready."""
+    """Wait until two services have reported that they are ready."""
     latch = client.latch("ready", 2)
-    for party in ("db", "cache", "cache"):  # said again, it counts once
+    for party in ("db", "cache", "cache"):  # A repeated party counts only once.
         latch.count_down(party)
     return latch.wait(timeout=30)
 
@@ -61,7 +61,7 @@ def hold_vote(client: quorate.Client) -> str:
 
 
 def pass_token(client: quorate.Client) -> list[str]:
-    """The token goes round in the order of the ring, whoever asked first."""
+    """Pass a token in ring order, regardless of which worker requested it first."""
     seen: list[str] = []
 
     def work(name: str) -> None:
@@ -90,8 +90,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

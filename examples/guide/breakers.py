@@ -1,6 +1,6 @@
-"""A handler whose circuit breaker opens and closes: `docs/guide/breakers.md` explains this program.
+"""Watch a handler's circuit breaker open and close.
 
-python -m examples.guide.breakers examples/guide/cluster.yaml a
+Run with `python -m examples.guide.breakers examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -13,7 +13,7 @@ GATEWAY_WORKS = threading.Event()
 
 @quorate.task("guide.gateway", breaker=quorate.Breaker(failures=3, open_ms=500))
 def gateway(order: str) -> str:
-    """Calls something that is down until somebody mends it."""
+    """Call a service that fails until `GATEWAY_WORKS` is set."""
     if not GATEWAY_WORKS.is_set():
         raise ConnectionError("the gateway does not answer")
     return f"{order} is paid"
@@ -23,7 +23,7 @@ HANDLERS = (gateway,)
 
 
 def run(client: quorate.Client) -> list[str | None]:
-    """What is seen, step by step."""
+    """Trip the breaker, repair the service, and return what was observed."""
     GATEWAY_WORKS.clear()
     for n in range(3):
         client.submit(gateway, f"o-{n}").exception(timeout=30)

@@ -1,6 +1,6 @@
-"""One action on many tasks: `docs/guide/bulk.md` explains this program.
+"""Change many tasks with one request.
 
-python -m examples.guide.bulk     (while `quorate up cluster.example.yaml` runs)
+Start `quorate up cluster.example.yaml`, then run `python -m examples.guide.bulk`.
 """
 
 from typing import Any
@@ -9,24 +9,24 @@ import quorate
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """Submits tasks of two teams, cancels those of one, and forgets both."""
+    """Submit tasks for two teams, then reprioritize, cancel and purge them."""
     teams = {"red": 5, "blue": 3}
     for team, count in teams.items():
         client.submit_stream(
             {"handler": "builtin.noop", "held": True, "queue": "guide", "labels": {"team": team}} for _ in range(count)
         )
-    seen = client.bulk.preview("cancel", queue="guide", labels={"team": "red"})
+    preview = client.bulk.preview("cancel", queue="guide", labels={"team": "red"})
     urgent = client.bulk.priority(50, queue="guide", labels={"team": "blue"})
     cancelled = client.bulk.cancel("the red team went home", queue="guide", labels={"team": "red"})
     left = [task.priority for task in client.tasks(queue="guide", state=quorate.State.HELD)]
     client.bulk.cancel(queue="guide")
-    forgotten = client.bulk.purge(queue="guide")
+    purged = client.bulk.purge(queue="guide")
     return {
-        "matched": seen.matched,
+        "matched": preview.matched,
         "reprioritized": urgent.done,
         "cancelled": cancelled.done,
         "priorities of what was left": left,
-        "forgotten": forgotten.done,
+        "forgotten": purged.done,
         "still there": len(list(client.tasks(queue="guide"))),
     }
 

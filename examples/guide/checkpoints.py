@@ -1,6 +1,6 @@
-"""A long task that goes on where it was: `docs/guide/checkpoints.md` explains this program.
+"""Resume a long task from a checkpoint.
 
-python -m examples.guide.checkpoints examples/guide/cluster.yaml a
+Run with `python -m examples.guide.checkpoints examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -10,14 +10,14 @@ import quorate
 
 
 def is_valid_checkpoint(state: dict[str, Any]) -> bool:
-    """Only what we could have saved ourselves."""
+    """Reject a checkpoint that this handler could not have written."""
     done: int = state["done"]
     return 0 <= done <= 10
 
 
 @quorate.task("guide.import", retry=quorate.Retry(max=3, schedule=(0.05,)), check=is_valid_checkpoint)
 def import_rows(rows: int, fail_at: int) -> dict[str, int]:
-    """Imports row after row and saves how far it has come; fails once on its way."""
+    """Import rows and save a checkpoint after each one. The first attempt fails partway."""
     context = quorate.current()
     state = context.restored or {"done": 0, "sum": 0}
     begun_at = state["done"]
@@ -33,7 +33,7 @@ HANDLERS = (import_rows,)
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """One import that fails half-way and goes on; and one that is sent back to an earlier checkpoint."""
+    """Resume one import from its latest checkpoint and another from an earlier one."""
     first = client.submit(import_rows, 10, 6).result(timeout=30)
     once = client.options(retry=quorate.Retry()).submit(import_rows, 10, 6)
     once.exception(timeout=30)
@@ -42,7 +42,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     client.retry(once.id)
     return {
         "went on": first,
-        "saved": [one.state["done"] for one in saved],
+        "saved": [item.state["done"] for item in saved],
         "sent back": client.handle(once.token).result(timeout=30),
     }
 
@@ -50,8 +50,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

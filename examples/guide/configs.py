@@ -1,6 +1,6 @@
-"""How tasks are to be run, said once: `docs/guide/configurations.md` explains this program.
+"""Share task defaults through a named task config.
 
-python -m examples.guide.configs examples/guide/cluster.yaml a
+Run with `python -m examples.guide.configs examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -20,8 +20,8 @@ HANDLERS = [total]
 def out_of_range(client: quorate.Client) -> str:
     try:
         client.configs.put("nightly", retries=11)
-    except quorate.RequestRejectedError as refused:
-        return str(refused)
+    except quorate.RequestRejectedError as error:
+        return str(error)
     return "taken"
 
 
@@ -44,8 +44,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""When time runs out: `docs/guide/deadlines.md` explains this program.
+"""Limit a task's time with deadlines and a total timeout.
 
-python -m examples.guide.deadlines examples/guide/cluster.yaml a
+Run with `python -m examples.guide.deadlines examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -12,13 +12,13 @@ import quorate
 
 @quorate.task("guide.patient", retry=quorate.Retry(max=100, schedule=(0.1,)))
 def patient() -> None:
-    """Never succeeds, and is tried again and again."""
+    """Fail on every attempt."""
     raise ConnectionError("not yet")
 
 
 @quorate.task("guide.attentive")
 def attentive() -> str:
-    """Works until it is told to stop."""
+    """Run until the task is cancelled."""
     quorate.current().cancelled.wait(30)
     return "stopped"
 
@@ -42,8 +42,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""What becomes of attempts that fail: `docs/guide/failing.md` explains this program.
+"""Handle failures with retries, failure handlers and snoozing.
 
-python -m examples.guide.failures examples/guide/cluster.yaml a
+Run with `python -m examples.guide.failures examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -10,7 +10,7 @@ import quorate
 
 
 class GatewayDown(Exception):
-    """The payment gateway did not do its work. `code`: its HTTP status."""
+    """The payment gateway failed with the HTTP status `code`."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"the gateway answered {code}")
@@ -19,7 +19,7 @@ class GatewayDown(Exception):
 
 @quorate.task("guide.charge", retry=quorate.Retry(max=3, schedule=(0.05,), on=("GatewayDown:503",)))
 def charge(order: str) -> str:
-    """Fails twice with an error that is retried, then succeeds."""
+    """Fail twice with a retryable error, then succeed."""
     if quorate.current().attempt < 3:
         raise GatewayDown(503)
     return f"{order} is paid"
@@ -27,13 +27,13 @@ def charge(order: str) -> str:
 
 @quorate.task("guide.ship")
 def ship(order: str) -> str:
-    """Nobody can ship this: another attempt would not help."""
+    """Fail permanently, because a retry would not help."""
     raise quorate.Fail(f"{order} has no address", code="ADDRESS")
 
 
 @quorate.task("guide.tell-customer")
 def tell_customer(order: str) -> str:
-    """A failure handler: it is told what the task has failed with."""
+    """Handle the failure of another task. The error is available in the context."""
     failure = quorate.current().failure
     assert failure is not None
     return f"told the customer of {order}: {failure.message} ({failure.code})"
@@ -41,7 +41,7 @@ def tell_customer(order: str) -> str:
 
 @quorate.task("guide.watch")
 def watch() -> str:
-    """Not ready yet: looks again a moment later, without having failed."""
+    """Poll for a parcel by snoozing, which does not count as a failure."""
     context = quorate.current()
     if context.attempt < 3:
         raise quorate.Snooze(0.05, "the parcel is not there yet")
@@ -52,7 +52,7 @@ HANDLERS = (charge, ship, tell_customer, watch)
 
 
 def run(client: quorate.Client) -> list[Any]:
-    """What each of the tasks came to."""
+    """Run each handler and return the outcomes."""
     paid = client.submit(charge, "o-1").result(timeout=30)
     shipped = client.submit(ship.options(on_failure=tell_customer.request("o-1")), "o-1")
     shipped.exception(timeout=30)

@@ -1,6 +1,6 @@
-"""Resources that refuse whoever comes late: `docs/guide/fences.md` explains this program.
+"""Protect a database, a file and an HTTP service with fencing tokens.
 
-python -m examples.guide.fences examples/guide/cluster.yaml a
+Run with `python -m examples.guide.fences examples/guide/cluster.yaml a`.
 """
 
 import json
@@ -18,17 +18,15 @@ from quorate.guards import FenceRejectedError, files, http, sql
 Environ = dict[str, Any]
 
 
-# --- a database -------------------------------------------------------------------------------------------------------
 def write_entry(database: sqlite3.Connection, text: str, fence: int | None) -> None:
-    """Raises Stale, and then nothing is booked."""
-    with database:  # one transaction: the guard first, then whatever it guards
+    """Insert a ledger entry. A stale fencing token raises an error and writes nothing."""
+    with database:  # Check the token and write in the same transaction.
         sql.check_fence(database, "ledger", fence)
         database.execute("INSERT INTO ledger VALUES (?)", (text,))
 
 
-# --- a service in front of it -----------------------------------------------------------------------------------------
 def service(database: sqlite3.Connection) -> Callable[[Environ, Callable[..., Any]], Iterable[bytes]]:
-    """A WSGI application; others read their header as `fence_of` wants it, and do the same."""
+    """Return a WSGI application that checks the `Quorate-Fence` header."""
 
     def serve(environ: Environ, start_response: Callable[..., Any]) -> Iterable[bytes]:
         try:
@@ -43,7 +41,6 @@ def service(database: sqlite3.Connection) -> Callable[[Environ, Callable[..., An
     return serve
 
 
-# --- the program ------------------------------------------------------------------------------------------------------
 def is_accepted(write: Callable[..., object], *arguments: object) -> bool:
     try:
         write(*arguments)
@@ -52,24 +49,24 @@ def is_accepted(write: Callable[..., object], *arguments: object) -> bool:
     return True
 
 
-def run(client: quorate.Client, folder: Path) -> dict[str, Any]:
-    """What is taken from who holds the lock now, from who held it before, and from somebody who never did."""
+def run(client: quorate.Client, directory: Path) -> dict[str, Any]:
+    """Write to each resource with the current token, a stale token and no token."""
     with client.lock("ledger") as grant:
         old = grant.fence
     with client.lock("ledger") as grant:
         new = grant.fence
-    report = folder / "report.txt"
-    answers: list[str] = []
-    with closing(sqlite3.connect(folder / "ledger.db")) as database:
+    report = directory / "report.txt"
+    statuses: list[str] = []
+    with closing(sqlite3.connect(directory / "ledger.db")) as database:
         database.execute(sql.TABLE)
         database.execute("CREATE TABLE ledger (text TEXT)")
         by_database = [is_accepted(write_entry, database, "rent", fence) for fence in (new, old, None)]
         for header in ({"HTTP_QUORATE_FENCE": str(new)}, {"HTTP_QUORATE_FENCE": str(old)}, {}):
-            service(database)({"PATH_INFO": "/rent", **header}, lambda status, _: answers.append(status))
+            service(database)({"PATH_INFO": "/rent", **header}, lambda status, _: statuses.append(status))
     return {
         "database": by_database,
         "file": [is_accepted(files.replace, report, b"all is well", fence) for fence in (new, old, None)],
-        "service": answers,
+        "service": statuses,
     }
 
 
@@ -78,10 +75,10 @@ def main() -> None:
     with (
         quorate.Peer(file, peer_id, []) as peer,
         quorate.Client([peer.url]) as client,
-        TemporaryDirectory() as folder,
+        TemporaryDirectory() as directory,
     ):
-        for what, value in run(client, Path(folder)).items():
-            print(f"{what}: {value}")
+        for label, value in run(client, Path(directory)).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Groups of tasks, and a saga that undoes what it did: `docs/guide/groups.md` and `sagas.md` explain this program.
+"""Run task groups, pipelines, map-reduce, worker pools and a saga.
 
-python -m examples.guide.groups examples/guide/cluster.yaml a
+Run with `python -m examples.guide.groups examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -32,7 +32,7 @@ def charge(order: str, cents: int) -> dict[str, str]:
 
 @quorate.task("groups.refund")
 def refund(order: str, payment: str | None) -> str:
-    """Payment: None if the charge was interrupted; then the gateway is asked by the order."""
+    """Refund an order. `payment` is None if the charge was interrupted before it returned a result."""
     return f"refunded {order} ({payment})"
 
 
@@ -43,7 +43,7 @@ def ship(order: str) -> None:
 
 @quorate.task("groups.split")
 def split(count: int) -> int:
-    """Adds tasks to the group it belongs to: they come about with its success."""
+    """Add tasks to this task's group. They are created only if this attempt succeeds."""
     for n in range(count):
         quorate.current().submit(total, [n, n])
     return count
@@ -51,7 +51,7 @@ def split(count: int) -> int:
 
 @quorate.task("groups.worker")
 def worker() -> int:
-    """Lives as long as there may be items; what it holds when it dies is given to another."""
+    """Consume the shared work queue. If this worker fails, its current item goes to another worker."""
     return sum(item for item in quorate.current().work_items())
 
 
@@ -63,7 +63,7 @@ def pool_of_workers(client: quorate.Client) -> int:
 
 
 def pipeline(client: quorate.Client) -> list[int]:
-    """Each day goes through both stages; days overlap."""
+    """Pass each day through both stages. Different days can be in different stages at the same time."""
     totals: list[int] = client.groups.pipelined(["monday", "tuesday"], stages=[fetch, total]).result(timeout=30)
     return totals
 
@@ -83,7 +83,7 @@ def sequential_steps(client: quorate.Client) -> int:
 
 
 def order_saga(client: quorate.Client, order: str) -> quorate.GroupInfo:
-    """The charge is refunded because nothing can be shipped."""
+    """Run a saga whose shipping step fails, so that the charge is refunded."""
     payment = {"$result": "charge", "path": "payment"}
     steps = [
         quorate.step(
@@ -97,7 +97,7 @@ def order_saga(client: quorate.Client, order: str) -> quorate.GroupInfo:
 
 
 def open_group(client: quorate.Client) -> quorate.GroupInfo:
-    """A group may grow: by what its members submit, and from outside until it is closed."""
+    """Add tasks to an open group, both from a member and from the client."""
     handle = client.groups.parallel([split.request(3)], open=True, max_parallel=2)
     handle.add([total.request([1, 2])])
     handle.close()

@@ -1,6 +1,6 @@
-"""What may go on where no majority is reached: `docs/guide/islands.md` explains this program.
+"""Allow tasks to run on an island (a minority partition).
 
-python -m examples.guide.islands examples/guide/cluster.yaml a
+Run with `python -m examples.guide.islands examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -11,13 +11,13 @@ import quorate
 
 @quorate.task("guide.count", idempotent=True, on_partition="finish", island="run", on_conflict="keep_latest")
 def count(shelf: str) -> int:
-    """Counting twice does no harm; of two counts the later one is right."""
+    """Count a shelf. Counting twice is harmless, and the later count wins."""
     return len(shelf)
 
 
 @quorate.task("guide.book")
 def book(room: str) -> str:
-    """Booked twice is one too many: it has to be undone."""
+    """Book a room. A duplicate booking must be compensated."""
     return f"{room} is booked"
 
 
@@ -30,27 +30,29 @@ HANDLERS = (count, book, unbook)
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """With the peer beside you. On an island each letter waits for the cluster, and `done` tells what was run."""
+    """Submit through the local peer's outbox, which stores tasks while there is no quorum."""
     counted = client.outbox.put(count.request("A-12"))
-    undo = {"handler": "guide.unbook"}
-    booked = client.outbox.put(book.options(island="run", on_conflict="compensate", compensate=undo).request("12"))
-    told: dict[str, Any] = {}
-    for what, letter in (("counted", counted), ("booked", booked)):
-        (task,) = letter.became
+    compensation = {"handler": "guide.unbook"}
+    booked = client.outbox.put(
+        book.options(island="run", on_conflict="compensate", compensate=compensation).request("12")
+    )
+    results: dict[str, Any] = {}
+    for label, entry in (("counted", counted), ("booked", booked)):
+        (task,) = entry.became
         info = client.task(task)
-        told[what] = (letter.state, info.on_partition, info.island, info.on_conflict)
+        results[label] = (entry.state, info.on_partition, info.island, info.on_conflict)
     try:
         client.outbox.put(book.options(island="run").request("12"))
-    except quorate.RequestRejectedError as refused:
-        told["refused"] = refused.field
-    return {**told, "cut off together with": client.island}
+    except quorate.RequestRejectedError as error:
+        results["refused"] = error.field
+    return {**results, "cut off together with": client.island}
 
 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

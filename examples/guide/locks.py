@@ -1,6 +1,6 @@
-"""Locks, semaphores and elections: `docs/guide/locks.md` explains this program.
+"""Use distributed locks, semaphores and leader elections.
 
-python -m examples.guide.locks examples/guide/cluster.yaml a
+Run with `python -m examples.guide.locks examples/guide/cluster.yaml a`.
 """
 
 import sqlite3
@@ -16,7 +16,6 @@ import quorate
 from quorate.context import OperationFailedError
 
 
-# --- a resource that refuses whoever comes late -----------------------------------------------------------------------
 def create(ledger: Path) -> None:
     with closing(sqlite3.connect(ledger)) as database, database:
         database.execute("CREATE TABLE IF NOT EXISTS ledger (id INTEGER PRIMARY KEY, balance INTEGER, fence INTEGER)")
@@ -24,7 +23,7 @@ def create(ledger: Path) -> None:
 
 
 def add(ledger: Path, cents: int, fence: int) -> bool:
-    """Whether it was taken: not from somebody whose lock another has had since."""
+    """Add to the balance. Return False if a newer lock holder has already written to the ledger."""
     with closing(sqlite3.connect(ledger, timeout=30)) as database, database:
         changed = database.execute(
             "UPDATE ledger SET balance = balance + :cents, fence = :fence WHERE id = 1 AND fence <= :fence",
@@ -38,15 +37,14 @@ def balance(ledger: Path) -> int:
         return int(database.execute("SELECT balance FROM ledger").fetchone()[0])
 
 
-# --- inside a handler -------------------------------------------------------------------------------------------------
 @quorate.task("guide.close_books")
 def close_books(day: str) -> str:
-    """The lock is released with the result. Had it been taken away, there would be no result."""
+    """Release the lock atomically with the result. If the lock was lost, nothing is committed."""
     context = quorate.current()
     try:
         held = context.lock("books", wait=0).acquire()
-    except OperationFailedError as refused:
-        return refused.reason
+    except OperationFailedError as error:
+        return error.reason
     context.put(f"closed.{day}", held.fence)
     context.release(held)
     return "closed"
@@ -55,7 +53,6 @@ def close_books(day: str) -> str:
 HANDLERS = (close_books,)
 
 
-# --- the program ------------------------------------------------------------------------------------------------------
 def run(client: quorate.Client, ledger: Path) -> dict[str, Any]:
     create(ledger)
 
@@ -77,7 +74,7 @@ def run(client: quorate.Client, ledger: Path) -> dict[str, Any]:
 
 
 def while_locked(client: quorate.Client, meanwhile: Callable[[], Any]) -> Any:
-    with client.lock("books", "archive"):  # both, or none
+    with client.lock("books", "archive"):  # Acquires both locks atomically.
         return meanwhile()
 
 
@@ -86,13 +83,13 @@ def exceed_permits(client: quorate.Client) -> str:
     with gateway, gateway:
         try:
             gateway.acquire()
-        except quorate.ConflictError as refused:
-            return refused.kind
+        except quorate.ConflictError as error:
+            return error.kind
     return "granted"
 
 
 def elect_leader(client: quorate.Client) -> Any:
-    """What everybody sees of the leader."""
+    """Win an election and return the value that other clients see."""
     with client.election("head", "10.0.0.7:80"):
         leader = client.election("head").leader()
         return leader.value if leader else None
@@ -101,12 +98,12 @@ def elect_leader(client: quorate.Client) -> Any:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with (
-        TemporaryDirectory() as folder,
+        TemporaryDirectory() as directory,
         quorate.Peer(file, peer_id, HANDLERS) as peer,
         quorate.Client([peer.url]) as client,
     ):
-        for what, value in run(client, Path(folder) / "ledger.db").items():
-            print(f"{what}: {value}")
+        for label, value in run(client, Path(directory) / "ledger.db").items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Memberships and rate limiters: `docs/guide/membership.md` explains this program.
+"""Assign shards to the members of a group, and share a rate limiter.
 
-python -m examples.guide.membership examples/guide/cluster.yaml a
+Run with `python -m examples.guide.membership examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -13,7 +13,7 @@ SHARDS = [f"shard-{number}" for number in range(12)]
 
 
 def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, list[str]]:
-    """What each of these members takes care of."""
+    """Return the shards that each member owns."""
     workers = client.membership("workers")
     joined = [client.membership("workers", member=name).join() for name in names]
     members = workers.members()
@@ -28,7 +28,7 @@ def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, lis
 
 
 def time_rate_limited_calls(client: quorate.Client, times: int) -> float:
-    """Seconds for so many deeds, fifty a second and five of them at once."""
+    """Return the seconds needed to acquire `times` permits at 50 per second, with a burst of 5."""
     gateway = client.limiter("gateway", 50, burst=5)
     begun = time.monotonic()
     for _ in range(times):
@@ -49,8 +49,8 @@ def run(client: quorate.Client) -> dict[str, float]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, []) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value:.3g}")
+        for label, value in run(client).items():
+            print(f"{label}: {value:.3g}")
 
 
 if __name__ == "__main__":

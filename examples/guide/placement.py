@@ -1,6 +1,6 @@
-"""Where tasks run: `docs/guide/placement.md` explains this program.
+"""Choose where tasks run with constraints, preferences and resource requests.
 
-python -m examples.guide.placement     (while `quorate up cluster.example.yaml` runs)
+Start `quorate up cluster.example.yaml`, then run `python -m examples.guide.placement`.
 """
 
 from typing import Any
@@ -9,20 +9,22 @@ import quorate
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """Tasks that may run in one region only, that hold what a peer has few of, and one that nobody can run."""
-    only = [client.options(where={"region": "eu-west"}).submit("builtin.echo", order=number) for number in range(10)]
+    """Submit tasks with a region constraint, a resource request, a preference and an impossible requirement."""
+    constrained = [
+        client.options(where={"region": "eu-west"}).submit("builtin.echo", order=number) for number in range(10)
+    ]
     licensed = [client.options(requires={"licences": 1}).submit("builtin.sleep", seconds=0.05) for _ in range(6)]
-    rather = client.options(prefer={"region": "eu-central"}, strategy="load").submit("builtin.echo")
-    nobody = client.options(requires={"licences": 50}).submit("builtin.echo")
-    lacking = nobody.placement()["unsuitable"]
-    reason = nobody.info().reason
-    nobody.cancel("no peer has fifty licences")
+    preferred = client.options(prefer={"region": "eu-central"}, strategy="load").submit("builtin.echo")
+    impossible = client.options(requires={"licences": 50}).submit("builtin.echo")
+    unsuitable = impossible.placement()["unsuitable"]
+    reason = impossible.info().reason
+    impossible.cancel("no peer has fifty licences")
     return {
-        "regions": sorted({region_of(client, handle.future().result().peer) for handle in only}),
+        "regions": sorted({region_of(client, handle.future().result().peer) for handle in constrained}),
         "licences held by": sorted({handle.future().result().peer for handle in licensed}),
-        "rather in": region_of(client, rather.future().result().peer),
+        "rather in": region_of(client, preferred.future().result().peer),
         "reason": reason,
-        "lacking": {peer["peer"]: peer["missing"] for peer in lacking},
+        "lacking": {peer["peer"]: peer["missing"] for peer in unsuitable},
     }
 
 

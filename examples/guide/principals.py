@@ -1,6 +1,6 @@
-"""What tokens may do: `docs/guide/principals.md` explains this program.
+"""Restrict what each bearer token is allowed to do.
 
-python -m examples.guide.principals URL     (with QUORATE_SHOP_TOKEN and QUORATE_READER_TOKEN set)
+Set QUORATE_SHOP_TOKEN and QUORATE_READER_TOKEN, then run `python -m examples.guide.principals URL`.
 """
 
 import os
@@ -11,11 +11,11 @@ import quorate
 
 @quorate.task("guide.reach")
 def reach(namespace: str) -> str:
-    """A task runs as its submitter: it can stage nothing that its submitter may not do."""
+    """Try to write to a namespace. A task has the permissions of the principal that submitted it."""
     try:
         quorate.current().put("note", "hello", namespace=namespace)
-    except ValueError as refused:
-        return str(refused)
+    except ValueError as error:
+        return str(error)
     return "kept"
 
 
@@ -23,20 +23,20 @@ HANDLERS = (reach,)
 
 
 def run(shop: quorate.Client, reader: quorate.Client) -> list[str]:
-    """What `shop` (bounded to its namespace) and `reader` (who only reads) are told."""
+    """Return the responses for a namespace-scoped principal (`shop`) and a read-only one (`reader`)."""
     mine = shop.options(namespace="shop")
-    told = [mine.submit(reach, namespace).result(timeout=30) for namespace in ("shop", "default")]
-    for ask in (
+    results = [mine.submit(reach, namespace).result(timeout=30) for namespace in ("shop", "default")]
+    for request in (
         lambda: shop.submit("builtin.noop"),
         lambda: reader.submit("builtin.noop"),
         lambda: reader.kv.put("note", "bye", namespace="shop"),
     ):
         try:
-            ask()
-        except quorate.RequestRejectedError as refused:
-            told.append(f"{refused.status} {refused}")
-    told.append(str(reader.kv.get("note", namespace="shop").value))
-    return told
+            request()
+        except quorate.RequestRejectedError as error:
+            results.append(f"{error.status} {error}")
+    results.append(str(reader.kv.get("note", namespace="shop").value))
+    return results
 
 
 def main() -> None:

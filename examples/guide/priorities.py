@@ -1,6 +1,6 @@
-"""Order, throttles, pauses and namespaces: `docs/guide/order.md` and `docs/guide/namespaces.md` explain this program.
+"""Control when tasks start with priorities, throttles, pauses and namespace quotas.
 
-python -m examples.guide.priorities examples/guide/cluster.yaml a
+Run with `python -m examples.guide.priorities examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -10,7 +10,7 @@ import quorate
 
 
 def start_order(client: quorate.Client) -> list[str]:
-    """Which of four tasks was granted first, second ..."""
+    """Return the reason the tasks waited, followed by the order in which they started."""
     client.pause("queue", "default/door", reason="until all stand there")
     plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "door"})
     urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "door", "priority": 50})
@@ -27,7 +27,7 @@ def start_order(client: quorate.Client) -> list[str]:
 
 
 def one_at_a_time(client: quorate.Client) -> bool:
-    """Whether the second of two tasks with one concurrency key began when the first had ended."""
+    """Return whether two tasks with the same throttle key ran without overlapping."""
     gateway = {"key": "gateway", "running": 1}
     calls = [
         client.submit_task({"handler": "builtin.sleep", "args": {"seconds": 0.1}, "throttle": gateway})
@@ -40,15 +40,15 @@ def one_at_a_time(client: quorate.Client) -> bool:
 
 
 def exceed_quota(client: quorate.Client) -> str:
-    """What the third task of a namespace that may have two is told, once a client has asked for as long as it may."""
+    """Return the error for a third task in a namespace whose quota is two."""
     client.namespaces.set("guest", weight=1, live=2)
     for _ in range(2 - client.namespaces.get("guest").live_now):
         client.submit_task({"handler": "builtin.noop", "namespace": "guest", "held": True})
     with quorate.Client(client.endpoints, timeout=1) as impatient:
         try:
             impatient.submit_task({"handler": "builtin.noop", "namespace": "guest"})
-        except quorate.RequestRejectedError as refused:
-            return str(refused)
+        except quorate.RequestRejectedError as error:
+            return str(error)
     return "taken"
 
 
@@ -64,8 +64,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, []) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""A new version for some of the tasks first, and back again: `docs/guide/rollouts.md` explains this program.
+"""Roll out a new handler version gradually, and roll back a broken one.
 
-python -m examples.guide.rollouts examples/guide/cluster.yaml a
+Run with `python -m examples.guide.rollouts examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -29,7 +29,7 @@ HANDLERS = (price, price_2, price_3)
 
 
 def prices(client: quorate.Client, count: int = 40) -> dict[str, int]:
-    """How many of so many tasks ended how."""
+    """Run `count` tasks and count each distinct outcome."""
     handles = [client.submit(price, "a pear") for _ in range(count)]
     return dict(Counter("failed" if handle.exception(timeout=30) else handle.result()[8:] for handle in handles))
 
@@ -57,8 +57,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Tasks that come again and again: `docs/guide/recurring.md` explains this program.
+"""Run tasks on cron and interval schedules.
 
-python -m examples.guide.schedules examples/guide/cluster.yaml a
+Run with `python -m examples.guide.schedules examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -11,7 +11,7 @@ import quorate
 
 @quorate.task("guide.report")
 def report(shop: str) -> str:
-    """A recurring task is an ordinary one."""
+    """Build a report. Schedules use ordinary handlers."""
     return f"the report of {shop}"
 
 
@@ -19,9 +19,9 @@ HANDLERS = (report,)
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """A nightly report, looked at and triggered; and one every second that is left to itself for a moment."""
+    """Preview and trigger a nightly schedule, then let an interval schedule fire twice."""
     client.schedules.set("nightly", "30 2 * * *", report.request("Berlin"), zone="Europe/Berlin", overlap="skip")
-    coming = client.schedules.next("nightly", 366)
+    upcoming = client.schedules.next("nightly", 366)
     now = client.schedules.trigger("nightly")
     assert now is not None
     done = now.result(timeout=30)
@@ -32,20 +32,20 @@ def run(client: quorate.Client) -> dict[str, Any]:
     paused = client.schedules.pause("often")
     client.schedules.remove("often")
     return {
-        "every night at": sorted({one.local[11:16] for one in coming}),
-        "odd nights": [one.note for one in coming if one.note],
+        "every night at": sorted({item.local[11:16] for item in upcoming}),
+        "odd nights": [item.note for item in upcoming if item.note],
         "triggered": done,
         "fired": paused.fired >= 2,
         "paused": (paused.paused, paused.next),
-        "left": [one.name for one in client.schedules.list()],
+        "left": [item.name for item in client.schedules.list()],
     }
 
 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""What an attempt stages is committed with its result: `docs/guide/staged.md` explains this program.
+"""Commit key-value writes, new tasks and events atomically with a task's result.
 
-python -m examples.guide.staged examples/guide/cluster.yaml a
+Run with `python -m examples.guide.staged examples/guide/cluster.yaml a`.
 """
 
 import sys
@@ -11,7 +11,7 @@ import quorate
 
 @quorate.task("guide.deposit", retry=quorate.Retry(max=9, schedule=(0.05,), on=("StagedRefused",)))
 def deposit(account: str, cents: int) -> int:
-    """The new balance, the message about it and the event come about with the result, or not at all."""
+    """Deposit money. The new balance, the notification task and the event commit atomically with the result."""
     context = quorate.current()
     balance, version = context.get(f"balance.{account}")
     new = (balance or 0) + cents
@@ -27,27 +27,27 @@ HANDLERS = (deposit,)
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    """Many deposits at once on one account, and one that fails."""
+    """Make concurrent deposits to one account, including one that fails."""
     deposits = [client.submit(deposit, "ann", cents) for cents in (1, 2, 3, 4)]
     failed = client.submit(deposit, "ann", -5)
     for handle in deposits:
         handle.result(timeout=30)
     failed.exception(timeout=30)
-    kept = client.kv.get("balance.ann")
-    events = [moment for moment in client.timeline(deposits[0].id) if moment["kind"] == "event"]
+    entry = client.kv.get("balance.ann")
+    events = [event for event in client.timeline(deposits[0].id) if event["kind"] == "event"]
     return {
-        "balance": kept.value,
-        "written by one of them": kept.task in [handle.id for handle in deposits],
+        "balance": entry.value,
+        "written by one of them": entry.task in [handle.id for handle in deposits],
         "event": events[0]["data"],
-        "events of the failed one": [moment for moment in client.timeline(failed.id) if moment["kind"] == "event"],
+        "events of the failed one": [event for event in client.timeline(failed.id) if event["kind"] == "event"],
     }
 
 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

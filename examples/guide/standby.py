@@ -1,6 +1,6 @@
-"""One program works, another waits and takes over: `docs/guide/standby.md` explains this program.
+"""Fail over from an active instance to a warm standby.
 
-python -m examples.guide.standby examples/guide/cluster.yaml a
+Run with `python -m examples.guide.standby examples/guide/cluster.yaml a`.
 """
 
 import sqlite3
@@ -17,7 +17,7 @@ from quorate.guards import sql
 
 
 class Candidate:
-    """What would be a program of its own, on a machine of its own."""
+    """One instance of the service. In production, each instance would run on its own host."""
 
     def __init__(self, name: str, endpoints: tuple[str, ...], book: Path) -> None:
         self.name = name
@@ -27,7 +27,7 @@ class Candidate:
         self._database_path = book
 
     def run(self) -> int:
-        """Until it is told to end. How many invoices it wrote."""
+        """Write invoices while this instance is active, and return their number once it is stopped."""
         with (
             quorate.Client(self._endpoints) as client,
             closing(sqlite3.connect(self._database_path, timeout=30)) as book,
@@ -38,9 +38,7 @@ class Candidate:
                 written = 0
                 while not token.lost and not self.stop.wait(0.01):
                     with book:
-                        sql.check_fence(
-                            book, "invoices", token.fence
-                        )  # refuses whoever lost the token and does not know it
+                        sql.check_fence(book, "invoices", token.fence)  # Rejects a stale instance.
                         book.execute("INSERT INTO invoices (writer) VALUES (?)", (self.name,))
                     written += 1
                     self.has_written.set()
@@ -49,22 +47,22 @@ class Candidate:
             return write_invoices()
 
 
-def run(client: quorate.Client, folder: Path) -> dict[str, Any]:
-    book = folder / "invoices.db"
+def run(client: quorate.Client, directory: Path) -> dict[str, Any]:
+    book = directory / "invoices.db"
     with closing(sqlite3.connect(book)) as database, database:
         database.execute(sql.TABLE)
         database.execute("CREATE TABLE invoices (number INTEGER PRIMARY KEY, writer TEXT)")
 
     first, second = (Candidate(name, client.endpoints, book) for name in ("first", "second"))
     with ThreadPoolExecutor(2) as machines:
-        works = machines.submit(first.run)
+        active = machines.submit(first.run)
         first.has_written.wait(30)
-        waits = machines.submit(second.run)
+        passive = machines.submit(second.run)
         worked_meanwhile = second.has_written.wait(0.5)
         first.stop.set()
         second.has_written.wait(30)
         second.stop.set()
-        written = works.result(), waits.result()
+        written = active.result(), passive.result()
 
     with closing(sqlite3.connect(book)) as database:
         writers = [writer for (writer,) in database.execute("SELECT writer FROM invoices ORDER BY number")]
@@ -80,10 +78,10 @@ def main() -> None:
     with (
         quorate.Peer(file, peer_id, []) as peer,
         quorate.Client([peer.url]) as client,
-        TemporaryDirectory() as folder,
+        TemporaryDirectory() as directory,
     ):
-        for what, value in run(client, Path(folder)).items():
-            print(f"{what}: {value}")
+        for label, value in run(client, Path(directory)).items():
+            print(f"{label}: {value}")
 
 
 if __name__ == "__main__":

@@ -1,19 +1,19 @@
-"""Why tasks are where they are: `docs/guide/why.md` explains this program.
+"""Find out why a task is not running.
 
-python -m examples.guide.why     (while `quorate up cluster.example.yaml` runs)
+Start `quorate up cluster.example.yaml`, then run `python -m examples.guide.why`.
 """
 
 import quorate
 
 
 def run(client: quorate.Client) -> list[str]:
-    """What is said of a task that is held, of one that waits for it, and of one that nobody can run."""
+    """Explain a held task, a task that depends on it, and a task that no peer can run."""
     held = client.options(held=True).submit("builtin.noop")
     waits = client.options(after=[held]).submit("builtin.noop")
     nowhere = client.options(where={"region": "atlantis"}).submit("builtin.noop")
-    told = [client.why(handle.id) for handle in (held, waits, nowhere)]
+    explanations = [client.why(handle.id) for handle in (held, waits, nowhere)]
     client.bulk.cancel(ids=[held.id, waits.id, nowhere.id])
-    return [f"{one['state']} ({one['reason']}): {one['why']}" for one in told]
+    return [f"{item['state']} ({item['reason']}): {item['why']}" for item in explanations]
 
 
 if __name__ == "__main__":

@@ -1,7 +1,5 @@
-"""Thousands of orders through payment, inventory and shipping on three peers, while the leader is killed and another
-peer is frozen.
+"""Process thousands of orders on three peers while the leader is killed and another peer is frozen.
 
-Law: nothing in here knows more of Quorate than a user does: `import quorate`, the `quorate` command, HTTP. Whether it
-went well is judged by books that the cluster does not keep: the gateway's own ledger, the inventory, the shipping
-records.
+The application uses only Quorate's public interfaces. The result is checked against records outside the cluster: the
+payment gateway's ledger, the inventory and the shipping records.
 """

@@ -1,4 +1,4 @@
-"""`python -m examples.orders`: see README.md beside this file."""
+"""The entry point of the orders demo. See README.md."""
 
 import asyncio
 import shutil
@@ -20,7 +20,7 @@ from examples.orders.order import Order, read_ndjson, write_ndjson
 from examples.orders.retail import read_retail
 
 MIN_ORDERS = 300
-"""Fewer are done before a mishap can hit any."""
+"""With fewer orders, the work would finish before a fault could interrupt it."""
 
 
 @click.command(
@@ -58,38 +58,38 @@ MIN_ORDERS = 300
 )
 @click.option("--keep", is_flag=True, help="Leave the folder behind also when all is well.")
 def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_folder: Path | None, keep: bool) -> None:
-    # Stopped politely, it stops its children first, as with Ctrl-C.
+    # Treat SIGTERM like Ctrl-C, so that child processes are stopped first.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     console = Console()
-    folder = _prepare_directory(data_folder)
+    directory = _prepare_directory(data_folder)
     try:
         submissions = _load_orders(console, source, count, seed)
-        (folder / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
-        figures = _run_demo(console, submissions, folder, seed, key_check=not no_key_check)
+        (directory / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
+        result = _run_demo(console, submissions, directory, seed, key_check=not no_key_check)
     except KeyboardInterrupt:
-        console.print(f"\nStopped before the end, and with it every peer. What was written is in {folder}")
+        console.print(f"\nStopped before the end, and with it every peer. What was written is in {directory}")
         sys.exit(130)
     except (DemoError, ValueError, OSError) as error:
         console.print(f"[bold red]The demo failed:[/] {error}", highlight=False)
-        console.print(f"Everything that was written is in {folder}", highlight=False)
+        console.print(f"Everything that was written is in {directory}", highlight=False)
         sys.exit(1)
-    print_results(console, figures.findings)
-    ok = all(finding.ok for finding in figures.findings)
-    console.print(_summary(figures), highlight=False)
+    print_results(console, result.findings)
+    ok = all(check.ok for check in result.findings)
+    console.print(_summary(result), highlight=False)
     if keep or not ok:
-        console.print(f"Ledger, shelves, parcels, attempts and logs are in {folder}", highlight=False)
+        console.print(f"Ledger, shelves, parcels, attempts and logs are in {directory}", highlight=False)
     else:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     sys.exit(0 if ok else 1)
 
 
-def _prepare_directory(asked: Path | None) -> Path:
-    if asked is None:
+def _prepare_directory(requested: Path | None) -> Path:
+    if requested is None:
         return Path(tempfile.mkdtemp(prefix="quorate-orders-"))
-    asked.mkdir(parents=True, exist_ok=True)
-    if any(asked.iterdir()):
-        raise click.BadParameter(f"{asked} is not empty; the demo starts from nothing", param_hint="--data-folder")
-    return asked.resolve()
+    requested.mkdir(parents=True, exist_ok=True)
+    if any(requested.iterdir()):
+        raise click.BadParameter(f"{requested} is not empty; the demo starts from nothing", param_hint="--data-folder")
+    return requested.resolve()
 
 
 def _load_orders(console: Console, source: Path | None, count: int, seed: int) -> list[Order]:
@@ -98,14 +98,14 @@ def _load_orders(console: Console, source: Path | None, count: int, seed: int) -
     if source.suffix.lower() != ".csv":
         with source.open("rb") as lines:
             return list(read_ndjson(lines))
-    submissions, oddities = read_retail(source)
-    print_anomalies(console, oddities)
+    submissions, anomalies = read_retail(source)
+    print_anomalies(console, anomalies)
     if not submissions:
         raise ValueError(f"{source}: no orders in it")
     return submissions
 
 
-def _run_demo(console: Console, submissions: list[Order], folder: Path, seed: int, *, key_check: bool) -> DemoResult:
+def _run_demo(console: Console, submissions: list[Order], directory: Path, seed: int, *, key_check: bool) -> DemoResult:
     orders = {order.number: order for order in submissions}
     steps = sum(expectation_of(order, obstacle_of(seed, order)).attempted for order in orders.values())
     vips = sum(order.vip for order in orders.values())
@@ -123,7 +123,7 @@ def _run_demo(console: Console, submissions: list[Order], folder: Path, seed: in
     )
     display = open_display(console, len(orders), steps)
     try:
-        return asyncio.run(run(submissions, folder, seed, display, key_check=key_check))
+        return asyncio.run(run(submissions, directory, seed, display, key_check=key_check))
     except BaseExceptionGroup as group:
         raise _first_error(group) from group
     finally:
@@ -131,17 +131,17 @@ def _run_demo(console: Console, submissions: list[Order], folder: Path, seed: in
 
 
 def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """What went wrong first; the rest of the group was only told to stop."""
+    """Return the first error in an exception group, which caused the other tasks to be cancelled."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
-def _summary(figures: DemoResult) -> str:
-    failed = [finding.name for finding in figures.findings if not finding.ok]
-    rate = figures.steps / figures.seconds
-    return f"{figures.steps:,} steps in {figures.seconds:.1f} s ({rate:,.0f} a second). " + _verdict(failed)
+def _summary(result: DemoResult) -> str:
+    failed = [check.name for check in result.findings if not check.ok]
+    rate = result.steps / result.seconds
+    return f"{result.steps:,} steps in {result.seconds:.1f} s ({rate:,.0f} a second). " + _verdict(failed)
 
 
 def _verdict(failed: list[str]) -> str:

@@ -1,7 +1,7 @@
-"""What becomes of an order: which steps leave their mark, which one fails for good, and what is undone then.
+"""Predict which steps of an order succeed, which one fails, and which are compensated.
 
-Law: a function of the order and of what stands in its way, and that is drawn from the seed and the order's number. No
-task says it: the warehouse and the carrier know, each its own part, and the books.
+Some sales meet an obstacle, such as sold-out goods, that is derived from the seed and the order number. The warehouse,
+the carrier and the audit know the obstacles. The submitted tasks do not.
 """
 
 from collections.abc import Iterable
@@ -20,7 +20,7 @@ class Obstacle(StrEnum):
     NOT_SIGNED = "not signed for"
 
 
-# Of all sales; of those that are signed for.
+# The first two rates apply to all sales, and the third to sales that require a signature.
 SOLD_OUT, NO_SUCH_ADDRESS, NOT_SIGNED = 0.03, 0.03, 0.2
 FAILS_AT = {
     Obstacle.SOLD_OUT: Step.RESERVE,
@@ -32,50 +32,49 @@ COMPENSATIONS = {Step.PAY: Step.VOID, Step.RESERVE: Step.PUT_BACK, Step.SHIP: St
 SUCCEEDED, FAILED = frozenset({"succeeded"}), frozenset({"failed"})
 NEVER_STARTED = frozenset({"failed", "cancelled"})
 SUCCEEDED_OR_ABSENT = frozenset({"succeeded", ""})
-""""": there is no such task."""
+"""The empty string means that the task does not exist."""
 
 
 class Expectation(NamedTuple):
-    """In the order in which it happens."""
+    """The expected steps of an order, in execution order."""
 
     done: tuple[Step, ...]
     fails: Step | None
     skipped: tuple[Step, ...]
     compensations: tuple[Step, ...]
-    """The compensations."""
 
     @property
     def effects(self) -> tuple[Step, ...]:
-        """Whatever leaves a record behind."""
+        """The steps that leave an external record."""
         return self.done + self.compensations
 
     @property
     def last(self) -> Step:
-        """What the order ends with."""
+        """The order's final step."""
         fails = () if self.fails is None else (self.fails,)
         return (self.done + fails + self.compensations)[-1]
 
     @property
     def attempted(self) -> int:
-        """How many tasks run."""
+        """The number of tasks that run."""
         return len(self.effects) + (self.fails is not None)
 
 
 def obstacle_of(seed: int, order: Order) -> Obstacle:
-    """What stands in the way of a sale; of other orders nothing."""
+    """Return the obstacle that makes an order fail. Only sales can have one."""
     if order.kind is not Kind.SALE:
         return Obstacle.NONE
-    chance = int.from_bytes(blake2b(f"{seed}:{order.number}:obstacle".encode(), digest_size=8).digest()) / 2**64
-    if chance < SOLD_OUT:
+    sample = int.from_bytes(blake2b(f"{seed}:{order.number}:obstacle".encode(), digest_size=8).digest()) / 2**64
+    if sample < SOLD_OUT:
         return Obstacle.SOLD_OUT
-    if chance < SOLD_OUT + NO_SUCH_ADDRESS:
+    if sample < SOLD_OUT + NO_SUCH_ADDRESS:
         return Obstacle.NO_SUCH_ADDRESS
     signed = Step.SIGN in steps_of(order)
-    return Obstacle.NOT_SIGNED if signed and chance > 1 - NOT_SIGNED else Obstacle.NONE
+    return Obstacle.NOT_SIGNED if signed and sample > 1 - NOT_SIGNED else Obstacle.NONE
 
 
 def obstacles(seed: int, orders: Iterable[Order]) -> dict[str, Obstacle]:
-    """By order number, only where there is one."""
+    """Map the number of each failing order to its obstacle."""
     found = ((order.number, obstacle_of(seed, order)) for order in orders)
     return {number: obstacle for number, obstacle in found if obstacle is not Obstacle.NONE}
 
@@ -85,24 +84,25 @@ def expectation_of(order: Order, obstacle: Obstacle) -> Expectation:
     if obstacle is Obstacle.NONE:
         return Expectation(steps, None, (), ())
     at = steps.index(FAILS_AT[obstacle])
-    undone = tuple(COMPENSATIONS[step] for step in reversed(steps[:at]))
-    return Expectation(steps[:at], steps[at], steps[at + 1 :], undone)
+    compensations = tuple(COMPENSATIONS[step] for step in reversed(steps[:at]))
+    return Expectation(steps[:at], steps[at], steps[at + 1 :], compensations)
 
 
-def allowed_states(course: Expectation) -> dict[Step, frozenset[str]]:
-    """In which states the tasks of an order may end. A step that failed may be undone as well: an attempt of it that
-    was lost with its peer might have done something.
+def allowed_states(expectation: Expectation) -> dict[Step, frozenset[str]]:
+    """Return the valid final states of each step.
+
+    The failing step may also be compensated, because an attempt that was lost with its peer could have had an effect.
     """
-    states = dict.fromkeys(chain(course.done, course.compensations), SUCCEEDED)
-    states |= dict.fromkeys(course.skipped, NEVER_STARTED)
-    if course.fails is not None:
-        states[course.fails] = FAILED
-        if course.fails in COMPENSATIONS:
-            states[COMPENSATIONS[course.fails]] = SUCCEEDED_OR_ABSENT
+    states = dict.fromkeys(chain(expectation.done, expectation.compensations), SUCCEEDED)
+    states |= dict.fromkeys(expectation.skipped, NEVER_STARTED)
+    if expectation.fails is not None:
+        states[expectation.fails] = FAILED
+        if expectation.fails in COMPENSATIONS:
+            states[COMPENSATIONS[expectation.fails]] = SUCCEEDED_OR_ABSENT
     return states
 
 
-def goods_moved(order: Order, course: Expectation) -> dict[Step, int]:
-    """Units by which each step changes what lies in the warehouse."""
-    ways = {Step.RESERVE: 1, Step.RESTOCK: 1, Step.WRITE_OFF: 1, Step.PUT_BACK: -1}
-    return {step: ways[step] * stock_change(order) for step in course.effects if step in ways}
+def goods_moved(order: Order, expectation: Expectation) -> dict[Step, int]:
+    """Return the stock change of each step, in units."""
+    signs = {Step.RESERVE: 1, Step.RESTOCK: 1, Step.WRITE_OFF: 1, Step.PUT_BACK: -1}
+    return {step: signs[step] * stock_change(order) for step in expectation.effects if step in signs}

@@ -1,12 +1,11 @@
-"""What the peers run; the cluster file lists this module.
+"""The task handlers of the shop. The cluster file lists this module.
 
-Law: a handler may run more than once, so each of these has its effect once per order: the gateway by its idempotency
-key, the warehouse and the parcels by the order number, both turning away a holder whose fence is stale. What undoes a
-step undoes whatever that step did, also nothing, and keeps a late attempt of it from doing it after all. None keeps
-anything in memory between attempts.
+A handler can run more than once, so each one is idempotent and keeps no state in memory. The gateway deduplicates by
+idempotency key. The warehouse and the carrier deduplicate by order number and reject stale fencing tokens. A
+compensation works even if its step had no effect, and it blocks late attempts of that step.
 
-Each step is handed what the step before told (`because`): a parcel names the movement that it carries, a movement the
-receipt that paid for it. What undoes a step is handed what that step told; None where it told nothing.
+The `because` argument is the ID of the record that the previous step created, such as a receipt. A compensation
+receives the record ID of the step that it undoes, or None if that step returned no result.
 """
 
 import time
@@ -20,11 +19,11 @@ from examples.orders.order import Step
 from examples.orders.shop.fenced_store import PermanentError
 from examples.orders.shop.services import open_shop
 
-# The warehouse's robot and the label printer take their time, as they do everywhere.
+# Simulated durations for picking goods and printing a label.
 PICKING_S = 0.1
 LABEL_S = 0.05
 
-# While the gateway is down, one request a second finds out whether it is back; nobody else asks.
+# While the gateway is down, each breaker allows only one probe request per second.
 PAYMENTS = quorate.Breaker(failures=5, percent=50, window_ms=1_000, open_ms=1_000, probes=1)
 REFUNDS = quorate.Breaker(failures=2, percent=50, window_ms=1_000, open_ms=1_000, probes=1)
 
@@ -38,7 +37,7 @@ def pay(order: str, cents: int) -> dict[str, str]:
 
 @quorate.task("orders.void", breaker=REFUNDS)
 def void(order: str, cents: int, because: str | None) -> dict[str, str]:
-    """Undo `pay`: whatever was charged goes back, and nothing is charged any more."""
+    """Compensate `pay`: refund any charge and block later ones."""
     with _attempt(Step.VOID, order):
         return {"told": request_payment(open_shop().gateway, "/voids", order, cents, because or "")}
 
@@ -51,10 +50,12 @@ def reserve(order: str, warehouse: str, quantity: int, because: str) -> dict[str
 
 @quorate.task("orders.put_back")
 def put_back(order: str, warehouse: str, quantity: int, because: str | None) -> dict[str, str]:
-    """Undo `reserve`, by hand: the robots only bring what customers send."""
+    """Compensate `reserve`: return the goods to stock. This step does not need a robot."""
     with _attempt(Step.PUT_BACK, order) as fence:
-        told = open_shop().inventory.undo(Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, because or "", fence)
-        return {"told": told}
+        record_id = open_shop().inventory.undo(
+            Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, because or "", fence
+        )
+        return {"told": record_id}
 
 
 @quorate.task("orders.ship")
@@ -65,32 +66,32 @@ def ship(order: str, country: str, because: str) -> dict[str, str]:
 
 @quorate.task("orders.sign")
 def sign(order: str, country: str, because: str) -> dict[str, str]:
-    """Have the customer sign for a dear parcel."""
+    """Get the customer's signature for an expensive parcel."""
     return _send(Step.SIGN, order, country, because)
 
 
 @quorate.task("orders.recall")
 def recall(order: str, country: str, because: str | None) -> dict[str, str]:
-    """Undo `ship`: have the parcel brought back."""
+    """Compensate `ship`: recall the parcel."""
     with _attempt(Step.RECALL, order) as fence:
         return {"told": open_shop().shipping.undo(Step.RECALL, Step.SHIP, order, country, because or "", fence)}
 
 
 @quorate.task("orders.collect")
 def collect(order: str, country: str) -> dict[str, str]:
-    """Have what was cancelled brought back."""
+    """Collect the goods of a cancelled order from the customer."""
     return _send(Step.COLLECT, order, country, because="")
 
 
 @quorate.task("orders.restock")
 def restock(order: str, warehouse: str, quantity: int, because: str) -> dict[str, str]:
-    """Put what came back onto the shelf."""
+    """Add returned goods to the stock."""
     return _move(Step.RESTOCK, order, warehouse, quantity, because)
 
 
 @quorate.task("orders.refund", breaker=REFUNDS)
 def refund(order: str, cents: int, because: str) -> dict[str, str]:
-    """Give the money back."""
+    """Refund a cancelled order."""
     with _attempt(Step.REFUND, order):
         return {"told": request_payment(open_shop().gateway, "/refunds", order, cents, because)}
 
@@ -103,7 +104,7 @@ def write_off(order: str, warehouse: str, quantity: int) -> dict[str, str]:
 
 @quorate.task("orders.report")
 def report() -> dict[str, int]:
-    """The recurring one: how many parcels are out."""
+    """Write the scheduled report of how many parcels have been shipped."""
     context, shop = quorate.current(), open_shop()
     parcels = shop.shipping.count()
     shop.reports.file(context.task, parcels, context.raw_fence)
@@ -112,13 +113,13 @@ def report() -> dict[str, int]:
 
 @quorate.task("orders.sales")
 def sales(part: dict[str, int]) -> Sales:
-    """One part of the day, as the gateway's statement has it."""
+    """Fetch the sales totals for one shard of the orders."""
     return fetch_statement(open_shop().gateway, part["part"], part["of"])
 
 
 @quorate.task("orders.add_up")
 def add_up(results: list[Sales]) -> Sales:
-    """Parts of the day taken together."""
+    """Sum the totals of several shards."""
     return add(results)
 
 
@@ -136,10 +137,10 @@ def _send(step: Step, order: str, country: str, because: str) -> dict[str, str]:
 
 @contextmanager
 def _attempt(step: Step, order: str) -> Iterator[int]:
-    """Log the attempt; gives its fence. What is refused for good is not tried again."""
+    """Log the attempt and yield its fencing token. A `PermanentError` fails the task without retries."""
     context = quorate.current()
     try:
         with open_shop().attempts.attempt(step, order, context.attempt, context.raw_fence):
             yield context.raw_fence
-    except PermanentError as refused:
-        raise quorate.Fail(str(refused), code="REFUSED") from refused
+    except PermanentError as error:
+        raise quorate.Fail(str(error), code="REFUSED") from error

@@ -1,7 +1,7 @@
-"""An order, and the steps it goes through.
+"""Orders and their processing steps.
 
-Law: the order number is the one name of an order everywhere: idempotency key of its tasks, of its payment, of its
-stock movement and of its parcel. What happens to an order follows from its kind and its amount alone.
+The order number is the idempotency key for an order's tasks, payment, stock movement and parcel. The steps depend only
+on the order's kind and amount.
 """
 
 import re
@@ -10,16 +10,16 @@ from enum import StrEnum
 
 import msgspec
 
-# What a number may be made of, since it goes into names of tasks.
+# Order numbers become part of task keys, so their characters are restricted.
 NUMBER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 class Kind(StrEnum):
     SALE = "sale"
     CANCELLATION = "cancellation"
-    """Goods come back and money goes back; it has a number of its own and does not name the sale."""
+    """A return with a refund. It has its own number and does not refer to the original sale."""
     WRITE_OFF = "write_off"
-    """Goods lost or damaged: they leave the shelf, nobody pays and nothing is sent."""
+    """Lost or damaged goods, which leave the stock without payment or shipping."""
 
 
 class Step(StrEnum):
@@ -27,34 +27,32 @@ class Step(StrEnum):
     RESERVE = "reserve"
     SHIP = "ship"
     SIGN = "sign"
-    """The customer signs for a dear parcel at the door."""
+    """The customer signs for an expensive parcel."""
     COLLECT = "collect"
     RESTOCK = "restock"
     REFUND = "refund"
     WRITE_OFF = "write_off"
     VOID = "void"
-    """Undoes PAY: the money goes back."""
+    """Compensates PAY by refunding the charge."""
     PUT_BACK = "put_back"
-    """Undoes RESERVE: the goods go back onto the shelf."""
+    """Compensates RESERVE by returning the goods to stock."""
     RECALL = "recall"
-    """Undoes SHIP: the parcel comes back."""
+    """Compensates SHIP by recalling the parcel."""
     REPORT = "report"
-    """Of no order: the recurring one."""
+    """The scheduled report, which belongs to no order."""
 
 
 SIGNATURE_THRESHOLD_CENTS = 250_000
 
 
 class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One order. `quantity` counts units and is positive, `amount_cents` is never negative: the kind says which way
-    they go.
-    """
+    """An order. `quantity` is positive and `amount_cents` is non-negative, because `kind` gives the direction."""
 
     number: str
     placed_at: str
     """Local time of the shop, ISO 8601 to the minute."""
     customer: str | None
-    """None: bought without an account."""
+    """The customer ID, or None for a guest order."""
     country: str
     quantity: int
     amount_cents: int
@@ -76,9 +74,7 @@ class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
 
 def steps_of(order: Order) -> tuple[Step, ...]:
-    """The steps of an order, first to last. A cancellation goes the way of a sale backwards; where nothing is owed
-    nothing is paid.
-    """
+    """Return an order's steps in execution order. Free orders have no payment or refund step."""
     free = order.amount_cents == 0
     match order.kind:
         case Kind.SALE:
@@ -91,23 +87,19 @@ def steps_of(order: Order) -> tuple[Step, ...]:
 
 
 def stock_change(order: Order) -> int:
-    """Units by which the order changes what lies in its warehouse (there is one per country)."""
+    """Return the order's effect on its country's warehouse, in units."""
     return order.quantity if order.kind is Kind.CANCELLATION else -order.quantity
 
 
 def write_ndjson(orders: Iterable[Order]) -> Iterator[bytes]:
-    """One line per submission, newline included."""
+    """Encode each order as a JSON line."""
     encoder = msgspec.json.Encoder()
     for order in orders:
         yield encoder.encode(order) + b"\n"
 
 
 def read_ndjson(lines: Iterable[bytes]) -> Iterator[Order]:
-    """Orders of an NDJSON file, a line each.
-
-    Raises:
-        ValueError: a line is no order; names the line.
-    """
+    """Decode one order per line. An invalid line raises `ValueError` with its line number."""
     decoder = msgspec.json.Decoder(Order)
     for number, line in enumerate(lines, start=1):
         if not line.strip():

@@ -1,7 +1,4 @@
-"""The demo's processes: the gateway and the peers, killed, frozen and thawed like on a bad day.
-
-Law: whatever happens to the demo, none of its processes outlives it, frozen ones included.
-"""
+"""Start, kill and freeze the gateway and peer processes. No process outlives the demo, even a frozen one."""
 
 import os
 import shutil
@@ -18,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 class Processes:
-    """Named child processes; each writes to its own log, appended to over its restarts."""
+    """Named child processes. Each appends to its own log file across restarts."""
 
     def __init__(self, logs: Path) -> None:
         logs.mkdir(parents=True, exist_ok=True)
@@ -43,11 +40,11 @@ class Processes:
                 child.wait()
 
     def start(self, name: str, command: list[str], environment: Mapping[str, str]) -> int:
-        """Start, or start again after `kill`; gives the process id."""
-        # The peers import `examples.orders.handlers`, wherever the demo was started from.
+        """Start or restart a process and return its PID."""
+        # The peers must be able to import `examples.orders.handlers` from any working directory.
         path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH")]))
         with self.log(name).open("ab") as log:
-            # A session of its own: Ctrl-C reaches the demo alone, which then stops its children in order.
+            # With a separate session, only the demo receives Ctrl-C and can stop its children in order.
             child = subprocess.Popen(
                 command,
                 env={**os.environ, **environment, "PYTHONPATH": path},
@@ -66,16 +63,16 @@ class Processes:
         return self._children[name].pid
 
     def exited(self) -> dict[str, int]:
-        """Name and exit code of those that are no longer there."""
+        """Return the exit code of each process that has exited, by name."""
         return {name: child.returncode for name, child in self._children.items() if child.poll() is not None}
 
     def kill(self, name: str) -> None:
-        """kill -9; back only when the process is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self._children[name].kill()
         self._children[name].wait()
 
     def freeze(self, name: str) -> None:
-        """SIGSTOP: alive for the operating system, silent for everybody else."""
+        """Suspend the process with SIGSTOP."""
         self._children[name].send_signal(signal.SIGSTOP)
 
     def thaw(self, name: str) -> None:
@@ -83,10 +80,10 @@ class Processes:
 
 
 def peer_command(cluster_file: Path, peer: str) -> list[str]:
-    """`quorate peer FILE ID`, with the `quorate` that belongs to this Python.
+    """Return the `quorate peer` command line, preferring the executable in this Python environment.
 
     Raises:
-        FileNotFoundError: it is not installed.
+        FileNotFoundError: The `quorate` command is not installed.
     """
     beside = Path(sys.executable).with_name("quorate")
     found = str(beside) if beside.exists() else shutil.which("quorate")

@@ -1,8 +1,7 @@
-"""Reads the "Online Retail" CSV of the UCI Machine Learning Repository (doi 10.24432/C5BW33), per item or summed per
-invoice.
+"""Read the UCI "Online Retail" CSV file (doi 10.24432/C5BW33), with one row per item or per invoice.
 
-Law: every row ends in exactly one place: in an order, or set aside under a name; `Oddities` counts each departure
-from the plain case, and how it was handled stands beside the counter. Nothing is guessed silently.
+Invariant: every row either becomes part of an order or is skipped for a stated reason. `Anomalies` counts each
+irregularity and describes how it was handled.
 """
 
 import csv
@@ -18,13 +17,13 @@ from examples.orders.order import NUMBER_PATTERN, Kind, Order
 REQUIRED_COLUMNS = ("InvoiceNo", "InvoiceDate", "CustomerID", "Country", "Quantity", "UnitPrice")
 PER_ITEM_COLUMN = "StockCode"
 BLANK = frozenset({"", "(blank)", "nan", "null", "none"})
-# The best fiftieth of the named customers, by what they spent over the file, goes first.
+# One in 50 registered customers is a VIP, chosen by total spending.
 VIP_SHARE = 50
 
 
 @dataclass(slots=True)
 class Anomalies:
-    """What was not plain, how often, and (in the words of `explained`) what was done about it."""
+    """Counts of the irregularities in the input file."""
 
     rows: int = 0
     cancelled_rows: int = 0
@@ -44,7 +43,7 @@ class Anomalies:
     unreadable_examples: list[str] = field(default_factory=list)
 
     def describe(self) -> list[tuple[str, int, str]]:
-        """(what, how many, what was done), in the order of a report."""
+        """Return an (anomaly, count, handling) tuple for each row of the report."""
         return [
             ("rows read", self.rows, "as the file has them"),
             (
@@ -90,13 +89,13 @@ class _Row:
     country: str
     quantity: int
     amount: Decimal
-    """Units times price, with the sign of the units."""
+    """Quantity times unit price. It is negative for returns."""
     identity: tuple[str, ...]
 
 
 @dataclass(slots=True)
 class _Invoice:
-    """All that the file says under one number."""
+    """The sum of all rows with the same invoice number."""
 
     first: _Row
     quantity: int = 0
@@ -115,13 +114,13 @@ class _Invoice:
 
 
 def read_retail(path: Path) -> tuple[list[Order], Anomalies]:
-    """Submissions in the order of the file's invoices (an order submitted twice stands in it twice), and what was odd.
+    """Return the submissions in file order, including duplicates, and the anomalies found.
 
     Raises:
-        ValueError: the file is not the "Online Retail" table; names the missing columns.
-        OSError: it cannot be read.
+        ValueError: Required columns are missing.
+        OSError: The file cannot be read.
     """
-    # Only the unused Description ever holds bytes that are not UTF-8 (a Latin-1 pound sign), hence `replace`.
+    # Only the unused Description column contains invalid UTF-8 (a Latin-1 pound sign), so `replace` is safe.
     with path.open(encoding="utf-8-sig", errors="replace", newline="") as file:
         table = csv.DictReader(file)
         missing = [name for name in REQUIRED_COLUMNS if name not in (table.fieldnames or ())]
@@ -130,30 +129,30 @@ def read_retail(path: Path) -> tuple[list[Order], Anomalies]:
                 f"{path}: got the columns {', '.join(table.fieldnames or ['(none)'])}, without {', '.join(missing)}; "
                 'expected the "Online Retail" CSV, a row per item or per invoice'
             )
-        oddities = Anomalies()
+        anomalies = Anomalies()
         per_item = PER_ITEM_COLUMN in (table.fieldnames or ())
-        invoices = _by_invoice(_rows(table, oddities), oddities, per_item=per_item)
-    return list(_submissions(invoices, oddities)), oddities
+        invoices = _by_invoice(_rows(table, anomalies), anomalies, per_item=per_item)
+    return list(_submissions(invoices, anomalies)), anomalies
 
 
-def _rows(table: "csv.DictReader[str]", oddities: Anomalies) -> Iterator[_Row]:
+def _rows(table: "csv.DictReader[str]", anomalies: Anomalies) -> Iterator[_Row]:
     for record in table:
-        oddities.rows += 1
+        anomalies.rows += 1
         try:
-            yield _row(record, oddities)
+            yield _row(record, anomalies)
         except (ValueError, InvalidOperation) as error:
-            oddities.unreadable += 1
-            if len(oddities.unreadable_examples) < 3:
-                oddities.unreadable_examples.append(f"line {table.line_num}: {_reason(error)}")
+            anomalies.unreadable += 1
+            if len(anomalies.unreadable_examples) < 3:
+                anomalies.unreadable_examples.append(f"line {table.line_num}: {_reason(error)}")
 
 
 def _reason(error: Exception) -> str:
-    # Decimal's own words are a list of internal signals.
+    # The message of a Decimal error is an unreadable list of signal classes.
     return "UnitPrice is no number" if isinstance(error, InvalidOperation) else str(error)
 
 
-def _row(record: dict[str, Any], oddities: Anomalies) -> _Row:
-    # A row that is too short has None in its last columns: `.strip` on it would hide the line behind an AttributeError.
+def _row(record: dict[str, Any], anomalies: Anomalies) -> _Row:
+    # A short row has None in its last columns, which would raise AttributeError below.
     if any(record[name] is None for name in REQUIRED_COLUMNS):
         raise ValueError("fewer columns than the heading")
     text = {name: record[name].strip() for name in REQUIRED_COLUMNS}
@@ -166,10 +165,10 @@ def _row(record: dict[str, Any], oddities: Anomalies) -> _Row:
         raise ValueError(f"UnitPrice is {text['UnitPrice']!r}, expected a number")
     at, american = _date(text["InvoiceDate"])
     customer = _customer(text["CustomerID"])
-    oddities.american_dates += american
-    oddities.cancelled_rows += invoice.startswith("C")
-    oddities.blank_rows += customer is None
-    oddities.zero_price_rows += price == 0
+    anomalies.american_dates += american
+    anomalies.cancelled_rows += invoice.startswith("C")
+    anomalies.blank_rows += customer is None
+    anomalies.zero_price_rows += price == 0
     return _Row(
         invoice=invoice,
         at=at,
@@ -182,21 +181,21 @@ def _row(record: dict[str, Any], oddities: Anomalies) -> _Row:
 
 
 def _date(text: str) -> tuple[datetime, bool]:
-    """The time, and whether it was written the American way."""
+    """Parse a time, and return whether it was in month/day/year format."""
     if "/" not in text:
         return datetime.fromisoformat(text), False
-    # strptime takes 12/1/2010 8:26 and 12/01/2010 08:26 alike.
-    return datetime.strptime(text, "%m/%d/%Y %H:%M"), True  # noqa: DTZ007 -- the shop's own local time, as on its invoices
+    # strptime accepts both 12/1/2010 8:26 and 12/01/2010 08:26.
+    return datetime.strptime(text, "%m/%d/%Y %H:%M"), True  # noqa: DTZ007 -- Invoices use the shop's local time.
 
 
 def _customer(text: str) -> str | None:
     if text.lower() in BLANK:
         return None
-    # Tables that passed through a spreadsheet say 17850.0.
+    # Spreadsheet exports write IDs as floats, such as 17850.0.
     return text.removesuffix(".0")
 
 
-def _by_invoice(rows: Iterable[_Row], oddities: Anomalies, *, per_item: bool) -> list[_Invoice]:
+def _by_invoice(rows: Iterable[_Row], anomalies: Anomalies, *, per_item: bool) -> list[_Invoice]:
     invoices: dict[str, _Invoice] = {}
     for row in rows:
         invoice = invoices.get(row.invoice)
@@ -204,22 +203,22 @@ def _by_invoice(rows: Iterable[_Row], oddities: Anomalies, *, per_item: bool) ->
             invoice = invoices[row.invoice] = _Invoice(row)
         elif row.identity in invoice.seen:
             if not per_item:
-                oddities.identical_rows += 1
+                anomalies.identical_rows += 1
                 invoice.submissions += 1
                 continue
-            oddities.identical_items += 1
+            anomalies.identical_items += 1
         invoice.add(row)
     for invoice in invoices.values():
         parts = len(invoice.minutes) if per_item else len(invoice.seen)
-        oddities.listed_twice += parts > 1
+        anomalies.listed_twice += parts > 1
         invoice.submissions += parts - 1
     return list(invoices.values())
 
 
-def _submissions(invoices: list[_Invoice], oddities: Anomalies) -> Iterator[Order]:
+def _submissions(invoices: list[_Invoice], anomalies: Anomalies) -> Iterator[Order]:
     best = _best_customers(invoices)
     for invoice in invoices:
-        kind = _kind(invoice, oddities)
+        kind = _kind(invoice, anomalies)
         if kind is None:
             continue
         order = Order(
@@ -232,19 +231,19 @@ def _submissions(invoices: list[_Invoice], oddities: Anomalies) -> Iterator[Orde
             kind=kind,
             vip=invoice.customer in best,
         )
-        oddities.cancellations += kind is Kind.CANCELLATION
-        oddities.write_offs += kind is Kind.WRITE_OFF
-        oddities.without_customer += order.customer is None
-        oddities.free_of_charge += kind is Kind.SALE and order.amount_cents == 0
+        anomalies.cancellations += kind is Kind.CANCELLATION
+        anomalies.write_offs += kind is Kind.WRITE_OFF
+        anomalies.without_customer += order.customer is None
+        anomalies.free_of_charge += kind is Kind.SALE and order.amount_cents == 0
         for _ in range(invoice.submissions):
             yield order
 
 
-def _kind(invoice: _Invoice, oddities: Anomalies) -> Kind | None:
-    """What the invoice is, or None where it is set aside (and counted)."""
+def _kind(invoice: _Invoice, anomalies: Anomalies) -> Kind | None:
+    """Classify an invoice. If it must be skipped, count the reason and return None."""
     first = invoice.first.invoice[0]
     if first == "A":
-        oddities.bookkeeping += 1
+        anomalies.bookkeeping += 1
         return None
     if first == "C" and invoice.quantity < 0 and invoice.amount <= 0:
         return Kind.CANCELLATION
@@ -252,7 +251,7 @@ def _kind(invoice: _Invoice, oddities: Anomalies) -> Kind | None:
         return Kind.WRITE_OFF
     if first.isdigit() and invoice.quantity > 0 and invoice.amount >= 0:
         return Kind.SALE
-    oddities.contradictory += 1
+    anomalies.contradictory += 1
     return None
 
 

@@ -1,7 +1,7 @@
-"""An order as what is submitted for it: a sale is a saga, everything else a chain of tasks.
+"""Build the requests for an order. A sale is a saga, and any other order is a chain of dependent tasks.
 
-Law: what is submitted depends on the order alone, byte for byte; so submitting it again, through any peer, is the same
-request under the same keys and changes nothing.
+Invariant: a request and its idempotency keys depend only on the order, so resubmitting it through any peer has no
+effect.
 """
 
 from typing import Any
@@ -11,20 +11,20 @@ from examples.orders.order import Kind, Order, Step, steps_of
 
 VIP_PRIORITY = 50
 
-# About one request in twelve goes wrong at the gateway, and a step that asks twelve times in vain is one in 10^13.
+# About one gateway request in twelve fails, so only about one step in 10^13 exhausts its retries.
 RETRY = {"max": 12, "schedule": [0.2, 0.5, 1.0, 2.0], "on": ["GatewayDown"]}
 GATEWAY_STEPS = frozenset({Step.PAY, Step.REFUND})
 
-# A warehouse has so many robots, and whatever they fetch or bring holds one, on whichever peer.
+# Each stock movement occupies one of the warehouse's robots. A throttle enforces this limit across all peers.
 ROBOTS = 8
 ROBOT_STEPS = frozenset({Step.RESERVE, Step.RESTOCK, Step.WRITE_OFF})
 
-# Longer than `fenced.LOCK_PATIENCE_S`: a step that waits for a frozen peer's lock is late, not lost.
+# Longer than `LOCK_TIMEOUT_S`, so a step that waits for a frozen peer's database lock does not time out.
 TIMEOUT_S = 60
 
 
 def task_key(number: str, step: Step) -> str:
-    """The idempotency key of a step of a chain, and its name within a request."""
+    """Return the idempotency key of a step, which is also its `ref` within the request."""
     return f"{number}:{step}"
 
 
@@ -33,7 +33,7 @@ def is_saga(order: Order) -> bool:
 
 
 def tasks_of(order: Order) -> list[dict[str, Any]]:
-    """Task objects of `POST /v1/tasks`, each after the one before it."""
+    """Return the task objects for `POST /v1/tasks`. Each task depends on the previous one."""
     tasks: list[dict[str, Any]] = []
     before = ""
     for step in steps_of(order):
@@ -47,7 +47,7 @@ def tasks_of(order: Order) -> list[dict[str, Any]]:
 
 
 def saga_of(order: Order) -> dict[str, Any]:
-    """The body of `POST /v1/groups`: the steps of a sale, each with what undoes it."""
+    """Return the body for `POST /v1/groups`, with the steps of a sale and their compensations."""
     steps = []
     before = ""
     for step in steps_of(order):
@@ -61,7 +61,7 @@ def saga_of(order: Order) -> dict[str, Any]:
 
 
 def _task(step: Step, order: Order, before: str) -> dict[str, Any]:
-    """What a task says in either form. `before`: the ref of the step whose result it is told."""
+    """Build the task for a step. It receives the result of the step whose `ref` is `before`."""
     task: dict[str, Any] = {
         "handler": f"orders.{step}",
         "args": _args(step, order),
@@ -76,7 +76,7 @@ def _task(step: Step, order: Order, before: str) -> dict[str, Any]:
     if before:
         task["args"]["because"] = {"$result": before, "path": "told"}
     elif step is Step.RESERVE:
-        # Goods that cost nothing are reserved without a receipt.
+        # Free goods have no payment step and therefore no receipt.
         task["args"]["because"] = ""
     return task
 

@@ -1,7 +1,7 @@
-"""The same steps, mended: both the question and the deed show the fence of the attempt.
+"""The corrected order workflow, which passes the attempt's fencing token with every read and write.
 
-Who asks with a fence shuts out every earlier attempt: should one of them wake up between its question and its deed, the
-deed is refused.
+A read with a token locks out all earlier attempts. If one of them resumes between its read and its write, the write is
+rejected.
 """
 
 import quorate
@@ -31,7 +31,7 @@ def ship(order: str) -> None:
 
 @quorate.task("mended.place")
 def place(order: str, cents: int) -> None:
-    """The three steps come about with this attempt's success, or not at all."""
+    """Submit the three steps atomically with this task's result."""
     charged = charge.submit(order, cents)
     reserved = quorate.current().submit(reserve.options(after=[charged]), order)
     quorate.current().submit(ship.options(after=[reserved]), order)

@@ -1,4 +1,4 @@
-"""Charge the card, reserve the stock, ship: each step asks first whether it has been done. It looks right."""
+"""An order workflow with a deliberate race: each step checks whether it has already run, and then acts."""
 
 import quorate
 from examples.simulated_orders.partners import partners
@@ -24,7 +24,7 @@ def ship(order: str) -> None:
 
 @quorate.task("naive.place")
 def place(order: str, cents: int) -> None:
-    """The three steps come about with this attempt's success, or not at all."""
+    """Submit the three steps atomically with this task's result."""
     charged = charge.submit(order, cents)
     reserved = quorate.current().submit(reserve.options(after=[charged]), order)
     quorate.current().submit(ship.options(after=[reserved]), order)

@@ -1,13 +1,11 @@
-"""Who an order is made with: the bank, the warehouse, the carrier. In production clients of their services; in tests
-ledgers of a simulated cluster.
-"""
+"""The external services of the shop: bank, warehouse and carrier. Tests replace them with simulated ledgers."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 
 class Partner(Protocol):
-    """Keeps entries under keys. Shown a fence, it refuses every lower one from then on."""
+    """A service that stores entries by key and rejects fencing tokens lower than one it has seen."""
 
     def read(self, key: str, *, fence: int | None = None) -> Sequence[Mapping[str, Any]]: ...
 
@@ -21,4 +19,4 @@ class Partners:
 
 
 partners = Partners()
-"""Filled in when the program starts."""
+"""The application or the test sets the three services at startup."""

@@ -1,8 +1,7 @@
-"""An order as a saga: charge, reserve, ship; some orders cannot be shipped, and then what was done is undone.
+"""An order saga that charges, reserves and ships, and compensates if the order cannot be completed.
 
-Every step shows the fence of its attempt to whom it asks, so that an earlier one, should it wake up late, is turned
-away. `careful` undoes likewise. `hasty` asks first and then acts, which looks right; so two attempts of one refund may
-both have asked before either acted.
+The steps and the `careful` compensations use fencing tokens. The `hasty` compensations deliberately do not, so two
+attempts of a refund can both read the balance before either one writes.
 """
 
 from collections.abc import Mapping
@@ -12,7 +11,7 @@ import quorate
 from examples.simulated_orders.partners import partners
 
 SOLD_OUT, NO_ADDRESS = 3, 5
-"""Every third order asks for what is sold out; of the others every fifth has an address that there is not."""
+"""Every third order is sold out, and every fifth has an invalid address."""
 
 
 @quorate.task("sagas.charge")
@@ -42,7 +41,7 @@ def ship(order: str, number: int) -> None:
 
 @quorate.task("careful.refund")
 def careful_refund(order: str) -> None:
-    """Whatever was charged goes back. With its fence shown, no charge that is still on its way is made any more."""
+    """Refund the charged amount. The fencing token also blocks a charge that is still in flight."""
     fence = quorate.current().fence
     paid = sum(entry["cents"] for entry in partners.bank.read(order, fence=fence))
     if paid:
@@ -72,7 +71,7 @@ def hasty_restock(order: str) -> None:
 
 
 def steps(order: str, number: int, cents: int, manner: str) -> list[Mapping[str, Any]]:
-    """manner: `careful` or `hasty`, in which it is undone. Nothing comes after the parcel, so nothing recalls it."""
+    """Return the saga's steps with `careful` or `hasty` compensations. The last step needs no compensation."""
     return [
         quorate.step(charge.request(order, cents), compensate={"handler": f"{manner}.refund", "args": [order]}),
         quorate.step(reserve.request(order, number), compensate={"handler": f"{manner}.restock", "args": [order]}),

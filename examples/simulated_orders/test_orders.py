@@ -1,7 +1,6 @@
-"""What is expected of an order, whatever goes wrong: one charge, one reservation, one parcel.
+"""Test that every order gets one charge, one reservation and one parcel, despite faults.
 
-pytest examples/simulated_orders -k naive --quorate-seeds 50      finds the mistake
-pytest examples/simulated_orders -k mended --quorate-seeds 50     does not
+`pytest examples/simulated_orders -k naive --quorate-seeds 50` finds the race. With `-k fenced`, the tests pass.
 """
 
 from types import ModuleType
@@ -18,7 +17,7 @@ PARTNERS = ("bank", "warehouse", "carrier")
 
 @pytest.fixture(params=[naive, fenced], ids=["naive", "mended"])
 def orders(request: pytest.FixtureRequest, cluster: Cluster) -> ModuleType:
-    """The workflow under test, its partners replaced by ledgers of the simulated cluster."""
+    """Register the workflow and replace its external services with simulated ledgers."""
     for name in PARTNERS:
         setattr(partners, name, cluster.ledger(name))
     workflow: ModuleType = request.param
@@ -27,7 +26,7 @@ def orders(request: pytest.FixtureRequest, cluster: Cluster) -> ModuleType:
 
 
 def test_every_order_is_charged_reserved_and_shipped_once(cluster: Cluster, orders: ModuleType) -> None:
-    cluster.latency = (0.2, 2.0)  # partners take their time
+    cluster.latency = (0.2, 2.0)  # External calls take 0.2 to 2 seconds.
     for order in ORDERS:
         cluster.options(key=order).submit(orders.place, order, 999)
     cluster.chaos(20)

@@ -1,7 +1,6 @@
-"""What is expected of an order that may have to be undone: all of it or nothing, whatever goes wrong.
+"""Test that every order is fully completed or fully compensated, despite faults.
 
-pytest examples/simulated_orders -k hasty --quorate-seeds 20        finds the mistake
-pytest examples/simulated_orders -k careful --quorate-seeds 20      does not
+`pytest examples/simulated_orders -k hasty --quorate-seeds 20` finds the race. With `-k careful`, the tests pass.
 """
 
 from collections.abc import Callable
@@ -19,22 +18,22 @@ Books = Callable[[str], tuple[int, int, int]]
 
 @pytest.fixture
 def books(cluster: Cluster) -> Books:
-    """Cents paid, pieces taken and parcels sent, by what the partners have entered."""
+    """Return a function that gives an order's net payment, stock change and number of parcels."""
     for name in ("bank", "warehouse", "carrier"):
         setattr(partners, name, cluster.ledger(name))
     cluster.register(sagas)
 
-    def of(order: str) -> tuple[int, int, int]:
+    def totals(order: str) -> tuple[int, int, int]:
         paid = sum(effect.data["cents"] for effect in cluster.effects("bank.add", key=order))
         taken = sum(effect.data["pieces"] for effect in cluster.effects("warehouse.add", key=order))
         return paid, taken, len(cluster.effects("carrier.add", key=order))
 
-    return of
+    return totals
 
 
 @pytest.mark.parametrize("manner", ["hasty", "careful"])
-def test_an_order_ends_done_or_undone_and_never_half(cluster: Cluster, books: Books, manner: str) -> None:
-    """Through partitions, kills and freezes, with partners that take their time."""
+def test_order_ends_completed_or_compensated(cluster: Cluster, books: Books, manner: str) -> None:
+    """Run the sagas with slow external services, partitions, kills and freezes."""
     cluster.latency = (0.2, 2.0)
     submitted = {
         order: cluster.groups.saga(sagas.steps(order, number, CENTS, manner), key=order)
@@ -44,7 +43,7 @@ def test_an_order_ends_done_or_undone_and_never_half(cluster: Cluster, books: Bo
     cluster.run(30)
     cluster.heal()
     outcomes = {order: saga.wait(timeout=120).outcome for order, saga in submitted.items()}
-    cluster.run(10)  # whoever wakes up late has woken up
+    cluster.run(10)  # Give stale attempts time to resume.
     for order, number in ORDERS.items():
         done = sagas.can_be_done(number)
         assert outcomes[order] == ("done" if done else "undone"), order
@@ -53,7 +52,7 @@ def test_an_order_ends_done_or_undone_and_never_half(cluster: Cluster, books: Bo
 
 @pytest.mark.parametrize("manner", ["hasty", "careful"])
 def test_a_peer_that_stops_within_a_refund_does_not_pay_twice(cluster: Cluster, books: Books, manner: str) -> None:
-    """It has asked what was paid, and stops before it pays back."""
+    """Freeze the peer between reading the balance and writing the refund."""
 
     def stop_at_the_refund(_: object) -> None:
         cluster.when("bank.read", lambda effect: cluster.freeze(effect.peer, for_s=20))

@@ -1,7 +1,7 @@
-"""The `quorate` command.
+"""The `quorate` command line.
 
-Law: it says what happened in one sentence and what to do in another, and ends with the exit code that says whose turn
-it is. What it prints to stdout is the answer alone, fit for a pipe; everything else goes to stderr.
+Results go to stdout, so they can be piped. Progress, warnings and errors go to stderr. An error states what failed and
+what to do next, and the exit code identifies its category.
 """
 
 from quorate.cli.app import main

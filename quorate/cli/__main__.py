@@ -1,4 +1,4 @@
-"""`python -m quorate.cli`: the command, where it is not installed as `quorate`."""
+"""Run the command line with `python -m quorate.cli`."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The command as a whole: its commands, the options before them, and how it ends."""
+"""The root command and the entry point."""
 
 import os
 import sys
@@ -93,23 +93,24 @@ class Commands(click.Group):
 @common_options
 @click.version_option(package_name="quorate", prog_name="quorate")
 def quorate(**_options: Any) -> None:
-    """Peers that coordinate tasks with no central coordinator.
+    """Run and manage a Quorate cluster, a peer-to-peer task queue built on Raft.
 
-    Every option has a twin in the environment: `--timeout` is QUORATE_TIMEOUT, `submit --key` is QUORATE_SUBMIT_KEY.
+    Every option can also be set in the environment. For example, --timeout is QUORATE_TIMEOUT, and `submit --key` is
+    QUORATE_SUBMIT_KEY.
     """
 
 
 def main(args: Sequence[str] | None = None) -> int:
-    """The entry point; gives the exit code."""
-    given = list(sys.argv[1:] if args is None else args)
+    """Run the command line and return its exit code."""
+    argv = list(sys.argv[1:] if args is None else args)
     try:
-        code = quorate.main(given, prog_name="quorate", standalone_mode=False)
+        code = quorate.main(argv, prog_name="quorate", standalone_mode=False)
     except BrokenPipeError:
-        # Whoever read us has gone; so do we, without a word, and what is still buffered goes nowhere.
+        # The reader closed the pipe. Discard buffered output and exit quietly.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return ExitCode.SUCCESS
-    except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  # the last place where it can become two sentences
-        return _report_error(error, debug="--debug" in given or bool(os.environ.get("QUORATE_DEBUG")))
+    except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  # Print a message instead of a traceback.
+        return _report_error(error, debug="--debug" in argv or bool(os.environ.get("QUORATE_DEBUG")))
     return code if isinstance(code, int) else ExitCode.SUCCESS
 
 
@@ -117,16 +118,16 @@ def _report_error(error: BaseException, *, debug: bool) -> int:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         click.echo(error.format_message(), err=True)
         return ExitCode.REJECTED
-    words = describe_error(error)
+    report = describe_error(error)
     if debug:
         import traceback
 
         traceback.print_exception(error)
-    if words is None:
+    if report is None:
         click.echo(f"Error: something nobody foresaw: {type(error).__name__}: {error}", err=True)
         click.echo("Repeat it with QUORATE_DEBUG=1 and report what it prints, please.", err=True)
         return ExitCode.REJECTED
-    click.echo(f"Error: {words.message}", err=True)
-    if words.hint:
-        click.echo(words.hint, err=True)
-    return words.code
+    click.echo(f"Error: {report.message}", err=True)
+    if report.hint:
+        click.echo(report.hint, err=True)
+    return report.code

@@ -1,7 +1,7 @@
-"""A recurring task: what was asked, and which of its occasions fires now.
+"""Schedule specifications and the catch-up rules that decide which occurrence fires.
 
-Law: pure. `decide` looks at one due occasion and says what becomes of it; whoever asks puts the answer, as data, into
-the log, where it counts only if the occasion is still the next one. Occasions are decided oldest first, and each once.
+Invariant: each occurrence is decided once, oldest first. The leader proposes the result of `decide`, and the state
+machine accepts it only if that occurrence is still the next one.
 """
 
 from datetime import tzinfo
@@ -18,39 +18,39 @@ Overlap = Literal["allow", "skip", "queue", "replace"]
 CatchUp = Literal["none", "last", "all"]
 
 MISFIRE_GRACE_MS: Final = 60_000
-"""An occasion that fires no later than this is not missed: an election or a restart costs no occasion."""
+"""An occurrence can fire this late without counting as missed, so elections and restarts skip nothing."""
 MAX_MISSED_COUNT: Final = 1_000
-"""Missed occasions are counted up to this at a time."""
+"""Maximum number of missed occurrences counted in one decision."""
 MAX_CATCH_UP: Final = 10_080
-"""Occasions that a window may hold: those of a week, one a minute."""
+"""Maximum number of occurrences in a catch-up window: one per minute for a week."""
 MAX_WINDOW_MS: Final = 7 * 24 * 3600 * 1000
 
 
 class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What was asked of a recurring task."""
+    """The definition of a schedule."""
 
     rule: Annotated[str, msgspec.Meta(max_length=200)]
     zone: Annotated[str, msgspec.Meta(max_length=64)]
     task: NewTask
-    """What every occasion creates; its id and times are each occasion's own."""
+    """The task template. Each occurrence gets its own task ID and times."""
     jitter_ms: Ms = 0
-    """Each task may not start before its occasion and 0 to so many ms."""
+    """Maximum pseudo-random delay between an occurrence and the start of its task."""
     overlap: Overlap = "skip"
-    """When a task of an earlier occasion is still live."""
+    """What to do if the task of an earlier occurrence has not finished."""
     catch_up: CatchUp = "last"
-    """Of the occasions that nobody could fire in time."""
+    """Which missed occurrences to run after an outage."""
     window_ms: Ms = 3_600_000
-    """Missed occasions older than this are never caught up."""
+    """Missed occurrences older than this are never run."""
     deadline_after_ms: Ms = 0
-    """The deadline of each task, counted from its occasion; 0: none."""
+    """The deadline of each task, relative to its occurrence. 0 means no deadline."""
     config: Annotated[str, msgspec.Meta(max_length=NAME_CHARS_MAX)] = ""
-    """The named configuration that each task follows, as it is then; `task` was made without it."""
+    """Name of the task config whose current version is applied to the template at each occurrence."""
     overrides: tuple[ConfigOverride, ...] = ()
-    """What the task says itself, whatever its configuration says."""
+    """Options of the template that take precedence over the task config."""
 
 
 class QueuedOccurrence(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An occasion that waits until the task of an earlier one has ended. `occasion_ms` 0: one that was triggered."""
+    """An occurrence that waits for an earlier task to finish. `occurrence_ms` is 0 for a manual trigger."""
 
     occurrence_ms: Ms
     task: TaskId
@@ -59,27 +59,27 @@ class QueuedOccurrence(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FireDecision(NamedTuple):
-    """What becomes of the due occasions."""
+    """The result of evaluating a schedule that is due."""
 
     fires_ms: int
-    """The one that fires; 0: none of them."""
+    """The occurrence to fire, or 0 for none."""
     next_ms: int
-    """The next one to be decided; 0: there is none."""
+    """The next occurrence to evaluate, or 0 if the schedule has no more."""
     missed: int
-    """How many were passed over (at most `MOST_COUNTED` are counted)."""
+    """Number of skipped occurrences, capped at `MAX_MISSED_COUNT`."""
 
 
-def decide(asked: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> FireDecision:
-    """`due_ms`: the oldest occasion not yet decided; it has come (`due_ms <= now_ms`)."""
+def decide(spec: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> FireDecision:
+    """Decide which occurrence fires now. `due_ms` is the oldest undecided one and must not be after `now_ms`."""
     if due_ms >= now_ms - MISFIRE_GRACE_MS:
         return _fire(rule, zone, due_ms, due_ms)
-    oldest_ms = now_ms - asked.window_ms
-    if asked.catch_up == "last":
+    oldest_ms = now_ms - spec.window_ms
+    if spec.catch_up == "last":
         last_ms = _last_due(rule, zone, due_ms, now_ms)
         if last_ms >= min(oldest_ms, now_ms - MISFIRE_GRACE_MS):
             return _fire(rule, zone, due_ms, last_ms)
         return _skip_until(rule, zone, due_ms, last_ms + 1)
-    if asked.catch_up == "all":
+    if spec.catch_up == "all":
         if due_ms >= oldest_ms:
             return _fire(rule, zone, due_ms, due_ms)
         return _skip_until(rule, zone, due_ms, min(oldest_ms, now_ms - MISFIRE_GRACE_MS))
@@ -87,7 +87,7 @@ def decide(asked: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, n
 
 
 def fits_window(rule: ScheduleRule, window_ms: int) -> bool:
-    """Whether the window holds no more occasions than may be caught up."""
+    """Return whether a catch-up window contains at most `MAX_CATCH_UP` occurrences."""
     every_ms = rule.every_s * 1000 if isinstance(rule, Interval) else 60_000
     return window_ms // every_ms <= MAX_CATCH_UP
 
@@ -97,12 +97,12 @@ def _fire(rule: ScheduleRule, zone: tzinfo, due_ms: int, fires_ms: int) -> FireD
 
 
 def _skip_until(rule: ScheduleRule, zone: tzinfo, due_ms: int, until_ms: int) -> FireDecision:
-    """Everything before `until_ms`."""
+    """Skip every occurrence before `until_ms`."""
     return FireDecision(0, next_ms(rule, zone, until_ms - 1) or 0, _count_occurrences(rule, zone, due_ms, until_ms))
 
 
 def _count_occurrences(rule: ScheduleRule, zone: tzinfo, due_ms: int, before_ms: int) -> int:
-    """Occasions from the one that is due to another moment, that excluded."""
+    """Count the occurrences in the interval [`due_ms`, `before_ms`)."""
     count, at_ms = 0, due_ms
     while 0 < at_ms < before_ms and count < MAX_MISSED_COUNT:
         count += 1
@@ -111,8 +111,7 @@ def _count_occurrences(rule: ScheduleRule, zone: tzinfo, due_ms: int, before_ms:
 
 
 def _last_due(rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> int:
-    """The last occasion that has come. What follows a moment comes no earlier than what follows an earlier one, so
-    the moment after which nothing has come can be halved in on."""
+    """Find the latest due occurrence by bisection, which works because `next_ms` is monotonic."""
     low_ms, high_ms = due_ms - 1, now_ms
     while high_ms - low_ms > 1:
         middle_ms = (low_ms + high_ms) // 2

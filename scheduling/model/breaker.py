@@ -1,7 +1,7 @@
-"""The rule of a circuit breaker, and its window of counts.
+"""Circuit breaker thresholds and the sliding window that counts attempt outcomes.
 
-Law: a pure function of what ended when. Time is counted in elapsed milliseconds, in `SLOTS` slots of the window: what
-ended in a slot that lies a whole window back no longer counts. (The pattern: M. Nygard, "Release It!", 2007, ch. 5.)
+The window is measured in cluster monotonic time and divided into `WINDOW_BUCKETS` buckets. Buckets older than one
+window no longer count. See M. Nygard, "Release It!", 2007, chapter 5.
 """
 
 from typing import Annotated, NamedTuple
@@ -9,7 +9,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 WINDOW_BUCKETS = 10
-"""A count is right to a tenth of the window, and a breaker's record stays small."""
+"""Ten buckets keep a breaker's record small and its counts accurate to a tenth of the window."""
 
 Failures = Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
 Percent = Annotated[int, msgspec.Meta(ge=1, le=100)]
@@ -19,8 +19,15 @@ Probes = Annotated[int, msgspec.Meta(ge=1, le=100)]
 
 
 class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """When a breaker opens: at so many failures in the window that are so great a share of what ended in it. How long
-    it stays open, and how many probes must then succeed before it closes."""
+    """The thresholds of a circuit breaker. The breaker opens when both `failures` and `percent` are reached.
+
+    Attributes:
+        failures: Minimum number of failed attempts within the window.
+        percent: Minimum percentage of failed attempts within the window.
+        window_ms: Length of the sliding window, in milliseconds.
+        open_ms: Milliseconds that the breaker stays open before it allows probe attempts.
+        probes: Number of probe attempts that must succeed for the breaker to close.
+    """
 
     failures: Failures = 5
     percent: Percent = 50
@@ -30,11 +37,11 @@ class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 
 DEFAULT_PEER_RULE = BreakerRule(failures=20, percent=80)
-"""Of peers, unless the cluster file says otherwise: whatever one peer runs fails, while the others succeed."""
+"""The default thresholds of per-peer breakers, which detect a peer whose attempts fail while other peers succeed."""
 
 
 class WindowBucket(msgspec.Struct, array_like=True, gc=False):
-    """What ended in one tenth of the window. `number`: elapsed ms // (window / SLOTS)."""
+    """Outcome counts for one tenth of the window. `number` is computed by `bucket_number`."""
 
     number: int
     succeeded: int = 0
@@ -50,28 +57,28 @@ def bucket_number(rule: BreakerRule, elapsed: int) -> int:
     return elapsed * WINDOW_BUCKETS // rule.window_ms
 
 
-def record_outcomes(slots: list[WindowBucket], rule: BreakerRule, elapsed: int, succeeded: int, failed: int) -> None:
-    """Add to the window, in place; what lies a window back goes."""
+def record_outcomes(buckets: list[WindowBucket], rule: BreakerRule, elapsed: int, succeeded: int, failed: int) -> None:
+    """Add outcomes to the window in place, and drop expired buckets."""
     number = bucket_number(rule, elapsed)
-    if not slots or slots[-1].number != number:
-        drop_expired_buckets(slots, number)
-        slots.append(WindowBucket(number))
-    latest = slots[-1]
+    if not buckets or buckets[-1].number != number:
+        drop_expired_buckets(buckets, number)
+        buckets.append(WindowBucket(number))
+    latest = buckets[-1]
     latest.succeeded += succeeded
     latest.failed += failed
 
 
-def drop_expired_buckets(slots: list[WindowBucket], number: int) -> None:
-    while slots and slots[0].number <= number - WINDOW_BUCKETS:
-        del slots[0]
+def drop_expired_buckets(buckets: list[WindowBucket], number: int) -> None:
+    while buckets and buckets[0].number <= number - WINDOW_BUCKETS:
+        del buckets[0]
 
 
-def window_totals(slots: list[WindowBucket], rule: BreakerRule, elapsed: int) -> WindowTotals:
+def window_totals(buckets: list[WindowBucket], rule: BreakerRule, elapsed: int) -> WindowTotals:
     since = bucket_number(rule, elapsed) - WINDOW_BUCKETS
-    kept = [slot for slot in slots if slot.number > since]
-    return WindowTotals(sum([slot.succeeded for slot in kept]), sum([slot.failed for slot in kept]))
+    recent = [bucket for bucket in buckets if bucket.number > since]
+    return WindowTotals(sum([bucket.succeeded for bucket in recent]), sum([bucket.failed for bucket in recent]))
 
 
-def should_trip(rule: BreakerRule, counted: WindowTotals) -> bool:
-    total = counted.succeeded + counted.failed
-    return counted.failed >= rule.failures and counted.failed * 100 >= rule.percent * total
+def should_trip(rule: BreakerRule, totals: WindowTotals) -> bool:
+    total = totals.succeeded + totals.failed
+    return totals.failed >= rule.failures and totals.failed * 100 >= rule.percent * total

@@ -1,8 +1,8 @@
-"""Named configurations: how tasks and groups that name one are run.
+"""Task configs: named sets of defaults for tasks and groups.
 
-Law: a configuration is applied once, by the peer that takes the submission in, and what was applied is recorded as
-`name@version`; the state refuses a version that is no longer the current one, so a change holds for whatever is
-submitted after it. The tasks of schedules follow theirs at each occasion.
+Invariant: the accepting peer applies a config once and records it as `name@version`. The state machine rejects an
+outdated version, so a change affects everything submitted after it. Schedules apply the current version at each
+occurrence.
 """
 
 from collections.abc import Collection
@@ -23,16 +23,16 @@ RETRIES_MAX = 10
 
 
 ConfigOverride = Literal["timeout", "retry", "strategy"]
-"""What a task may say itself, and then its configuration does not."""
+"""An option that a task can set explicitly to override its config."""
 
 
 class TaskConfig(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True):
-    """What it says; None, 0 and "" say nothing, and what a submission asks for itself goes before."""
+    """The defaults in a task config. None, 0 and "" mean unset. Options set on a submission take precedence."""
 
     strategy: str = ""
     mode: Mode | None = None
     max_parallel: MaxParallel = 0
-    """Of a group: members that run at once. Of tasks: how many that name the configuration run at once."""
+    """Concurrency limit for the members of a group, or for all ungrouped tasks that use this config."""
     timeout_ms: Ms = 0
     retries: Annotated[int, msgspec.Meta(ge=0, le=RETRIES_MAX)] | None = None
     tolerance_percent: Percent | None = None
@@ -41,11 +41,11 @@ class TaskConfig(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
 
 
 class TaskConfigRecord(msgspec.Struct, array_like=True):
-    """The record of a configuration. Field order is the storage format: append only."""
+    """A stored task config. Field order is the storage format, so only append fields."""
 
     name: str
     version: Count
-    """The log index at which it was put: strictly rising, also for a name that was deleted in between."""
+    """Log index of the last write. It strictly increases, even if the config is deleted and recreated."""
     config: TaskConfig
     changed_stamp: HlcTimestamp
     principal: str
@@ -55,29 +55,29 @@ class TaskConfigRecord(msgspec.Struct, array_like=True):
         return f"{self.name}@{self.version}"
 
 
-def attach_config(task: NewTask, known: TaskConfigRecord) -> NewTask:
-    """The task with what its terms say of the configuration."""
-    terms = task.options or TaskOptions()
-    says = known.config
-    throttle = terms.throttle
-    if throttle is None and says.max_parallel and not terms.group:
-        throttle = Throttle(f"config:{known.name}", says.max_parallel)
-    terms = msgspec.structs.replace(
-        terms,
-        config=known.reference,
+def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
+    """Return the task with the config's reference, concurrency limit and checkpoint interval."""
+    options = task.options or TaskOptions()
+    config = record.config
+    throttle = options.throttle
+    if throttle is None and config.max_parallel and not options.group:
+        throttle = Throttle(f"config:{record.name}", config.max_parallel)
+    options = msgspec.structs.replace(
+        options,
+        config=record.reference,
         throttle=throttle,
-        checkpoint_interval_ms=says.checkpoint_interval_ms,
+        checkpoint_interval_ms=config.checkpoint_interval_ms,
     )
-    return msgspec.structs.replace(task, options=terms)
+    return msgspec.structs.replace(task, options=options)
 
 
-def apply_config(task: NewTask, known: TaskConfigRecord, own: Collection[ConfigOverride]) -> NewTask:
-    """A task made without its configuration, with what that says now; but for `own`, what the task says itself."""
-    says, terms = known.config, task.options or TaskOptions()
-    if says.strategy and "strategy" not in own:
-        terms = msgspec.structs.replace(terms, strategy=says.strategy)
-    timeout_ms = says.timeout_ms if says.timeout_ms and "timeout" not in own else task.timeout_ms
+def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[ConfigOverride]) -> NewTask:
+    """Return the task with the config applied to every option that is not listed in `overrides`."""
+    config, options = record.config, task.options or TaskOptions()
+    if config.strategy and "strategy" not in overrides:
+        options = msgspec.structs.replace(options, strategy=config.strategy)
+    timeout_ms = config.timeout_ms if config.timeout_ms and "timeout" not in overrides else task.timeout_ms
     retry = task.retry
-    if says.retries is not None and "retry" not in own:
-        retry = Retry(says.retries) if says.retries else None
-    return attach_config(msgspec.structs.replace(task, timeout_ms=timeout_ms, retry=retry, options=terms), known)
+    if config.retries is not None and "retry" not in overrides:
+        retry = Retry(config.retries) if config.retries else None
+    return attach_config(msgspec.structs.replace(task, timeout_ms=timeout_ms, retry=retry, options=options), record)

@@ -1,7 +1,7 @@
-"""What a peer says of a handler it serves, so that every other peer can judge a task that names it.
+"""Handler declarations, which let any peer validate a task without having the handler's code.
 
-Law: plain bounded data, the same for everybody who reads it; a signature that does not fit into the bounds is left out,
-and then nothing is refused for it. A peer that runs an attempt looks at the function itself again.
+Invariant: a declaration is plain, bounded data. A signature that exceeds the bounds is omitted, and its arguments are
+then not validated at submission. The peer that runs an attempt always checks them against the real function.
 """
 
 import inspect
@@ -27,19 +27,19 @@ class Signature(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     """The parameters of a handler."""
 
     positional: ParameterNames = ()
-    """Those that a position fills, in order."""
+    """Parameters that can be passed by position, in order."""
     named: ParameterNames = ()
-    """Those that a keyword fills."""
+    """Parameters that can be passed by keyword."""
     required: ParameterNames = ()
-    """Those without a default."""
+    """Parameters without a default."""
     var_positional: bool = False
-    """`*args`"""
+    """Whether the handler accepts `*args`."""
     var_keyword: bool = False
-    """`**kwargs`"""
+    """Whether the handler accepts `**kwargs`."""
 
 
 class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """A handler, as its author declared it. None: left open."""
+    """The signature and default options of a handler. None means that the option is unset."""
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
     signature: Signature | None = None
@@ -54,7 +54,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 
 def declare(handler: Handler) -> Declaration:
-    """What is told of `handler`."""
+    """Build the declaration that a peer publishes for `handler`."""
     timeout_s = handler.timeout_s
     return Declaration(
         name=handler.name,
@@ -76,27 +76,29 @@ def _convert_signature(signature: inspect.Signature) -> Signature | None:
         return None
     by_position = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     by_name = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-    several = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     return Signature(
-        positional=tuple(one.name for one in parameters if one.kind in by_position),
-        named=tuple(one.name for one in parameters if one.kind in by_name),
+        positional=tuple(parameter.name for parameter in parameters if parameter.kind in by_position),
+        named=tuple(parameter.name for parameter in parameters if parameter.kind in by_name),
         required=tuple(
-            one.name for one in parameters if one.default is inspect.Parameter.empty and one.kind not in several
+            parameter.name
+            for parameter in parameters
+            if parameter.default is inspect.Parameter.empty and parameter.kind not in variadic
         ),
-        var_positional=any(one.kind is inspect.Parameter.VAR_POSITIONAL for one in parameters),
-        var_keyword=any(one.kind is inspect.Parameter.VAR_KEYWORD for one in parameters),
+        var_positional=any(parameter.kind is inspect.Parameter.VAR_POSITIONAL for parameter in parameters),
+        var_keyword=any(parameter.kind is inspect.Parameter.VAR_KEYWORD for parameter in parameters),
     )
 
 
 class ArgumentMismatch(msgspec.Struct, frozen=True):
-    """`argument`: the parameter's name, or "" for positions."""
+    """A mismatch between arguments and a signature. `argument` is empty for surplus positional arguments."""
 
     argument: str
     problem: str
 
 
 def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any]) -> ArgumentMismatch | None:
-    """What is wrong with `args` for that signature; None: they fit."""
+    """Return the first mismatch between `args` and the signature, or None if the arguments are valid."""
     if isinstance(args, Mapping):
         return _find_keyword_mismatch(signature, args)
     given = len(args)
@@ -123,6 +125,6 @@ def _describe_missing(signature: Signature, missing: list[str]) -> str:
 
 def _describe_parameters(signature: Signature) -> str:
     names = dict.fromkeys((*signature.positional, *signature.named))
-    told = [name if name in signature.required else f"{name} (may be left out)" for name in names]
+    described = [name if name in signature.required else f"{name} (may be left out)" for name in names]
     more = ["any further name"] if signature.var_keyword else []
-    return ", ".join(told[:16] + more) or "no arguments"
+    return ", ".join(described[:16] + more) or "no arguments"

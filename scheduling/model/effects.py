@@ -1,8 +1,7 @@
-"""What an attempt stages through its context beside new tasks: kept values, a last checkpoint, events, released locks,
-arrivals.
+"""Effects that an attempt can stage: key-value writes, a checkpoint, events, lock releases and barrier arrivals.
 
-Law: an effect is data, complete in itself. It comes about with the result of its attempt, together with all others, or
-not at all. What more an attempt may stage is a further member of `Effect`.
+Invariant: an effect is self-contained data. All effects of an attempt commit atomically with its result. To add a kind
+of effect, extend the `Effect` union.
 """
 
 from hashlib import blake2b
@@ -25,30 +24,30 @@ CHECKSUM_BYTES = 16
 
 PREVIOUS_VERSIONS_MAX = 100
 COUNTER_MAX = (1 << 53) - 1
-"""What JSON's readers agree on (RFC 8259, section 6)."""
+"""The largest integer that all JSON parsers represent exactly (RFC 8259, section 6)."""
 
 ExpectedVersion = Count | None
-"""The version a value must have: None whichever, 0 that there is none."""
+"""The precondition of a conditional write. None accepts any version, and 0 requires that the key does not exist."""
 Checksum = Annotated[bytes, msgspec.Meta(min_length=CHECKSUM_BYTES, max_length=CHECKSUM_BYTES)]
 
 
 class PutValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="put"):
-    """Keep `value` (JSON) under (namespace, key)."""
+    """Store the JSON `value` under a key."""
 
     namespace: str
     key: str
     value: bytes
     expect: ExpectedVersion = None
     ttl_ms: Ms = 0
-    """By elapsed time; 0: until somebody deletes it."""
+    """Time to live, in cluster monotonic time. 0 means that the entry does not expire."""
     session: str = ""
-    """It goes when that session ends; "": it belongs to nobody."""
+    """The owning session, if any. The entry is deleted when that session ends."""
     keep_versions: Annotated[int, msgspec.Meta(ge=0, le=PREVIOUS_VERSIONS_MAX)] = 0
-    """How many of its older contents are kept."""
+    """Number of previous versions to retain."""
 
 
 class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="add"):
-    """Count: the whole number kept there, 0 if there is none, and `delta` more. What else was said of it stays."""
+    """Add `delta` to an integer entry and preserve its other settings. A missing entry counts as 0."""
 
     namespace: str
     key: str
@@ -56,7 +55,7 @@ class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class DeleteValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="delete"):
-    """Keep nothing under (namespace, key). That there was nothing is no error unless a version was expected."""
+    """Delete a key. A missing key is an error only if `expect` names a version."""
 
     namespace: str
     key: str
@@ -64,31 +63,31 @@ class DeleteValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class Checkpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="checkpoint"):
-    """How far the task has come: `state` (JSON) and its `checksum_of`."""
+    """A task's progress, as JSON `state` with its checksum."""
 
     state: bytes
     checksum: Checksum
 
 
 class CustomEvent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="remark"):
-    """An event of the user's own for the timeline and the stream. `data`: JSON, "" for none."""
+    """An application-defined event for the task's timeline and the event stream. `data` is JSON or empty."""
 
     name: str
     data: str = ""
 
 
 class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="let_go"):
-    """Release what the attempt holds under this fence. That it holds it no more refuses everything."""
+    """Release the grant with this fencing token. If the attempt has lost the grant, the whole commit is rejected."""
 
     kind: str
-    """`lock`, `semaphore`, `election`."""
+    """The kind of primitive: `lock`, `semaphore` or `election`."""
     namespace: str
     name: str
     fence: Count
 
 
 class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="attend"):
-    """`party` arrives at a barrier, or counts a latch down. It counts whatever becomes of the attempt afterwards."""
+    """Arrive at a barrier or count down a latch. The arrival remains valid after the attempt has ended."""
 
     kind: BarrierKind
     namespace: str
@@ -105,7 +104,7 @@ Effect = PutValue | DeleteValue | IncrementValue | Checkpoint | CustomEvent | St
 
 
 class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False):
-    """A checkpoint as it is kept. Numbers rise from 1 over the life of a task."""
+    """A stored checkpoint. The checkpoints of a task are numbered from 1."""
 
     number: Count
     attempt: Count
@@ -114,7 +113,7 @@ class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False):
     state: bytes
     checksum: bytes
     rejected: str = ""
-    """Why it is not to be begun from: `checksum`, or what a check of the user's said."""
+    """The reason this checkpoint cannot be restored: `checksum`, or the message from the handler's validation."""
 
 
 def checksum_of(state: bytes) -> bytes:

@@ -1,8 +1,7 @@
-"""What a handler is: the code a task names, and what its author said about running it.
+"""The definition of a handler: a function and its default task options.
 
-Law: a description, complete in itself, that cannot be built invalid. Nothing here runs a handler or keeps a list of
-them: whoever runs handlers is given them (`quorate.node.handlers.registry`), so that two peers in one process may serve
-different ones.
+Invariant: a `Handler` is validated on construction. There is no global registry, so two peers in one process can serve
+different handlers.
 """
 
 import inspect
@@ -25,19 +24,25 @@ PRIORITY_LIMIT = 100
 Isolation = Literal["thread", "process"]
 
 Arguments = Sequence[Any] | Mapping[str, Any]
-"""Decoded `args` of a task: an array is positions, an object keywords."""
+"""Decoded task arguments: an array of positional arguments or an object of keyword arguments."""
 
 
 class BadArguments(TypeError):
-    """The arguments of a task do not fit the signature of its handler."""
+    """A task's arguments do not match its handler's signature."""
 
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """name: what tasks call it by. function: plain or `async def`. What is None was left open by the author.
+    """A task function and its default options. None means that an option is unset.
 
-    timeout_s: seconds per attempt, 0 for none. isolation: in a thread of the peer, or in a child process of its own
-    that can be killed. Raises ValueError naming the field.
+    Attributes:
+        name: The name that tasks use to refer to the handler.
+        function: A regular or `async def` function.
+        timeout_s: Seconds allowed per attempt, or 0 for no limit.
+        isolation: Whether attempts run in a thread of the peer or in a child process that can be killed.
+
+    Raises:
+        ValueError: An option is invalid.
     """
 
     name: str
@@ -49,15 +54,15 @@ class Handler:
     priority: int | None = None
     breaker: BreakerRule | None = None
     checkpoint_check: Callable[[Any], bool] | None = None
-    """Says of the state in a checkpoint whether an attempt may begin from it."""
+    """Returns whether an attempt can resume from a checkpoint's state."""
     checkpoint_interval_s: float | None = None
-    """How often the handler wants to save; `Context.checkpoint_due` follows it."""
+    """Seconds between checkpoints, as used by `Context.checkpoint_due`."""
     idempotent: bool = False
-    """Running it twice for the same task does no harm."""
+    """Whether running the same task twice is harmless."""
     islands: IslandRule = EMPTY_ISLAND_RULE
-    """What becomes of its tasks where no majority is reached."""
+    """How the handler's tasks behave in a minority partition."""
     version: str = FIRST_VERSION
-    """A peer may have several of one handler; a rollout says which tasks get which."""
+    """A peer can serve several versions of a handler. A rollout selects the version for each task."""
     is_async: bool = field(init=False, compare=False, repr=False)
     signature: inspect.Signature = field(init=False, compare=False, repr=False)
     _required: frozenset[str] = field(init=False, compare=False, repr=False)
@@ -83,8 +88,8 @@ class Handler:
         self._check_checkpoints()
         try:
             check_handler_rule(self.islands, idempotent=self.idempotent)
-        except InvalidIslandRuleError as bad:
-            raise ValueError(f"{bad.field} of handler {self.name!r}: {bad}") from None
+        except InvalidIslandRuleError as error:
+            raise ValueError(f"{error.field} of handler {self.name!r}: {error}") from None
         signature = signature_of(self.function)
         by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
         named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]
@@ -103,17 +108,16 @@ class Handler:
 
     @property
     def source_location(self) -> str:
-        """Where its code stands, for messages: `file:line`, or the module of what has no lines."""
+        """The function's `file:line` for error messages, or its module if it has no source code."""
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         if code is None:
             return str(getattr(self.function, "__module__", "unknown place"))
         return f"{code.co_filename}:{code.co_firstlineno}"
 
     def check_arguments(self, arguments: Arguments) -> None:
-        """Raises BadArguments in the words of Python's own call errors; the function is not called."""
+        """Raise `BadArguments` if the function cannot be called with these arguments."""
         if isinstance(arguments, Mapping):
-            # The usual case, without the cost of binding; whatever is not plainly right is bound, for the words of its
-            # error.
+            # The fast path avoids the cost of `bind`. Other cases use it to get Python's own error message.
             if arguments.keys() <= self._allowed and self._required <= arguments.keys():
                 return
             positions, keywords = (), arguments
@@ -126,7 +130,7 @@ class Handler:
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
-    """As `inspect.signature`, but an annotation may name what only a type checker imports (PEP 649)."""
+    """Like `inspect.signature`, but allow annotations that are imported only for type checking (PEP 649)."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -135,6 +139,6 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
 
 
 class HandlerDefinition:
-    """Base of what a module may hold and a peer serve: found by type when a peer loads the module."""
+    """Base class of decorated task functions. A peer finds the handlers in a module by this type."""
 
     handler: Handler

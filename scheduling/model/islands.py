@@ -1,7 +1,7 @@
-"""What becomes of a task where no majority is reached: who may say so, and what follows from it.
+"""Resolve how a task behaves on an island (a minority partition).
 
-Law: the task's own word counts first, then its handler's, then its queue's. What only a handler or queue says and the
-task cannot bear is passed over; what the task itself says is kept or refused.
+Options on the task take precedence over those of its handler, then those of its queue. An inherited `island="run"` is
+ignored if the task is unsafe to run twice. An option set on the task is either honored or rejected.
 """
 
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ Name = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
 
 
 class IslandRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """What a task, a handler or a queue says of cuts. None: left open."""
+    """The partition options of a task, handler or queue. None means that an option is unset."""
 
     on_partition: OnPartition | None = None
     island: Literal["wait", "run"] | None = None
@@ -29,7 +29,7 @@ EMPTY_ISLAND_RULE = IslandRule()
 
 
 class InvalidIslandRuleError(ValueError):
-    """It contradicts itself. `field`: of the rule, or `compensate`."""
+    """The partition options contradict each other. `field` names the offending option."""
 
     def __init__(self, field: str, problem: str) -> None:
         super().__init__(problem)
@@ -37,13 +37,25 @@ class InvalidIslandRuleError(ValueError):
 
 
 def resolve_island_options(
-    own: IslandRule, others: Sequence[IslandRule], undo: Compensation | None, *, idempotent: bool
+    task_rule: IslandRule, defaults: Sequence[IslandRule], compensation: Compensation | None, *, idempotent: bool
 ) -> IslandOptions | None:
-    """`others`: those that count where the task says nothing, the first before the second. `idempotent`: its handler
-    bears to run twice. None: nobody says anything but the first words. Raises BadRule."""
-    rules = (own, *others)
-    may_run_twice = idempotent or undo is not None
-    if own.island == "run" and not may_run_twice:
+    """Merge a task's partition options with its inherited defaults.
+
+    Args:
+        task_rule: Options set on the task.
+        defaults: Inherited options, in order of precedence.
+        compensation: The task's compensation, if any.
+        idempotent: Whether the handler is safe to run twice.
+
+    Returns:
+        The merged options, or None if all of them have their built-in values.
+
+    Raises:
+        InvalidIslandRuleError: The options contradict each other.
+    """
+    rules = (task_rule, *defaults)
+    may_run_twice = idempotent or compensation is not None
+    if task_rule.island == "run" and not may_run_twice:
         problem = (
             "got `run`, and its handler is not declared idempotent: nothing keeps it from running here and there;"
             " declare `idempotent=True`, or say with `compensate` how it is undone"
@@ -53,29 +65,29 @@ def resolve_island_options(
     on_conflict: OnConflict = _first_set([rule.on_conflict for rule in rules]) or "keep_majority"
     if on_conflict == "merge" and merge is None:
         raise InvalidIslandRuleError("merge", "`on_conflict` is `merge`: name the handler that makes one result of two")
-    if on_conflict == "compensate" and undo is None:
+    if on_conflict == "compensate" and compensation is None:
         raise InvalidIslandRuleError("compensate", "`on_conflict` is `compensate`: say how it is undone")
-    if own.merge is not None and on_conflict != "merge":
+    if task_rule.merge is not None and on_conflict != "merge":
         raise InvalidIslandRuleError("merge", f"it counts only if `on_conflict` is `merge`, which is `{on_conflict}`")
-    made = IslandOptions(
+    options = IslandOptions(
         on_partition=_first_set([rule.on_partition for rule in rules]) or "stop",
         run=may_run_twice and _first_set([rule.island for rule in rules]) == "run",
         on_conflict=on_conflict,
         merge=merge or "" if on_conflict == "merge" else "",
-        undo=undo,
+        undo=compensation,
     )
-    return None if made == _DEFAULT_OPTIONS else made
+    return None if options == _DEFAULT_OPTIONS else options
 
 
 def check_handler_rule(rule: IslandRule, *, idempotent: bool) -> None:
-    """Of a handler. Raises BadRule."""
+    """Raise `InvalidIslandRuleError` if a handler's partition options are inconsistent."""
     if rule.island == "run" and not idempotent:
         raise InvalidIslandRuleError("island", "got `run` without `idempotent=True`: it may run here and there")
     _check_common(rule)
 
 
 def check_queue_rule(rule: IslandRule) -> None:
-    """Its `run` holds for those of its tasks that bear it. Raises BadRule."""
+    """Validate a queue's partition options. Its `run` applies only to tasks that are safe to run twice."""
     _check_common(rule)
 
 
@@ -90,8 +102,8 @@ def _check_common(rule: IslandRule) -> None:
         )
 
 
-def _first_set(said: Sequence[T | None]) -> T | None:
-    return next((word for word in said if word is not None), None)
+def _first_set(values: Sequence[T | None]) -> T | None:
+    return next((value for value in values if value is not None), None)
 
 
 _DEFAULT_OPTIONS = IslandOptions()

@@ -1,6 +1,6 @@
-"""The life of a task: which moment leads from which state to which.
+"""The task state transition table.
 
-Law: this table is the whole truth; no state is changed otherwise, and the diagram in the docs is drawn from it.
+Invariant: a task changes state only as this table allows. The state diagram in the documentation is generated from it.
 """
 
 from quorate.scheduling.model.task import State
@@ -8,7 +8,7 @@ from quorate.scheduling.model.task import State
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 
 INITIAL_STATES = (HELD, SCHEDULED, BLOCKED, READY)
-"""Where a task may stand when a round of it begins: by its own choice, its earliest time and its dependencies."""
+"""The states in which a task can start, depending on `held`, `not_before` and its dependencies."""
 
 TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     None: {
@@ -87,10 +87,10 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     },
     CANCELLED: {
         "reconciled": (RUNNING,),
-        "again": (SCHEDULED, BLOCKED, READY),  # only with its group: a cancelled task by itself stays so
+        "again": (SCHEDULED, BLOCKED, READY),  # A cancelled task can be retried only with its group.
     },
 }
-"""From the state before (None: not there yet), by the moment, to the states it may lead to."""
+"""Maps the current state (None for a new task) and a timeline event to the possible next states."""
 
 EVENT_DESCRIPTIONS: dict[str, str] = {
     "submitted": "accepted",
@@ -119,17 +119,17 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 }
 
 
-def is_valid_transition(before: State | None, moment: str, after: State) -> bool:
-    """Whether the table has it."""
-    return after in TRANSITIONS[before].get(moment, ())
+def is_valid_transition(before: State | None, event: str, after: State) -> bool:
+    """Return whether `event` can move a task from `before` to `after`."""
+    return after in TRANSITIONS[before].get(event, ())
 
 
 def to_mermaid() -> str:
-    """The table as a Mermaid state diagram."""
+    """Render the transition table as a Mermaid state diagram."""
     lines = ["stateDiagram-v2"]
-    for before, moments in TRANSITIONS.items():
-        arrows = [(after, moment) for moment, states in moments.items() for after in states]
-        lines += [f"    {before or '[*]'} --> {after}: {moment}" for after, moment in arrows]
-        if before is not None and not moments:
+    for before, events in TRANSITIONS.items():
+        arrows = [(after, event) for event, states in events.items() for after in states]
+        lines += [f"    {before or '[*]'} --> {after}: {event}" for after, event in arrows]
+        if before is not None and not events:
             lines.append(f"    {before} --> [*]")
     return "\n".join(lines) + "\n"

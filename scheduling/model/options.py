@@ -1,8 +1,8 @@
-"""What a task may ask for beyond the plain, and how far it has come with it.
+"""Optional task settings (`TaskOptions`) and the runtime state that they need (`TaskRuntime`).
 
-Law: `Terms` are asked once and never change; `Course` is what has happened since, changed only by the state machine.
-A plain task has neither, so that what nobody asks for costs nothing. Both have their fields named in the encoding, so
-they grow by adding fields with defaults.
+Invariant: options never change after submission, and only the state machine changes the runtime state. A simple task
+has neither, so unused features cost nothing. Both are encoded by field name and can be extended with fields that have
+defaults.
 """
 
 from typing import Annotated, Literal
@@ -12,24 +12,23 @@ import msgspec
 from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
-"""Of a resource, in thousandths: `{"cpu": 1500}` is one and a half. Memory in thousandths of a byte."""
+"""A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
 PriorityOffset = Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)]
-"""Milliseconds by which a task goes before one that came at the same time; negative: after it."""
+"""Milliseconds by which a task moves ahead in its queue. A negative value moves it back."""
 
 DeadlineAction = Literal["nothing", "cancel", "raise"]
 Operator = Literal["=", "!=", "in", "not in", "<", "<=", ">", ">="]
 
 
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A handler and its arguments (JSON): what to run when something has failed, or to undo something."""
+    """A handler name and its JSON arguments."""
 
     handler: str
     args: bytes
 
 
 class Compensation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """How a step of a saga is undone: a task of its own, with retries of its own. `needs`: steps (by id) whose results
-    its arguments name."""
+    """The task that undoes a saga step. `needs` lists the steps whose results its arguments refer to."""
 
     handler: str
     args: bytes
@@ -40,8 +39,11 @@ class Compensation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 class Throttle(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Of all tasks of the namespace that name `key`, at most `running` at once and `starts` in any `per_ms` (0: no such
-    limit). The task accepted last says how much."""
+    """Limits shared by all tasks in a namespace that have the same `key`.
+
+    At most `running` tasks run concurrently, and at most `starts` tasks start in any `per_ms`. 0 means unlimited. The
+    most recently accepted task sets the limits.
+    """
 
     key: str
     running: Count = 0
@@ -50,7 +52,7 @@ class Throttle(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Constraint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """What must hold of a peer. `about`: `region`, `peer`, `capability`, or `label:NAME` for a label of the peer."""
+    """A condition on a peer. `attribute` is `region`, `peer`, `capability` or `label:NAME`."""
 
     attribute: str
     operator: Operator
@@ -65,8 +67,10 @@ StateMachineFailure = Literal["peer_lost", "poison", "dependency", "deadline"]
 
 
 class PrecomputedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """What a recovery strategy wants done if this task ever fails so. `action` "": it said nothing usable, and the
-    state's own rule holds; `strategy` tells that."""
+    """A recovery decision that was made at submission, for a failure that the state machine may detect later.
+
+    An empty `action` means that the strategy gave no valid decision, so the built-in rule applies.
+    """
 
     failure: StateMachineFailure
     action: Literal["", "retry", "fail", "hold", "failure_handler"]
@@ -76,107 +80,110 @@ class PrecomputedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_u
 
 
 class IslandOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """What becomes of a task where no majority is reached (`consensus/islands/DESIGN.md`)."""
+    """How a task behaves on an island (a minority partition). See `consensus/islands/DESIGN.md`."""
 
     on_partition: OnPartition = "stop"
-    """Of an attempt whose peer is cut off."""
+    """What a running attempt does when its peer loses contact with the majority."""
     run: bool = False
-    """Whether an island that has accepted it may run it; else it waits for the cluster."""
+    """Whether the island that accepted the task may run it. Otherwise the task waits for a quorum."""
     on_conflict: OnConflict = "keep_majority"
     merge: str = ""
-    """The handler that makes one result of two."""
+    """The handler that merges two conflicting results."""
     undo: Compensation | None = None
-    """How what an island did is undone."""
+    """The task that undoes the island's execution."""
 
 
 class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """The optional settings of a task."""
+
     total_timeout_ms: Ms = 0
-    """From the acceptance (or the beginning of a fresh round) to the end, attempts and pauses together; 0: none."""
+    """Time limit for all attempts and delays since the submission or the last manual retry. 0 means no limit."""
     at_deadline: DeadlineAction = "nothing"
     head_start_ms: PriorityOffset | None = None
-    """What a policy of the peer that took the task in has decided; None: the built-in rule."""
+    """The offset computed by a custom priority policy, or None to use the built-in policy."""
     requires: dict[str, Amount] = {}
-    """Resources an attempt holds while it runs."""
+    """Resources that an attempt holds while it runs."""
     where: tuple[Constraint, ...] = ()
-    """Hard: a peer that does not meet all of them never gets the task."""
+    """Hard constraints. Only peers that satisfy all of them can run the task."""
     prefer: tuple[Constraint, ...] = ()
-    """Soft: peers that meet more of them come first."""
+    """Soft constraints. Peers that satisfy more of them are ranked higher."""
     strategy: str = ""
-    """How the peers are ranked; "": as the cluster file says."""
+    """The placement strategy. If empty, the default from the cluster file applies."""
     origin: str = ""
-    """The region of the peer that took it in, where the strategy asks for it."""
+    """The region of the accepting peer, if the placement strategy needs it."""
     throttle: Throttle | None = None
     on_failure: HandlerCall | None = None
     compensate: Compensation | None = None
-    """Only in a saga."""
+    """The compensation of a saga step."""
     after_any: tuple[TaskId, ...] = ()
-    """Those named in `after` that need only have ended: how does not matter."""
+    """The dependencies in `after` that only need to finish, with any outcome."""
     group: str = ""
-    """The id of the group the task belongs to."""
+    """ID of the task's group."""
     stage: str = ""
-    """What it is in its group: `step`, `item`, `stage`, `map`, `combine`, `reduce`, `worker`, `child`,
-    `compensation`."""
+    """The role in the group: `step`, `item`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` or `compensation`.
+    """
     ref: str = ""
-    """What it is called in its group."""
+    """The task's name within its group."""
     config: str = ""
-    """The named configuration that was applied, as `name@version`."""
+    """The task config that was applied, as `name@version`."""
     checkpoint_interval_ms: Ms = 0
-    """How often its handler should save how far it has come; 0: as the handler declares."""
+    """Time between checkpoints, or 0 to use the handler's default."""
     schedule: str = ""
-    """The recurring task it is an occasion of, as `namespace/name`."""
+    """The schedule that created the task, as `namespace/name`."""
     occasion_ms: Ms = 0
     island: IslandOptions | None = None
     foreseen: tuple[PrecomputedRecovery, ...] = ()
-    """Decided on the peer that took the task in, for the failures that no single peer is there to judge."""
+    """The accepting peer's decisions for failures that the state machine detects."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What was decided when an attempt had failed: by a recovery strategy on one peer, or by the state's own rule."""
+    """The record of a recovery decision, made by a strategy or by the built-in rule."""
 
     failure: str
-    """`handler_error`, `timeout`, `peer_lost`, `resources`, `dependency`, `poison`, `deadline`."""
+    """The failure type: `handler_error`, `timeout`, `peer_lost`, `resources`, `dependency`, `poison` or `deadline`."""
     action: str
-    """`retry`, `fail`, `hold`, `failure_handler`, `requeue`, `cancel`."""
+    """The chosen action: `retry`, `fail`, `hold`, `failure_handler`, `requeue` or `cancel`."""
     strategy: str
-    """The name of what decided."""
+    """Name of the strategy that made the decision."""
     attempt: Count
     dependents: Count
-    """Live tasks that wait for this one."""
+    """Number of unfinished tasks that depend on this one."""
     at_elapsed: Instant
     delay_ms: Ms
     recovery_ms: Ms
-    """Estimated time until it will have succeeded."""
+    """Estimated time until the task succeeds."""
     outcome: str = ""
-    """"" while open, then `succeeded`, `failed again`, `ended`."""
+    """Empty while the recovery is in progress, then `succeeded`, `failed again` or `ended`."""
 
 
 class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
-    """What has become of a task that is not plain."""
+    """Additional runtime state, allocated only for tasks that need it."""
 
     failing: bool = False
-    """The attempts are now those of the failure handler."""
+    """Whether further attempts run the failure handler."""
     main_failures: Count = 0
     handled: bytes | None = None
-    """The result (JSON) of the failure handler."""
+    """The JSON result of the failure handler."""
     handling_error: TaskError | None = None
     lift: Priority | None = None
-    """The highest priority among the tasks that wait for this one, directly or not."""
+    """The highest priority among the task's direct and indirect dependents."""
     tail_ms: Ms = 0
-    """The longest chain of expected run times that waits behind it."""
+    """The expected run time of the longest chain of dependents."""
     latest_ms: Ms = 0
-    """When it must start, by the wall, for what waits behind it to meet its deadlines; 0: whenever."""
+    """The latest start, in Unix time, that lets dependents meet their deadlines. 0 means that they have none."""
     boost_ms: PriorityOffset = 0
-    """Of its head start, what is not its own priority: reckoned when it becomes ready, and when that changes."""
+    """The priority offset beyond the task's own priority, computed when the task becomes ready or its inputs change.
+    """
     total_due: Instant = 0
-    """Elapsed ms at which its total timeout has run out; 0: none."""
+    """The cluster monotonic time at which the total timeout expires, or 0 for never."""
     snoozes: Count = 0
     raised: bool = False
-    """Its deadline has come and, as asked, given it the highest priority."""
+    """Whether the deadline has passed and escalated the task to the highest priority."""
     plans: list[RecoveryPlan] = []
-    """The last few, oldest first."""
+    """The most recent recovery decisions, oldest first."""
     island_stamp: HlcTimestamp = 0
-    """When the attempt ended whose result it has, if an island ran it; 0: the log granted it."""
+    """The end time of the attempt if the result came from a minority partition, and otherwise 0."""
     version: str = ""
-    """Of its handler, that the last attempt was given; "": whichever the peer had."""
+    """The handler version assigned to the last attempt. If empty, the peer chose the version."""
     trials: tuple[str, ...] = ()
-    """The rollouts of which it was given the new."""
+    """The rollouts whose new variant the task received."""

@@ -1,20 +1,21 @@
-"""What a handler may raise to say how its attempt is to end.
+"""Exceptions that a handler raises to control how its attempt ends.
 
-Law: everything else that a handler raises is an error, judged by the retry rule of its task. These three say it
-themselves.
+Any other exception is a handler error and is subject to the task's retry policy.
 """
 
 import math
 
 SNOOZE_MAX_S = 31 * 24 * 3600.0
 SNOOZES_MAX = 10_000
-"""Of one task: one that snoozes for ever is a mistake, and fails in the end."""
+"""Maximum number of snoozes per task. The limit fails a task that would otherwise snooze forever."""
 
 
 class Fail(Exception):
-    """No retry, whatever the rule says: the failure handler is next, or the task has failed.
+    """Fail the task without further retries. Its failure handler still runs, if it has one.
 
-    code: what programs tell the cause by; told back as `error.code`.
+    Args:
+        message: Description of the failure.
+        code: Machine-readable cause, reported as `error.code`.
     """
 
     def __init__(self, message: str = "", code: str | int = "") -> None:
@@ -23,9 +24,14 @@ class Fail(Exception):
 
 
 class Snooze(Exception):
-    """Not yet: run me again in so many seconds. Counts neither as a failure nor towards `retry.max`.
+    """Run the task again later, without counting a failure or using up `retry.max`.
 
-    Raises ValueError for less than 0 or more than 31 days.
+    Args:
+        seconds: Delay before the next attempt.
+        reason: Explanation to record with the task.
+
+    Raises:
+        ValueError: The delay is negative or longer than 31 days.
     """
 
     def __init__(self, seconds: float, reason: str = "") -> None:
@@ -35,10 +41,17 @@ class Snooze(Exception):
 
 
 class RetryAfter(Exception):
-    """Failed, and worth another attempt in so many seconds, as the other side has said (HTTP's `Retry-After`).
+    """Fail the attempt and retry after a specific delay, such as one from an HTTP `Retry-After` header.
 
-    Counts as a failure: `retry.max` bounds it; `retry.on` and the delays of the rule do not apply. Raises ValueError as
-    `Snooze` does.
+    The failure counts against `retry.max`. The policy's delays and its `on` filter do not apply.
+
+    Args:
+        seconds: Delay before the next attempt.
+        message: Description of the failure.
+        code: Machine-readable cause, reported as `error.code`.
+
+    Raises:
+        ValueError: The delay is negative or longer than 31 days.
     """
 
     def __init__(self, seconds: float, message: str = "", code: str | int = "") -> None:

@@ -1,8 +1,7 @@
-"""Rollouts: something new for a share of the tasks first, beside what was there.
+"""Assign tasks to the old or the new variant of a canary rollout, by hashing as feature-flag systems do.
 
-Law: who gets the new one follows from the rollout and the task alone, the same on every peer for ever. A greater share
-only adds tasks to those that had it, and nothing is written into what waits: rolling back is one step, however much
-there is. (Rendezvous of a task with a share by a hash of both, as feature flags have it.)
+Invariant: the variant depends only on the rollout, the task and the peer's ID, so all peers agree on it. Increasing the
+share never moves a task back to the old variant. Waiting tasks store nothing, so a rollback takes constant time.
 """
 
 import re
@@ -16,19 +15,19 @@ RolloutKind = Literal["handler", "strategy", "policy", "flag"]
 RolloutState = Literal["under_way", "promoted", "rolled_back"]
 
 FIRST_VERSION: Final = "1"
-"""Of a handler that declares none."""
+"""The version of a handler that does not declare one."""
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,31}", re.ASCII)
 VERSION_DESCRIPTION: Final = "1 to 32 of letters, digits and _ . + -, beginning with a letter, a digit or _"
 FULL_SHARE: Final = 10_000
-"""Shares are counted in hundredths of a percent."""
+"""Shares are measured in hundredths of a percent."""
 OFF, ON = "off", "on"
-"""The old and the new of a flag."""
+"""The old and the new variant of a feature flag."""
 
 Share = Annotated[int, msgspec.Meta(ge=0, le=FULL_SHARE)]
 
 
 class RolloutView(Protocol):
-    """What is looked at of a rollout. `namespaces`, `peers`: empty for all."""
+    """The rollout fields that select a variant. Empty `namespaces` or `peers` mean all."""
 
     @property
     def name(self) -> str: ...
@@ -47,7 +46,7 @@ class RolloutView(Protocol):
 
 
 class TaskIdentity(Protocol):
-    """What is looked at of a task."""
+    """The task fields that select a variant."""
 
     @property
     def id(self) -> str: ...
@@ -58,21 +57,23 @@ class TaskIdentity(Protocol):
 
 
 def rollout_bucket(rollout: RolloutView, task: TaskIdentity) -> int:
-    """0 to 9,999, even over all tasks: it gets the new one when the share is greater. By its key, if it has one, so
-    that the same wish is treated alike when it comes again."""
+    """Hash a task uniformly to a bucket from 0 to 9,999. Buckets below the share get the new variant.
+
+    The idempotency key is hashed if there is one, so a resubmitted task gets the same variant.
+    """
     text = f"{rollout.name}\0{rollout.new}\0{task.key or task.id}"
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") % FULL_SHARE
 
 
 def in_scope(rollout: RolloutView, task: TaskIdentity, peer: str) -> bool:
-    """Whether it speaks of the task at all when it runs there."""
+    """Return whether the rollout covers this peer and the task's namespace."""
     if rollout.namespaces and task.namespace not in rollout.namespaces:
         return False
     return not rollout.peers or peer in rollout.peers
 
 
 def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
-    """The old or the new: what the task gets on that peer."""
+    """Return the variant that the task gets on this peer."""
     if rollout.state != "under_way":
         return rollout.new if rollout.state == "promoted" else rollout.old
     if not rollout.share or not in_scope(rollout, task, peer):
@@ -81,7 +82,7 @@ def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
 
 
 def active_variants(rollout: RolloutView) -> tuple[str, ...]:
-    """Of the old and the new what any task gets at all."""
+    """Return the variants that tasks can currently get."""
     if rollout.state != "under_way":
         return (rollout.new if rollout.state == "promoted" else rollout.old,)
     if not rollout.share:
@@ -91,5 +92,5 @@ def active_variants(rollout: RolloutView) -> tuple[str, ...]:
 
 
 def oldest_version(versions: Iterable[str]) -> str:
-    """Numbers in them are compared as numbers: 9 is older than 10."""
+    """Return the lowest version in natural order, in which 9 precedes 10."""
     return min(versions, key=lambda version: [(part.isdigit(), part.zfill(32)) for part in re.split(r"(\d+)", version)])

@@ -1,9 +1,10 @@
-"""What a task is.
+"""Task records, attempts and attempt outcomes.
 
-Law: a `Task` is the one record of a task, the same on every peer, from submission to history. It is changed only by
-the state machine (`quorate.consensus.fsm`), in place; everybody else treats it as read-only. Times: `*_stamp` are
-hybrid logical clock stamps (`ms << 16 | counter`), `*_ms` of the wall are milliseconds since 1970, `*_elapsed` are
-milliseconds of cluster life.
+Invariant: a `Task` is identical on every peer, from submission to history. Only the state machine modifies it, in
+place. All other code treats it as read-only.
+
+Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations or Unix times in milliseconds, and
+`*_elapsed` are milliseconds of cluster monotonic time.
 """
 
 from typing import Annotated, Literal
@@ -55,11 +56,14 @@ RetryOverride = Literal["", "fail", "retry"]
 
 
 class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, omit_defaults=True):
-    """When an attempt that failed with a handler error is tried again.
+    """A retry policy for attempts that fail with a handler error.
 
-    max: retries after handler errors. schedule: delays in seconds, row n before retry n (the last row repeats);
-    without one the delay doubles from 1 s to 300 s with jitter. on: errors that are retried, as `Class` or
-    `Class:code` (empty: all). preset: `online` or `on-premises`, in place of a schedule (`scheduling.retry.PRESETS`).
+    Attributes:
+        max: Maximum number of retries after the first attempt.
+        schedule: Seconds to wait before each retry. The last value repeats. If empty, the delay doubles from 1 to 300
+            seconds, with jitter.
+        on: Errors to retry, as `Class` or `Class:code`. If empty, all errors are retried.
+        preset: A predefined schedule, `online` or `on-premises`, to use instead of `schedule`.
     """
 
     max: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
@@ -69,7 +73,7 @@ class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, o
 
 
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """A validated submission, as it stands in a Submit command. `args` is JSON, with every `$result` naming an id."""
+    """A validated submission, as stored in the Raft log. `args` is JSON in which each `$result` names a task ID."""
 
     id: TaskId
     handler: str
@@ -79,28 +83,28 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     priority: Priority = 0
     key: str = ""
     digest: bytes = b""
-    """blake2b-16 of the contents as asked; the same key with another digest is refused (`key_reused`)."""
+    """A 16-byte BLAKE2b hash of the request. Reusing a key with a different digest is rejected as `key_reused`."""
     held: bool = False
     not_before_ms: Ms = 0
     deadline_ms: Ms = 0
     timeout_ms: Ms = 300_000
     after: tuple[TaskId, ...] = ()
     run_after_failure: bool = False
-    """What a failed or cancelled dependency does to this task: False fails it, True lets it run."""
+    """Whether the task runs even if a dependency fails or is cancelled. Otherwise it fails too."""
     retry: Retry | None = None
     labels: dict[str, str] | None = None
     principal: str = ""
     trace: str = ""
-    """W3C traceparent of the submitter."""
+    """The submitter's W3C `traceparent`."""
     options: TaskOptions | None = None
 
 
 class Task(msgspec.Struct, array_like=True, gc=False):
-    """The record. Field order is the storage format: append only."""
+    """The replicated record of a task. Field order is the storage format, so only append fields."""
 
     id: TaskId
     seq: Count
-    """Order of acceptance: strictly rising over the cluster's life; lists and cursors go by it."""
+    """Strictly increasing acceptance number, which orders listings and cursors."""
     handler: str
     args: bytes
     namespace: str
@@ -125,42 +129,45 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     peer: str = ""
     incarnation: Count = 0
     failures: Count = 0
-    """Attempts of this round that failed with a handler error (what `retry.max` counts)."""
+    """Handler errors since the submission or the last manual retry. `retry.max` limits this count."""
     peer_failures: Count = 0
-    """Attempts that ended with the death of a single peer (what `poison_limit` counts)."""
+    """Attempts lost in the failure of a single peer. `poison_limit` limits this count."""
     pending_dependencies: Count = 0
-    """Dependencies that have not ended."""
+    """Number of dependencies that have not finished."""
     due_ms: Instant = 0
-    """state scheduled: wall ms (`due_by_elapsed` False) or elapsed ms from which it is ready; running: elapsed ms of
-    the attempt's limit (0: none)."""
+    """For a scheduled task, the time it becomes ready: cluster monotonic time if `due_by_elapsed`, and otherwise Unix
+    time.
+
+    For a running task, the cluster monotonic time at which the attempt times out, or 0 for never.
+    """
     due_by_elapsed: bool = False
     ready_stamp: HlcTimestamp = 0
     started_stamp: HlcTimestamp = 0
     ended_stamp: HlcTimestamp = 0
     result: bytes | None = None
-    """JSON."""
+    """The result, encoded as JSON."""
     error: TaskError | None = None
     end_seq: Count = 0
-    """Order of ending, strictly rising; 0 while live. History and retention go by it."""
+    """Strictly increasing completion number, or 0 while unfinished. It orders history and retention."""
     timeline: bytes = b""
-    """The last 64 `Moment`s, each a msgpack array, one after the other, oldest first."""
+    """The last 64 `TimelineEvent`s as concatenated msgpack arrays, oldest first."""
     event_count: Count = 0
-    """Moments so far (more than 64: the oldest were dropped)."""
+    """Total number of timeline events, including those that were dropped."""
     options: TaskOptions | None = None
     runtime: TaskRuntime | None = None
 
     @property
     def current_handler(self) -> str:
-        """Of the next or current attempt: the failure handler's, once the task itself has failed."""
+        """The handler of the current or next attempt. After the task has failed, this is its failure handler."""
         if self.runtime is None:
             return self.handler
-        work = self._active_failure_handler
-        return self.handler if work is None else work.handler
+        call = self._active_failure_handler
+        return self.handler if call is None else call.handler
 
     @property
     def current_args(self) -> bytes:
-        work = self._active_failure_handler
-        return self.args if work is None else work.args
+        call = self._active_failure_handler
+        return self.args if call is None else call.args
 
     @property
     def _active_failure_handler(self) -> HandlerCall | None:
@@ -170,19 +177,19 @@ class Task(msgspec.Struct, array_like=True, gc=False):
 
 
 def total_args_bytes(task: "Task | NewTask") -> int:
-    """Of all arguments it brought along: its own, and those of what handles its failure or undoes it."""
-    terms = task.options
-    if terms is None:
+    """Return the combined size of the arguments of a task, its failure handler and its compensation."""
+    options = task.options
+    if options is None:
         return len(task.args)
-    works = (terms.on_failure, terms.compensate)
-    return len(task.args) + sum([len(work.args) for work in works if work is not None])
+    calls = (options.on_failure, options.compensate)
+    return len(task.args) + sum([len(call.args) for call in calls if call is not None])
 
 
 class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One step on a task's timeline."""
+    """An entry in a task's timeline."""
 
     kind: str
-    """As in `lifecycle.MEANINGS`: submitted, ready, running, succeeded, failed, cancelled, retrying, requeued ..."""
+    """A key of `lifecycle.EVENT_DESCRIPTIONS`, such as `submitted` or `retrying`."""
     stamp: HlcTimestamp
     attempt: Count = 0
     peer: str = ""
@@ -190,17 +197,17 @@ class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """One granted attempt, as handed to the workers."""
+    """Everything that a worker needs to run one attempt of a task."""
 
     task: TaskId
     handler: str
     args: bytes
-    """JSON with `$result` not yet filled in."""
+    """JSON arguments whose `$result` references are not yet substituted."""
     attempt: Count
     fence: Count
-    """0: it was begun on an island, without the log."""
+    """The fencing token, or 0 if the attempt started in a minority partition."""
     timeout_ms: Ms
-    """0: none."""
+    """The time limit of the attempt, or 0 for no limit."""
     deadline_ms: Ms
     results: dict[TaskId, bytes]
     """JSON results of the tasks named in `after`."""
@@ -211,44 +218,43 @@ class Attempt(msgspec.Struct, frozen=True):
     trace: str
     seq: Count = 0
     saved: tuple[SavedCheckpoint, ...] = ()
-    """Checkpoints it may begin from, the best first."""
+    """Checkpoints from which the attempt can resume, in order of preference."""
     failure: TaskError | None = None
-    """Why the task has failed: this is an attempt of its failure handler. None: of the task itself."""
+    """The task's error if this attempt runs its failure handler, and otherwise None."""
     group: str = ""
-    """The group that what it submits joins; "" for none."""
+    """The group that tasks submitted by this attempt join, if any."""
     mode: str = ""
-    """Of that group."""
+    """The mode of that group."""
     config: str = ""
-    """The name of the configuration that the task was submitted with; "" for none."""
+    """Name of the task config that the task was submitted with, if any."""
     checkpoint_interval_ms: Ms = 0
-    """0: as the handler declares."""
+    """Time between checkpoints, or 0 to use the handler's default."""
     schedule: str = ""
-    """The recurring task it is an occasion of, as `namespace/name`; "" for none."""
+    """The schedule that created the task, as `namespace/name`, if any."""
     occasion_ms: Ms = 0
-    """0: of none, or one that somebody triggered."""
+    """The scheduled time, or 0 if the task was submitted or triggered manually."""
     priority: int = 0
-    """Among those that wait here for a thread."""
+    """Orders the attempts that wait for a worker thread on this peer."""
     on_partition: OnPartition = "stop"
-    """Whether it is to stop when its peer is cut off."""
+    """Whether the attempt stops when its peer loses contact with the majority."""
     version: str = ""
-    """Of the handler; "": the oldest that the peer has."""
+    """The handler version. If empty, the peer uses its oldest version."""
     trials: tuple[str, ...] = ()
-    """The rollouts of which it is given the new; a flag among them is on."""
+    """The rollouts whose new variant this attempt gets. For a feature flag, this means that it is on."""
 
     @property
     def owner_id(self) -> str:
-        """What its locks hang on."""
+        """The ID under which this attempt owns locks."""
         return attempt_owner_id(self.task, self.fence)
 
 
 def attempt_owner_id(task: TaskId, fence: int) -> str:
-    """Of an attempt, as a name; no client's session has a dot in its own."""
+    """Return an attempt's lock owner ID. It cannot collide with a client session ID, which never contains a dot."""
     return f"{task}.{fence}"
 
 
 class Succeeded(msgspec.Struct, frozen=True, tag=True):
-    """How an attempt ended: with a result (JSON). `staged`: what the handler submitted through its context, not yet
-    sent. `effects`: what else it staged, in order."""
+    """The attempt returned a JSON result. The `staged` tasks and the ordered `effects` commit with it."""
 
     result: bytes
     staged: tuple[NewTask, ...] = ()
@@ -257,27 +263,26 @@ class Succeeded(msgspec.Struct, frozen=True, tag=True):
 
 
 class Failed(msgspec.Struct, frozen=True, tag=True):
-    """With a handler error (also a timeout: type `TimeoutError`, or a handler unknown here: type `UnknownHandler`)."""
+    """The attempt raised an error, timed out (`TimeoutError`) or found no handler (`UnknownHandler`)."""
 
     error: TaskError
     ran_ms: int = 0
     kinds: tuple[str, ...] = ()
-    """Names of the error's class and of the classes it derives from, nearest first."""
+    """Names of the error's class and its base classes, most specific first."""
     said: RetryOverride = ""
-    """What the handler itself wants: nothing said, no retry (`fail`), or one after `delay_ms` (`retry`)."""
+    """`fail` if the handler raised `Fail`, `retry` if it raised `RetryAfter`, and otherwise empty."""
     delay_ms: Ms = 0
 
 
 class Snoozed(msgspec.Struct, frozen=True, tag=True):
-    """The handler asked to be run again later; neither a success nor a failure."""
+    """The handler raised `Snooze`, which counts as neither a success nor a failure."""
 
     delay_ms: Ms
     why: str = ""
 
 
 class Returned(msgspec.Struct, frozen=True, tag=True):
-    """It was not run, or stopped because of cancellation, a lost session or a draining peer; it does not count as a
-    failure."""
+    """The attempt never started, or a cancellation, session loss or drain stopped it. This is not a failure."""
 
     why: str
 

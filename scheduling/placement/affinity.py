@@ -1,8 +1,7 @@
-"""Which peer should take a task.
+"""Rank peers for a task by rendezvous hashing (Thaler and Ravishankar, 1998).
 
-Law: every peer ranks the peers for a task alike, from the task's id and what the replicated state says of the peers,
-without a word between them. It is advice: the claim decides. Rendezvous hashing (Thaler and Ravishankar, 1998): when
-a peer comes or goes only its own share moves.
+Invariant: all peers compute the same ranking from the task ID and replicated state, without communicating. When a peer
+joins or leaves, only its share of the tasks moves. The ranking is advisory, and the claim decides.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,24 +19,26 @@ def _peer_seed(peer: str) -> int:
 
 
 def affinity(task: TaskId, peer: str) -> int:
-    """How much a peer is meant for a task, as good as random."""
+    """Return the pseudo-random rendezvous weight of a peer for a task."""
     return _mix(crc32(task.encode()) << 32 | _peer_seed(peer))
 
 
-def _mix(drawn: int) -> int:
-    """CRC alone is linear (two peers would differ by a constant), hence the mixing: the finaliser of SplitMix64
-    (Steele et al., 2014)."""
-    drawn = (drawn ^ drawn >> 30) * 0xBF58476D1CE4E5B9 & MASK
-    drawn = (drawn ^ drawn >> 27) * 0x94D049BB133111EB & MASK
-    return drawn ^ drawn >> 31
+def _mix(bits: int) -> int:
+    """Apply the SplitMix64 finalizer (Steele et al., 2014).
+
+    CRC alone is linear, so peers would differ by a constant.
+    """
+    bits = (bits ^ bits >> 30) * 0xBF58476D1CE4E5B9 & MASK
+    bits = (bits ^ bits >> 27) * 0x94D049BB133111EB & MASK
+    return bits ^ bits >> 31
 
 
 def by_affinity(task: TaskId, peers: Iterable[str]) -> tuple[str, ...]:
-    """The peers, the one most meant for the task first."""
-    drawn = crc32(task.encode()) << 32
-    return tuple([peer for _, peer in sorted([(-_mix(drawn | _peer_seed(peer)), peer) for peer in peers])])
+    """Sort peers by descending affinity for the task."""
+    bits = crc32(task.encode()) << 32
+    return tuple([peer for _, peer in sorted([(-_mix(bits | _peer_seed(peer)), peer) for peer in peers])])
 
 
 def rank(task: TaskId, free_slots: Mapping[str, int]) -> list[str]:
-    """The peers, best first: those with free slots before the others, among equals by affinity."""
+    """Sort peers with free slots first, then by descending affinity."""
     return sorted(free_slots, key=lambda peer: (free_slots[peer] <= 0, -affinity(task, peer), peer))

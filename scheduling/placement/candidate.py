@@ -1,7 +1,7 @@
-"""What a placement strategy is shown: the task as far as it matters where it runs, and the peers that may run it.
+"""The inputs of a placement strategy: the task's requirements and the peers that can run it.
 
-Law: all of it stands in the replicated state, so every peer shows its strategy the same. What a strategy answers is
-advice; the claim decides.
+Invariant: all inputs come from replicated state, so strategies see the same data on every peer. A ranking is only
+advisory. The claim in the Raft log decides which peer runs the task.
 """
 
 from typing import Annotated
@@ -15,22 +15,25 @@ Permille = Annotated[int, msgspec.Meta(ge=0, le=1_000)]
 
 
 class PeerLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """How a peer does, as it says with every renewal of its session. Attempts: of the last minute or so."""
+    """The load that a peer reports with each session renewal. Attempt statistics cover roughly the last minute."""
 
     cpu: Permille = 0
-    """Of the machine's processors in use, by whomever."""
+    """CPU usage of the whole host, in thousandths."""
     memory: Permille = 0
-    """Of the machine's memory in use."""
+    """Memory usage of the whole host, in thousandths."""
     per_minute: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)] = 0
-    """Attempts ended."""
+    """Attempts finished per minute."""
     failed: Permille = 0
-    """Of these, with an error of the handler."""
+    """Share of finished attempts that raised a handler error, in thousandths."""
     mean_ms: Ms = 0
-    """Of their run times; 0: none has ended."""
+    """Mean run time of finished attempts, or 0 if there are none."""
 
 
 class PlacementRequest(msgspec.Struct, frozen=True):
-    """The task. `requires` in thousandths. `origin`: the region of the peer that took it in."""
+    """The properties of a task that affect placement.
+
+    Amounts in `requires` are in thousandths of a unit. `origin` is the region of the peer that accepted the task.
+    """
 
     id: TaskId
     seq: int
@@ -45,8 +48,10 @@ class PlacementRequest(msgspec.Struct, frozen=True):
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A peer that has the handler, meets `where` and has enough of everything, if perhaps not now. Amounts and `cost`
-    in thousandths."""
+    """A peer that has the handler, satisfies the `where` constraints and has enough total resources for the task.
+
+    The resources may currently be in use. Resource amounts and `cost` are in thousandths of a unit.
+    """
 
     peer: str
     region: str
@@ -54,7 +59,7 @@ class Candidate(msgspec.Struct, frozen=True):
     labels: dict[str, str]
     resources: dict[str, int]
     free: dict[str, int]
-    """Of the resources, what no running attempt holds."""
+    """Resources not held by running attempts."""
     cost: int
     slots: int
     running: int

@@ -1,16 +1,15 @@
-"""Does a peer meet what a task demands of the place where it runs?
+"""Parse and evaluate placement constraints.
 
-Law: pure, of what the peer's session says and nothing else, so that every peer answers alike for ever; the state
-machine refuses claims by it. A value that is missing equals nothing: only `!=` and `not in` hold of it. Sizes are
-compared as numbers, and only if both sides are numbers.
+The JSON form maps each peer attribute to a condition: `{"region": "eu-west", "label:zone": {"not in": ["c"]}}`.
 
-Constraints as people write them: `{"region": "eu-west", "capability": ["disk"], "label:zone": {"not in": ["c"]}}`.
+- A string requires exactly that value.
+- A list requires all of its values for `capability`, and any one of them for other attributes.
+- An object maps operators to operands, and all of them must hold.
 
-Law: every form has one meaning, and what is read back (`written`) asks for the same.
-- a text: the peer has exactly this;
-- a list: of `capability` the peer has all of them, of anything else one of them;
-- an object of operators, all of which hold: `=` and `!=` with a text, `in` and `not in` with a list, `<` `<=` `>` `>=`
-  with a number.
+A missing attribute satisfies only `!=` and `not in`. Ordering comparisons hold only if both sides are numbers.
+
+Invariant: evaluation depends only on the attributes in the peer's session. The state machine uses it to reject claims,
+so every peer must always compute the same result.
 """
 
 import re
@@ -23,14 +22,14 @@ REGION: Final = "region"
 PEER: Final = "peer"
 CAPABILITY: Final = "capability"
 LABEL: Final = "label:"
-"""What a constraint about a label begins with; the name of the label follows."""
+"""Prefix of attributes that refer to a peer label."""
 COMPARISON_OPERATORS: Final = frozenset({"<", "<=", ">", ">="})
 
 _NUMBER: Final = re.compile(r"-?[0-9]{1,15}(\.[0-9]{1,9})?", re.ASCII)
 
 
 class PeerAttributes(Protocol):
-    """What a peer says of where it stands and what it has."""
+    """The attributes that a peer advertises for placement."""
 
     @property
     def region(self) -> str: ...
@@ -40,33 +39,35 @@ class PeerAttributes(Protocol):
     def labels(self) -> Mapping[str, str]: ...
 
 
-def satisfies_all(peer: str, place: PeerAttributes, constraints: Iterable[Constraint]) -> bool:
-    """Whether all of them hold of this peer."""
-    return all(satisfies(peer, place, constraint) for constraint in constraints)
+def satisfies_all(peer: str, attributes: PeerAttributes, constraints: Iterable[Constraint]) -> bool:
+    """Return whether the peer satisfies every constraint."""
+    return all(satisfies(peer, attributes, constraint) for constraint in constraints)
 
 
-def unmet_constraints(peer: str, place: PeerAttributes, constraints: Iterable[Constraint]) -> tuple[Constraint, ...]:
-    """Those that do not hold of this peer, in their order."""
-    return tuple([constraint for constraint in constraints if not satisfies(peer, place, constraint)])
+def unmet_constraints(
+    peer: str, attributes: PeerAttributes, constraints: Iterable[Constraint]
+) -> tuple[Constraint, ...]:
+    """Return the constraints that the peer does not satisfy, in their original order."""
+    return tuple([constraint for constraint in constraints if not satisfies(peer, attributes, constraint)])
 
 
-def satisfies(peer: str, place: PeerAttributes, constraint: Constraint) -> bool:
+def satisfies(peer: str, attributes: PeerAttributes, constraint: Constraint) -> bool:
     operator = constraint.operator
     if operator in COMPARISON_OPERATORS:
-        return _compare(_attribute_values(peer, place, constraint.attribute), operator, constraint.values)
-    shared = any(value in constraint.values for value in _attribute_values(peer, place, constraint.attribute))
+        return _compare(_attribute_values(peer, attributes, constraint.attribute), operator, constraint.values)
+    shared = any(value in constraint.values for value in _attribute_values(peer, attributes, constraint.attribute))
     return not shared if operator in ("!=", "not in") else shared
 
 
-def _attribute_values(peer: str, place: PeerAttributes, about: str) -> Collection[str]:
-    """What the peer has of it: of a capability perhaps many, of all else one, or none."""
-    if about == CAPABILITY:
-        return place.capabilities
-    if about == PEER:
+def _attribute_values(peer: str, attributes: PeerAttributes, attribute: str) -> Collection[str]:
+    """Return the peer's values for an attribute. Only `capability` can have more than one."""
+    if attribute == CAPABILITY:
+        return attributes.capabilities
+    if attribute == PEER:
         return (peer,)
-    if about == REGION:
-        return (place.region,) if place.region else ()
-    value = place.labels.get(about.removeprefix(LABEL))
+    if attribute == REGION:
+        return (attributes.region,) if attributes.region else ()
+    value = attributes.labels.get(attribute.removeprefix(LABEL))
     return () if value is None else (value,)
 
 
@@ -84,7 +85,10 @@ def _compare(values: Collection[str], operator: str, bounds: tuple[str, ...]) ->
 
 
 def parse_decimal(text: str) -> int | None:
-    """In thousand-millionths, exactly; None for what is no plain decimal number of at most 15 and 9 digits."""
+    """Parse a decimal number into an exact count of billionths.
+
+    Returns None unless the text has at most 15 digits before the decimal point and 9 after it.
+    """
     if not _NUMBER.fullmatch(text):
         return None
     whole, _, fraction = text.lstrip("-").partition(".")
@@ -93,7 +97,7 @@ def parse_decimal(text: str) -> int | None:
 
 
 def format_constraint(constraint: Constraint) -> str:
-    """In words: `region in eu-west, eu-central`."""
+    """Format a constraint for messages, for example `region in eu-west, eu-central`."""
     return f"{constraint.attribute} {constraint.operator} {', '.join(constraint.values)}"
 
 
@@ -107,7 +111,7 @@ _LIST_OPERATORS: Final = frozenset({"in", "not in"})
 
 
 class InvalidConstraintError(ValueError):
-    """`field`: where it stands, as in `label:zone.in`."""
+    """A constraint is malformed. `field` is the path of the invalid part, such as `label:zone.in`."""
 
     def __init__(self, field: str, message: str) -> None:
         super().__init__(f"{field}: {message}" if field else message)
@@ -115,52 +119,58 @@ class InvalidConstraintError(ValueError):
         self.message = message
 
 
-def parse_constraints(asked: Mapping[str, Any]) -> tuple[Constraint, ...]:
-    """The constraints in order of what they are about. Raises BadConstraint naming the field and what to write."""
-    read: list[Constraint] = []
-    for about in sorted(asked):
-        if not ATTRIBUTE_PATTERN.fullmatch(about):
-            raise InvalidConstraintError(about[:80], f"got {about[:80]!r}, expected {ATTRIBUTE_DESCRIPTION}")
-        read += _parse_attribute(about, asked[about])
-    if len(read) > MAX_CONSTRAINTS:
-        raise InvalidConstraintError("", f"got {len(read)} constraints, expected at most {MAX_CONSTRAINTS}")
-    return tuple(read)
+def parse_constraints(document: Mapping[str, Any]) -> tuple[Constraint, ...]:
+    """Parse constraints from their JSON form and sort them by attribute.
+
+    Raises:
+        InvalidConstraintError: An attribute, operator or value is invalid.
+    """
+    constraints: list[Constraint] = []
+    for attribute in sorted(document):
+        if not ATTRIBUTE_PATTERN.fullmatch(attribute):
+            raise InvalidConstraintError(attribute[:80], f"got {attribute[:80]!r}, expected {ATTRIBUTE_DESCRIPTION}")
+        constraints += _parse_attribute(attribute, document[attribute])
+    if len(constraints) > MAX_CONSTRAINTS:
+        raise InvalidConstraintError("", f"got {len(constraints)} constraints, expected at most {MAX_CONSTRAINTS}")
+    return tuple(constraints)
 
 
 def dump_constraints(constraints: Iterable[Constraint]) -> dict[str, Any]:
-    """As `read` takes it, and asking for the same."""
-    form: dict[str, Any] = {}
+    """Convert constraints to their JSON form. This is the inverse of `parse_constraints`."""
+    document: dict[str, Any] = {}
     for constraint in constraints:
-        about, operator, values = constraint.attribute, constraint.operator, constraint.values
-        by_operator = form.setdefault(about, {})
-        if about == CAPABILITY and operator == "=":
+        attribute, operator, values = constraint.attribute, constraint.operator, constraint.values
+        by_operator = document.setdefault(attribute, {})
+        if attribute == CAPABILITY and operator == "=":
             by_operator["="] = [*by_operator.get("=", ()), *values]
         else:
             by_operator[operator] = list(values) if operator in _LIST_OPERATORS else values[0]
-    return {about: by["="] if by.keys() == {"="} else by for about, by in form.items()}
+    return {
+        attribute: operands["="] if operands.keys() == {"="} else operands for attribute, operands in document.items()
+    }
 
 
-def _parse_attribute(about: str, value: Any) -> list[Constraint]:
+def _parse_attribute(attribute: str, value: Any) -> list[Constraint]:
     if isinstance(value, str):
-        return [Constraint(about, "=", (_validate_string(about, value),))]
-    if isinstance(value, list) and about == CAPABILITY:
-        return _require_capabilities(about, value)
+        return [Constraint(attribute, "=", (_validate_string(attribute, value),))]
+    if isinstance(value, list) and attribute == CAPABILITY:
+        return _require_capabilities(attribute, value)
     if isinstance(value, list):
-        return [Constraint(about, "in", _validate_strings(about, value))]
+        return [Constraint(attribute, "in", _validate_strings(attribute, value))]
     if isinstance(value, dict):
         if not value:
-            raise InvalidConstraintError(about, f"got no operator, expected one of {', '.join(_OPERATORS)}")
-        return [one for operator in sorted(value) for one in _parse_operator(about, operator, value[operator])]
-    raise InvalidConstraintError(about, "expected a text, a list of texts, or an object of operators")
+            raise InvalidConstraintError(attribute, f"got no operator, expected one of {', '.join(_OPERATORS)}")
+        return [item for operator in sorted(value) for item in _parse_operator(attribute, operator, value[operator])]
+    raise InvalidConstraintError(attribute, "expected a text, a list of texts, or an object of operators")
 
 
 def _require_capabilities(field: str, values: Sequence[Any]) -> list[Constraint]:
-    return [Constraint(CAPABILITY, "=", (one,)) for one in _validate_strings(field, values)]
+    return [Constraint(CAPABILITY, "=", (item,)) for item in _validate_strings(field, values)]
 
 
-def _parse_operator(about: str, operator: str, value: Any) -> list[Constraint]:
-    field = f"{about}.{operator[:20]}"
-    known = next((one for one in _OPERATORS if one == operator), None)
+def _parse_operator(attribute: str, operator: str, value: Any) -> list[Constraint]:
+    field = f"{attribute}.{operator[:20]}"
+    known = next((item for item in _OPERATORS if item == operator), None)
     if known is None:
         raise InvalidConstraintError(
             field, f"got the operator {operator[:20]!r}, expected one of {', '.join(_OPERATORS)}"
@@ -168,17 +178,17 @@ def _parse_operator(about: str, operator: str, value: Any) -> list[Constraint]:
     if known in _LIST_OPERATORS:
         if not isinstance(value, list):
             raise InvalidConstraintError(field, "expected a list of texts")
-        return [Constraint(about, known, _validate_strings(field, value))]
-    if about == CAPABILITY and known == "=" and isinstance(value, list):
+        return [Constraint(attribute, known, _validate_strings(field, value))]
+    if attribute == CAPABILITY and known == "=" and isinstance(value, list):
         return _require_capabilities(field, value)
     if known not in COMPARISON_OPERATORS:
-        return [Constraint(about, known, (_validate_string(field, value),))]
-    if about in (CAPABILITY, PEER, REGION):
-        raise InvalidConstraintError(field, f"{about} has no size; only labels are compared by {operator}")
+        return [Constraint(attribute, known, (_validate_string(field, value),))]
+    if attribute in (CAPABILITY, PEER, REGION):
+        raise InvalidConstraintError(field, f"{attribute} has no size; only labels are compared by {operator}")
     text = str(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
     if not isinstance(text, str) or parse_decimal(text) is None:
         raise InvalidConstraintError(field, "expected a number of at most 15 digits before and 9 behind the point")
-    return [Constraint(about, known, (text,))]
+    return [Constraint(attribute, known, (text,))]
 
 
 def _validate_strings(field: str, values: Sequence[Any]) -> tuple[str, ...]:
@@ -193,33 +203,37 @@ def _validate_string(field: str, value: Any) -> str:
     return value
 
 
-def parse_expressions(words: Iterable[str]) -> dict[str, Any]:
-    """The form from words of a command line: `region=eu-west`, `zone!=c`, `capability=disk`, `disk_gb>=100`, with `|`
-    between alternatives. A name that is none of region, peer, capability is a label's. Raises BadConstraint.
+def parse_expressions(expressions: Iterable[str]) -> dict[str, Any]:
+    """Convert command-line expressions such as `region=eu-west` or `disk_gb>=100` to the JSON form.
+
+    `|` separates alternatives. Any name other than `region`, `peer` and `capability` refers to a label.
+
+    Raises:
+        InvalidConstraintError: An expression is malformed or repeated.
     """
-    form: dict[str, Any] = {}
-    for word in words:
-        match = _EXPRESSION.fullmatch(word)
+    document: dict[str, Any] = {}
+    for expression in expressions:
+        match = _EXPRESSION.fullmatch(expression)
         if match is None:
             raise InvalidConstraintError(
-                word[:80], "expected NAME=VALUE, NAME!=VALUE, NAME<VALUE ..., e.g. region=eu-west"
+                expression[:80], "expected NAME=VALUE, NAME!=VALUE, NAME<VALUE ..., e.g. region=eu-west"
             )
         name, operator, values = match["name"], match["operator"], match["values"].split("|")
-        about = name if name in (REGION, PEER, CAPABILITY) else LABEL + name.removeprefix(LABEL)
-        _add_expression(form, about, operator, values)
-    return form
+        attribute = name if name in (REGION, PEER, CAPABILITY) else LABEL + name.removeprefix(LABEL)
+        _add_expression(document, attribute, operator, values)
+    return document
 
 
 _EXPRESSION: Final = re.compile(r"(?P<name>[A-Za-z0-9:._-]+?)(?P<operator><=|>=|!=|=|<|>)(?P<values>.+)", re.ASCII)
 
 
-def _add_expression(form: dict[str, Any], about: str, operator: str, values: list[str]) -> None:
-    by_operator = form.setdefault(about, {})
+def _add_expression(document: dict[str, Any], attribute: str, operator: str, values: list[str]) -> None:
+    by_operator = document.setdefault(attribute, {})
     if operator in ("=", "!=") and len(values) > 1:
         operator = "in" if operator == "=" else "not in"
-    if about == CAPABILITY and operator == "=":
+    if attribute == CAPABILITY and operator == "=":
         by_operator["="] = [*by_operator.get("=", ()), *values]
         return
     if operator in by_operator:
-        raise InvalidConstraintError(about, f"{operator} stands twice; put | between alternatives")
+        raise InvalidConstraintError(attribute, f"{operator} stands twice; put | between alternatives")
     by_operator[operator] = values if operator in _LIST_OPERATORS else values[0]

@@ -1,7 +1,7 @@
-"""Resources: what a peer has, what an attempt holds of it while it runs, and what is left.
+"""Parse and compare resource amounts.
 
-Law: amounts are whole thousandths, so that sums are exact and equal everywhere; memory is counted in bytes. A name that
-a peer does not mention it has nothing of.
+Invariant: amounts are integer thousandths of a unit, so sums are exact and equal on all peers. The unit of memory is
+the byte. A peer has none of a resource that it does not list.
 """
 
 import re
@@ -32,11 +32,15 @@ _UNITS: Final = {
 
 
 class InvalidAmountError(ValueError):
-    """Says what was got and what was expected."""
+    """A resource amount is malformed or too large."""
 
 
 def parse_amount(name: str, amount: object) -> int:
-    """Of a number, or a text like `1.5` or `2GiB` (units for memory only). Raises BadAmount."""
+    """Convert a number or a string such as `1.5` or `2GiB` to thousandths. Only memory can have a unit.
+
+    Raises:
+        InvalidAmountError: The amount is malformed or too large.
+    """
     if isinstance(amount, bool) or not isinstance(amount, int | float | str):
         raise InvalidAmountError(f"expected {AMOUNT_DESCRIPTION}")
     text = amount if isinstance(amount, str) else _format_number(amount)
@@ -44,10 +48,10 @@ def parse_amount(name: str, amount: object) -> int:
     if match is None or (match["unit"] and name != MEMORY):
         raise InvalidAmountError(f"got {text[:40]!r}, expected {AMOUNT_DESCRIPTION}")
     whole, _, fraction = match["number"].partition(".")
-    exact = (int(whole) * SCALE + int(fraction.ljust(3, "0") or 0)) * _UNITS[match["unit"] or "B"]
-    if exact > MAX_AMOUNT:
+    thousandths = (int(whole) * SCALE + int(fraction.ljust(3, "0") or 0)) * _UNITS[match["unit"] or "B"]
+    if thousandths > MAX_AMOUNT:
         raise InvalidAmountError(f"got {text}, expected at most {MAX_AMOUNT // SCALE:,}")
-    return exact
+    return thousandths
 
 
 def _format_number(amount: float) -> str:
@@ -57,9 +61,9 @@ def _format_number(amount: float) -> str:
     return text.rstrip("0").rstrip(".") if float(text) == amount else repr(amount)
 
 
-def to_units(exact: int) -> int | float:
-    """Thousandths as a number, as people write it."""
-    return exact // SCALE if exact % SCALE == 0 else exact / SCALE
+def to_units(thousandths: int) -> int | float:
+    """Convert thousandths to whole units for display."""
+    return thousandths // SCALE if thousandths % SCALE == 0 else thousandths / SCALE
 
 
 def fits(requires: Mapping[str, int], free: Mapping[str, int]) -> bool:
@@ -67,10 +71,10 @@ def fits(requires: Mapping[str, int], free: Mapping[str, int]) -> bool:
 
 
 def shortfall(requires: Mapping[str, int], free: Mapping[str, int]) -> dict[str, int]:
-    """How much is lacking of each, by name in order."""
+    """Return the missing amount of each resource, sorted by name."""
     return {name: requires[name] - free.get(name, 0) for name in sorted(requires) if requires[name] > free.get(name, 0)}
 
 
 def free_resources(total: Mapping[str, int], held: Mapping[str, int]) -> dict[str, int]:
-    """What is free of everything a peer has; less than nothing if it has lowered what it offers."""
+    """Return a peer's unused resources. An amount can be negative after the peer has reduced its capacity."""
     return {name: amount - held.get(name, 0) for name, amount in total.items()}

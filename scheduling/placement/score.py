@@ -1,12 +1,13 @@
-"""How good a place a peer is for a task: 0 (not at all) to 1.
+"""Score how well a peer suits a task, from 0 to 1, using only replicated state.
 
-Law: score = 0.5 capability + 0.3 performance + 0.2 availability, unless the cluster file weighs otherwise; each part is
-from 0 to 1 and comes from replicated data only.
-- capability: the share of the wishes (`prefer`) that it meets, for 0.8; for 0.2 how little it has that the task does
-  not ask for, so that the peer with the rare thing stays free for those that need it.
-- performance: half the share of its attempts that did not fail, half its speed: the least mean run time among the
-  candidates over its own.
-- availability: the least of its free places and free resources that the task asks for, as shares of what it has.
+By default the score is 0.5 * capability + 0.3 * performance + 0.2 * availability. Each part is between 0 and 1.
+
+Capability is 80% the share of satisfied `prefer` constraints. The other 20% favors peers with few features that the
+task does not need, which keeps specialized peers free.
+
+Performance is the mean of the peer's success rate and its speed relative to the fastest candidate.
+
+Availability is the smallest free fraction among the peer's slots and the resources that the task requires.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,7 +20,7 @@ from quorate.scheduling.placement.resources import CPU, MEMORY
 
 PREFERENCE_WEIGHT = 0.8
 COMMON_RESOURCES = frozenset({CPU, MEMORY})
-"""Every machine has these: they make no peer special."""
+"""Every host has these resources, so they do not make a peer specialized."""
 
 
 class Weights(msgspec.Struct, frozen=True):
@@ -35,42 +36,47 @@ class Score(msgspec.Struct, frozen=True):
     availability: float
 
 
-def score_candidates(wanted: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> dict[str, Score]:
-    """By peer. The weights count by their shares of their sum."""
+def score_candidates(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> dict[str, Score]:
+    """Return the score of each candidate by peer ID. The weights are normalized to sum to 1."""
     whole = weights.capability + weights.performance + weights.availability
     means = [candidate.load.mean_ms for candidate in candidates if candidate.load.mean_ms]
-    least_mean_ms = min(means, default=0)
-    found: dict[str, Score] = {}
+    fastest_ms = min(means, default=0)
+    scores: dict[str, Score] = {}
     for candidate in candidates:
-        capability = _capability(wanted, candidate)
-        performance = _performance(candidate, least_mean_ms)
-        availability = _availability(wanted.requires, candidate)
+        capability = _capability(request, candidate)
+        performance = _performance(candidate, fastest_ms)
+        availability = _availability(request.requires, candidate)
         total = (
             weights.capability * capability + weights.performance * performance + weights.availability * availability
         ) / whole
-        found[candidate.peer] = Score(total, capability, performance, availability)
-    return found
+        scores[candidate.peer] = Score(total, capability, performance, availability)
+    return scores
 
 
-def preferences_met(wanted: PlacementRequest, candidate: Candidate) -> int:
-    return sum(satisfies(candidate.peer, candidate, wish) for wish in wanted.prefer)
+def preferences_met(request: PlacementRequest, candidate: Candidate) -> int:
+    return sum(satisfies(candidate.peer, candidate, preference) for preference in request.prefer)
 
 
-def _capability(wanted: PlacementRequest, candidate: Candidate) -> float:
-    share = preferences_met(wanted, candidate) / len(wanted.prefer) if wanted.prefer else 1.0
-    return PREFERENCE_WEIGHT * share + (1.0 - PREFERENCE_WEIGHT) / (1 + _count_unused_features(wanted, candidate))
+def _capability(request: PlacementRequest, candidate: Candidate) -> float:
+    share = preferences_met(request, candidate) / len(request.prefer) if request.prefer else 1.0
+    return PREFERENCE_WEIGHT * share + (1.0 - PREFERENCE_WEIGHT) / (1 + _count_unused_features(request, candidate))
 
 
-def _count_unused_features(wanted: PlacementRequest, candidate: Candidate) -> int:
-    """How many capabilities and rare resources of the peer the task says nothing of."""
-    asked = {value for one in (*wanted.where, *wanted.prefer) if one.attribute == CAPABILITY for value in one.values}
+def _count_unused_features(request: PlacementRequest, candidate: Candidate) -> int:
+    """Count the peer's capabilities and uncommon resources that the task does not request."""
+    requested = {
+        value
+        for constraint in (*request.where, *request.prefer)
+        if constraint.attribute == CAPABILITY
+        for value in constraint.values
+    }
     rare = {name for name, amount in candidate.resources.items() if amount and name not in COMMON_RESOURCES}
-    return len(set(candidate.capabilities) - asked) + len(rare - wanted.requires.keys())
+    return len(set(candidate.capabilities) - requested) + len(rare - request.requires.keys())
 
 
-def _performance(candidate: Candidate, least_mean_ms: int) -> float:
+def _performance(candidate: Candidate, fastest_ms: int) -> float:
     load = candidate.load
-    speed = least_mean_ms / load.mean_ms if load.mean_ms else 1.0
+    speed = fastest_ms / load.mean_ms if load.mean_ms else 1.0
     return 0.5 * (1.0 - load.failed / 1000) + 0.5 * speed
 
 

@@ -1,8 +1,8 @@
-"""Strategies: in which order peers should be offered a task.
+"""Placement strategies, which rank the peers that can run a task.
 
-Law: a strategy is a pure function of the task and the candidates, all from the replicated state; it says who comes
-first, never who may. Two peers with different strategies are harmless, because the claim is a compare-and-set. Wishes
-(`prefer`) come before any strategy: who meets more of them comes first.
+Invariant: a strategy is a pure function of replicated state, and it only orders candidates. Peers can safely use
+different strategies, because a claim is a compare-and-set. The number of satisfied `prefer` constraints takes
+precedence over the strategy's order.
 """
 
 import re
@@ -20,17 +20,16 @@ SPREAD: Final = "spread"
 GEOGRAPHIC: Final = "geographic"
 
 Strategy = Callable[[PlacementRequest, Sequence[Candidate], Weights], Iterable[str]]
-"""The ids of the candidates, best first. Those it does not name come after those it does."""
+"""Returns peer IDs, best first. Omitted candidates are ranked last."""
 
 
 class PlacementPolicy(msgspec.Struct, frozen=True):
-    """How a peer places tasks: the strategy of those that name none, the weights of the score, and all strategies it
-    knows by name."""
+    """A peer's placement settings: the default strategy, the score weights and the installed plugins."""
 
     default: str = SPREAD
     weights: Weights = Weights()
     plugins: dict[str, Strategy] = {}
-    """From plug-ins, beside the built-in ones."""
+    """Strategies loaded from plugins, by name."""
 
     def has_strategy(self, strategy: str) -> bool:
         return strategy in self.plugins or strategy in BUILT_IN
@@ -39,96 +38,98 @@ class PlacementPolicy(msgspec.Struct, frozen=True):
     def names(self) -> tuple[str, ...]:
         return tuple(sorted(BUILT_IN.keys() | self.plugins.keys()))
 
-    def rank(self, strategy: str, wanted: PlacementRequest, candidates: Sequence[Candidate]) -> tuple[str, ...]:
-        """All of the candidates, best first. `strategy`: one that is known here."""
+    def rank(self, strategy: str, request: PlacementRequest, candidates: Sequence[Candidate]) -> tuple[str, ...]:
+        """Return all candidates, best first. `strategy` must be available on this peer."""
         if strategy in self.plugins:
-            ordered = _rank_with_plugin(self.plugins[strategy], wanted, candidates, self.weights)
+            ordered = _rank_with_plugin(self.plugins[strategy], request, candidates, self.weights)
         else:
-            ordered = list(BUILT_IN[strategy](wanted, candidates, self.weights))
-        if not wanted.prefer:
+            ordered = list(BUILT_IN[strategy](request, candidates, self.weights))
+        if not request.prefer:
             return tuple(ordered)
-        met = {candidate.peer: preferences_met(wanted, candidate) for candidate in candidates}
+        met = {candidate.peer: preferences_met(request, candidate) for candidate in candidates}
         return tuple(sorted(ordered, key=lambda peer: -met[peer]))
 
 
 def _rank_with_plugin(
-    strategy: Strategy, wanted: PlacementRequest, candidates: Sequence[Candidate], weights: Weights
+    strategy: Strategy, request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights
 ) -> list[str]:
-    """Whatever foreign code says or raises: every candidate once."""
-    peers = list(spread(wanted, candidates, weights))
+    """Return each candidate exactly once, regardless of what the plugin returns or raises."""
+    peers = list(spread(request, candidates, weights))
     try:
-        said = [peer for peer in dict.fromkeys(strategy(wanted, candidates, weights)) if peer in peers]
-    except Exception:  # noqa: BLE001  # foreign code: its bug must not stop a peer, and placement is only advice
+        ranked = [peer for peer in dict.fromkeys(strategy(request, candidates, weights)) if peer in peers]
+    except Exception:  # noqa: BLE001  # Placement is advisory, so a bug in a plugin must not stop the peer.
         return peers
-    return [*said, *(peer for peer in peers if peer not in said)]
+    return [*ranked, *(peer for peer in peers if peer not in ranked)]
 
 
-def spread(wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """Evenly by chance that all peers share: rendezvous hashing."""
-    return _rank_by(wanted, candidates, lambda _: 0)
+def spread(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    """Distribute tasks evenly by rendezvous hashing."""
+    return _rank_by(request, candidates, lambda _: 0)
 
 
-def round_robin(wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """In turn, by order of acceptance."""
+def round_robin(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    """Rotate through the peers in the order in which tasks were accepted."""
     peers = sorted(candidate.peer for candidate in candidates)
-    first = wanted.seq % len(peers) if peers else 0
+    first = request.seq % len(peers) if peers else 0
     return peers[first:] + peers[:first]
 
 
-def load(wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """The least busy: by the share of its places taken, and of its machine's processors."""
+def load(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    """Prefer the peer with the lowest combined slot and CPU utilization."""
 
-    def taken(candidate: Candidate) -> float:
-        places = candidate.running / candidate.slots if candidate.slots else 1.0
-        return places + candidate.load.cpu / 1000
+    def utilization(candidate: Candidate) -> float:
+        slot_usage = candidate.running / candidate.slots if candidate.slots else 1.0
+        return slot_usage + candidate.load.cpu / 1000
 
-    return _rank_by(wanted, candidates, taken)
-
-
-def capability(wanted: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
-    """The best score, in which what the peer is capable of weighs most."""
-    found = score_candidates(wanted, candidates, weights)
-    return _rank_by(wanted, candidates, lambda candidate: -found[candidate.peer].total)
+    return _rank_by(request, candidates, utilization)
 
 
-def geographic(wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """The nearest: of the region the task wishes or demands, else of the peer that took it in."""
-    home = _target_region(wanted)
-    return _rank_by(wanted, candidates, lambda candidate: -region_similarity(home, candidate.region))
+def capability(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
+    """Prefer the peer with the highest placement score."""
+    scores = score_candidates(request, candidates, weights)
+    return _rank_by(request, candidates, lambda candidate: -scores[candidate.peer].total)
 
 
-def cost(wanted: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
-    """The cheapest; of equally cheap ones the best score."""
-    found = score_candidates(wanted, candidates, weights)
-    return _rank_by(wanted, candidates, lambda candidate: (candidate.cost, -found[candidate.peer].total))
+def geographic(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    """Prefer peers near the task's preferred or required region, or else near the peer that accepted it."""
+    target = _target_region(request)
+    return _rank_by(request, candidates, lambda candidate: -region_similarity(target, candidate.region))
 
 
-def _target_region(wanted: PlacementRequest) -> str:
-    for one in (*wanted.prefer, *wanted.where):
-        if one.attribute == REGION and one.operator in ("=", "in"):
-            return one.values[0]
-    return wanted.origin
+def cost(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
+    """Prefer the cheapest peer, and break ties by placement score."""
+    scores = score_candidates(request, candidates, weights)
+    return _rank_by(request, candidates, lambda candidate: (candidate.cost, -scores[candidate.peer].total))
 
 
-def region_similarity(one: str, other: str) -> float:
-    """Of two regions, by the parts of their names: `eu-west-1` is nearer to `eu-west-2` than to `eu-north-1`, and that
-    nearer than `us-east-1`. 1 for the same, 0 for nothing in common or no name."""
-    if not one or not other:
+def _target_region(request: PlacementRequest) -> str:
+    for constraint in (*request.prefer, *request.where):
+        if constraint.attribute == REGION and constraint.operator in ("=", "in"):
+            return constraint.values[0]
+    return request.origin
+
+
+def region_similarity(first: str, second: str) -> float:
+    """Compare region names by their common prefix, from 0 (unrelated or empty) to 1 (equal).
+
+    For example, `eu-west-1` is closer to `eu-west-2` than to `eu-north-1`.
+    """
+    if not first or not second:
         return 0.0
-    ours, theirs = re.split(r"[-._]", one), re.split(r"[-._]", other)
+    first_parts, second_parts = re.split(r"[-._]", first), re.split(r"[-._]", second)
     shared = 0
-    for mine, its in zip(ours, theirs, strict=False):
-        if mine != its:
+    for left, right in zip(first_parts, second_parts, strict=False):
+        if left != right:
             break
         shared += 1
-    return shared / max(len(ours), len(theirs))
+    return shared / max(len(first_parts), len(second_parts))
 
 
 def _rank_by(
-    wanted: PlacementRequest, candidates: Sequence[Candidate], key: Callable[[Candidate], object]
+    request: PlacementRequest, candidates: Sequence[Candidate], key: Callable[[Candidate], object]
 ) -> list[str]:
-    """By key, among equals by affinity: so equal peers share the tasks."""
-    order = [((key(candidate), -affinity(wanted.id, candidate.peer), candidate.peer)) for candidate in candidates]
+    """Sort by key and break ties by affinity, so that equivalent peers share the tasks."""
+    order = [((key(candidate), -affinity(request.id, candidate.peer), candidate.peer)) for candidate in candidates]
     return [peer for _, _, peer in sorted(order)]
 
 

@@ -1,8 +1,7 @@
-"""Finding the circle that a new wait would close.
+"""Detect whether a new wait would close a cycle in the wait-for graph.
 
-Law: parties are known by what they hold and wait for, nothing else. Whoever waits for one thing with several holders
-needs all of them gone, or only one (permits of a semaphore): a circle through some of the latter is none, because the
-others may still let go.
+A waiter needs either all holders of a resource to release it, or any one of them (semaphore permits). In the second
+case a cycle is a deadlock only if every holder is blocked.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -10,73 +9,78 @@ from typing import Generic, NamedTuple, TypeVar
 
 P = TypeVar("P", bound=Hashable)
 SEARCH_LIMIT = 1_000
-"""Holders looked at for one new wait, and of any one thing; a circle that lies beyond is not seen."""
+"""Maximum number of holders examined per search and per resource. Cycles beyond this limit are not detected."""
 
 
 class WaitEdge(NamedTuple, Generic[P]):
     resource: str
     holders: Sequence[P]
-    """No more than `REACH` of them."""
+    """At most `SEARCH_LIMIT` holders of the resource."""
     any_release_suffices: bool
-    """Whether one holder that lets go is enough."""
+    """Whether the wait ends as soon as any one holder releases the resource."""
 
 
 def find_deadlock(
-    asking: P, wanted: WaitEdge[P], waits_of: Callable[[P], Iterable[WaitEdge[P]]]
+    requester: P, request: WaitEdge[P], waits_of: Callable[[P], Iterable[WaitEdge[P]]]
 ) -> list[tuple[P, str]]:
-    """The parties that would wait for each other if `asking` waited for `wanted`, each with what it waits for, `asking`
-    first; [] if there is no such circle."""
-    waits = _reachable_waits(asking, wanted, waits_of)
-    if not any(asking in wait.holders for each in waits.values() for wait in each) and asking not in wanted.holders:
+    """Return the cycle that `request` would create, or an empty list.
+
+    Each element is a party and the resource that it waits for, starting with `requester`.
+    """
+    waits = _reachable_waits(requester, request, waits_of)
+    if (
+        not any(requester in wait.holders for edges in waits.values() for wait in edges)
+        and requester not in request.holders
+    ):
         return []
-    towards = _blocked_by(asking, waits)
-    first = _blocking_holder(wanted, towards, asking)
+    blocked = _blocked_by(requester, waits)
+    first = _blocking_holder(request, blocked, requester)
     if first is None:
         return []
-    found, party = [(asking, wanted.resource)], first
-    while party != asking:
-        what, following = towards[party]
-        found.append((party, what))
+    cycle, party = [(requester, request.resource)], first
+    while party != requester:
+        resource, following = blocked[party]
+        cycle.append((party, resource))
         party = following
-    return found
+    return cycle
 
 
 def _reachable_waits(
-    asking: P, wanted: WaitEdge[P], waits_of: Callable[[P], Iterable[WaitEdge[P]]]
+    requester: P, request: WaitEdge[P], waits_of: Callable[[P], Iterable[WaitEdge[P]]]
 ) -> dict[P, list[WaitEdge[P]]]:
-    """What everybody waits for that `asking` would wait for, near ones first."""
+    """Collect the waits of every party that the requester would wait for, breadth first."""
     waits: dict[P, list[WaitEdge[P]]] = {}
-    left, following = SEARCH_LIMIT, list(wanted.holders)
-    for party in following:  # grows while it is gone through
-        if party == asking or party in waits:
+    budget, following = SEARCH_LIMIT, list(request.holders)
+    for party in following:  # The list grows during iteration.
+        if party == requester or party in waits:
             continue
         waits[party] = list(waits_of(party))
         for wait in waits[party]:
-            following.extend(wait.holders[:left])
-            left -= min(left, len(wait.holders))
+            following.extend(wait.holders[:budget])
+            budget -= min(budget, len(wait.holders))
     return waits
 
 
-def _blocked_by(asking: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tuple[str, P]]:
-    """Those that cannot go on before `asking` does: what each waits for, and the next on the way to `asking`."""
-    towards: dict[P, tuple[str, P]] = {}
+def _blocked_by(requester: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tuple[str, P]]:
+    """Map each party that the requester blocks to its awaited resource and the next party in the chain."""
+    blocked: dict[P, tuple[str, P]] = {}
     changed = True
     while changed:
         changed = False
         for party in reversed(waits):
-            if party in towards:
+            if party in blocked:
                 continue
             for wait in waits[party]:
-                following = _blocking_holder(wait, towards, asking)
+                following = _blocking_holder(wait, blocked, requester)
                 if following is not None:
-                    towards[party], changed = (wait.resource, following), True
+                    blocked[party], changed = (wait.resource, following), True
                     break
-    return towards
+    return blocked
 
 
-def _blocking_holder(wait: WaitEdge[P], towards: dict[P, tuple[str, P]], asking: P) -> P | None:
-    """A holder through which `wait` leads to `asking`, if nobody else can end it."""
-    stuck = [holder for holder in wait.holders if holder == asking or holder in towards]
+def _blocking_holder(wait: WaitEdge[P], blocked: dict[P, tuple[str, P]], requester: P) -> P | None:
+    """Return a holder that links `wait` to the requester, unless an unblocked holder could end the wait."""
+    stuck = [holder for holder in wait.holders if holder == requester or holder in blocked]
     if not stuck or (wait.any_release_suffices and len(stuck) < len(wait.holders)):
         return None
     return stuck[0]

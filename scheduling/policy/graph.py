@@ -1,34 +1,37 @@
-"""What tasks wait for, and the results they are handed.
+"""Task dependencies and `$result` references.
 
-Law: names are resolved once, at submission: afterwards `after` and every `{"$result": ...}` in the arguments name
-ids, and no group of tasks that is accepted waits for itself.
+Invariant: references are resolved once, at submission. Afterwards `after` and every `{"$result": ...}` contain task
+IDs, and the accepted tasks have no dependency cycle.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
-"""A value as JSON has it."""
+"""A decoded JSON value."""
 
 K = TypeVar("K", bound=Hashable)
 
 MAX_DEPTH = 64
-"""Of nested arguments."""
+"""Maximum nesting depth of task arguments."""
 
 
 class NestingTooDeepError(ValueError):
-    """Arguments nested deeper than MAX_DEPTH."""
+    """The arguments are nested deeper than `MAX_DEPTH`."""
 
 
 class MissingResult(LookupError):
-    """A `$result` whose task or path is not there; the message names it."""
+    """A `$result` reference names a task or path that has no result."""
 
 
 def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
-    """One cycle, as the members in order (each waits for the next, the last for the first), or an empty list.
+    """Find a dependency cycle in linear time, without recursion.
 
-    `after`: for each member what it waits for; what is not a member itself waits for nothing. Takes time in
-    proportion to the edges, and no recursion.
+    Args:
+        after: The dependencies of each task. A task that is not a key has none.
+
+    Returns:
+        Tasks of which each depends on the next and the last on the first, or an empty list.
     """
     done: set[K] = set()
     for start in after:
@@ -50,26 +53,25 @@ def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
 
 
 def resolve(names: Sequence[str], ids_by_ref: Mapping[str, str]) -> list[str]:
-    """Ids for names: a `ref` of the same request stands for its task, anything else for itself. Repeated ids are kept
-    once, in order."""
+    """Replace request-local `ref` names with task IDs and remove duplicates. Other names are unchanged."""
     return list(dict.fromkeys(ids_by_ref.get(name, name) for name in names))
 
 
 def result_names(args: Json) -> list[str]:
-    """Whatever `$result` names in the arguments, in order of appearance, each once. Raises TooDeep."""
+    """Return the distinct tasks that `$result` references name, in order of appearance."""
     found: dict[str, None] = {}
 
-    def note(reference: ResultReference) -> Json:
+    def collect(reference: ResultReference) -> Json:
         found[reference.name] = None
         return None
 
-    _replace_references(args, note, MAX_DEPTH)
+    _replace_references(args, collect, MAX_DEPTH)
     found.pop(ALL_RESULTS, None)
     return list(found)
 
 
 def rewrite_results(args: Json, ids_by_ref: Mapping[str, str]) -> Json:
-    """The arguments with every `$result` naming an id. Raises TooDeep."""
+    """Return the arguments with the `ref` name in each `$result` replaced by its task ID."""
 
     def rename(reference: ResultReference) -> Json:
         if reference.name == ALL_RESULTS:
@@ -80,8 +82,12 @@ def rewrite_results(args: Json, ids_by_ref: Mapping[str, str]) -> Json:
 
 
 def fill_results(args: Json, results: Mapping[str, Json]) -> Json:
-    """The arguments with the results in place; `results` in the order of `after`. Raises MissingResult naming the task
-    and the path, or TooDeep."""
+    """Replace each reference in the arguments with its result. `results` must be in the order of `after`.
+
+    Raises:
+        MissingResult: A reference without a fallback names a missing task or path.
+        NestingTooDeepError: The arguments are nested too deeply.
+    """
 
     def fill(reference: ResultReference) -> Json:
         if reference.name == ALL_RESULTS:
@@ -106,7 +112,7 @@ def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -
 
 
 def _follow_path(value: Json, name: str, path: str) -> Json:
-    """`a.b.0`: the member `b` of the member `a`, its first element."""
+    """Follow a dotted path of object keys and list indexes, such as `a.b.0`."""
     for step in path.split(".") if path else ():
         if isinstance(value, dict) and step in value:
             value = value[step]
@@ -118,9 +124,11 @@ def _follow_path(value: Json, name: str, path: str) -> Json:
 
 
 class ResultReference(NamedTuple):
-    """What stands for a result in the arguments: `{"$result": name, "path": "a.b", "or": value}`, of which `path` and
-    `or` (what stands there if there is no such result) may be missing; or `{"$results": "after"}`, the list of all
-    results of what is named in `after` and has succeeded, in that order."""
+    """A placeholder for the result of a dependency.
+
+    In `{"$result": name, "path": "a.b", "or": fallback}`, `path` and `or` are optional. `{"$results": "after"}` stands
+    for the results of all successful dependencies, in order.
+    """
 
     name: str
     path: str
@@ -128,7 +136,7 @@ class ResultReference(NamedTuple):
 
 
 ALL_RESULTS = "$results"
-"""The name of a reference to all of them."""
+"""The name of the reference that expands to the results of all dependencies."""
 
 
 def _parse_reference(value: dict[str, Json]) -> ResultReference | None:
@@ -140,14 +148,14 @@ def _parse_reference(value: dict[str, Json]) -> ResultReference | None:
     return None
 
 
-def _replace_references(value: Json, by: Callable[[ResultReference], Json], depth: int) -> Json:
+def _replace_references(value: Json, replacement: Callable[[ResultReference], Json], depth: int) -> Json:
     if not isinstance(value, list | dict):
         return value
     if depth == 0:
         raise NestingTooDeepError(f"the arguments are nested deeper than {MAX_DEPTH} levels")
     if isinstance(value, list):
-        return [_replace_references(item, by, depth - 1) for item in value]
+        return [_replace_references(item, replacement, depth - 1) for item in value]
     reference = _parse_reference(value)
     if reference is not None:
-        return by(reference)
-    return {key: _replace_references(item, by, depth - 1) for key, item in value.items()}
+        return replacement(reference)
+    return {key: _replace_references(item, replacement, depth - 1) for key, item in value.items()}

@@ -1,12 +1,13 @@
-"""For how long a life sign may be trusted (promise 4).
+"""Compute how long a holder can rely on a lease (guarantee 4, lease safety).
 
-Law: counted from before it was sent, by the holder's own clock, less the bound within which the rates of two clocks
-differ: so trust ends before the cluster may give away what hangs on it. No two wall clocks are compared.
+Invariant: the holder measures the lease on its own clock, starting before it sent the keepalive, and subtracts the
+clock drift bound. It therefore stops relying on the lease before the cluster can reassign it. Wall clocks are never
+compared.
 """
 
 CLOCK_DRIFT_BOUND = 0.05
 
 
 def safe_lease_s(ttl_s: float) -> float:
-    """Seconds after it was sent."""
+    """Return the seconds for which a lease is safe to use after its keepalive was sent."""
     return ttl_s * (1 - CLOCK_DRIFT_BOUND)

@@ -1,9 +1,10 @@
-"""Which ready task goes first.
+"""Compute the order of ready tasks.
 
-Law: a task stands at the time it became ready less its head start, and that is fixed until one of the facts below
-changes; so waiting never re-sorts. Nothing starves: priority is a head start in time (a virtual start time, as in
-weighted fair queueing), not a rank, and every part of it is bounded. What becomes ready more than
-`OVERTAKEN_AT_MOST_MS` after a task never goes before it, within one queue.
+A task's sort key is the time it became ready minus its priority offset, like the virtual start time in weighted fair
+queueing. The key changes only when its inputs do, so the passage of time never requires sorting again.
+
+Invariant: no task starves. Every part of the offset is bounded, so within one queue a task is never overtaken by one
+that became ready more than `MAX_OVERTAKE_MS` later.
 """
 
 from typing import Final, Protocol
@@ -13,13 +14,13 @@ import msgspec
 from quorate.scheduling.model.types import Ms, Priority
 
 PRIORITY_STEP_MS: Final = 10_000
-"""Per step of priority: one step is worth ten seconds of waiting."""
+"""One priority level is equivalent to ten seconds of waiting."""
 DEADLINE_HORIZON_MS: Final = 600_000
-"""A task whose latest start is nearer than this goes before others, by what is missing; of two, the tighter."""
+"""A task's offset starts to grow when its latest start time is this close."""
 MAX_CHAIN_BOOST_MS: Final = 300_000
-"""At most, for the chain of tasks that waits behind it: as much as the chain takes."""
+"""Maximum offset that a task gains from the expected run time of its dependents."""
 FAILURE_PENALTY_MS: Final = 1_000
-"""Behind others, for each failed attempt of this round."""
+"""Offset that a task loses for each failed attempt."""
 MAX_PENALIZED_FAILURES: Final = 30
 PRIORITY_STEPS: Final = 200
 MAX_OVERTAKE_MS: Final = (
@@ -28,74 +29,75 @@ MAX_OVERTAKE_MS: Final = (
     + MAX_CHAIN_BOOST_MS
     + MAX_PENALIZED_FAILURES * FAILURE_PENALTY_MS
 )
-"""Less than 49 minutes."""
+"""The longest interval by which one task can overtake another, just under 49 minutes."""
 MAX_OFFSET_MS: Final = 1 << 40
-"""What a policy of one's own may decide at most, either way: 34 years. It then answers for starvation."""
+"""Limit for the offsets of custom policies, about 34 years. Such a policy must prevent starvation itself."""
 
 
 class PriorityInputs(msgspec.Struct, frozen=True, gc=False):
-    """What is known of a task when its head start is reckoned. Times of the wall; 0: none."""
+    """The inputs of a priority policy. Times are Unix milliseconds, and 0 means unset."""
 
     handler: str
     namespace: str
     queue: str
     priority: Priority
-    """Its own, or the highest among those that wait for it."""
+    """The task's own priority, or the highest priority among its dependents."""
     now_ms: Ms
     deadline_ms: Ms = 0
     latest_ms: Ms = 0
-    """When it must start for those that wait for it to meet their deadlines."""
+    """The latest start time that lets the task's dependents meet their deadlines."""
     run_ms: Ms = 0
-    """Its expected run time: the mean of what its handler took lately; 0: not known yet."""
+    """The recent mean run time of the handler, or 0 if it is unknown."""
     tail_ms: Ms = 0
-    """The longest chain of expected run times that waits behind it."""
+    """The expected run time of the longest chain of dependents."""
     failures: int = 0
-    """Failed attempts of this round."""
+    """Failed attempts since the submission or the last manual retry."""
 
 
 class PriorityPolicy(Protocol):
-    """Milliseconds by which a task goes before one that became ready at the same time; negative: after it.
+    """A plugin that orders ready tasks.
 
-    A policy of one's own is asked once, by the peer that takes the task in, and its answer is part of the submission:
-    peers with different policies agree on the order all the same.
+    The accepting peer calls the policy once and stores the offset with the task, so peers with different policies still
+    agree on the order.
     """
 
-    def head_start_ms(self, facts: PriorityInputs) -> int: ...
+    def head_start_ms(self, inputs: PriorityInputs) -> int:
+        """Return the milliseconds by which the task moves ahead in its queue. A negative value moves it back."""
 
 
 class DefaultPriorityPolicy:
-    """Priority, nearness of the latest start, the chain behind, recent failures: added up."""
+    """Combines priority, deadline urgency, the run time of dependents and a penalty for failures."""
 
-    def head_start_ms(self, facts: PriorityInputs) -> int:
+    def head_start_ms(self, inputs: PriorityInputs) -> int:
         return (
-            facts.priority * PRIORITY_STEP_MS
-            + _urgency_ms(facts)
-            + min(facts.tail_ms, MAX_CHAIN_BOOST_MS)
-            - min(facts.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
+            inputs.priority * PRIORITY_STEP_MS
+            + _urgency_ms(inputs)
+            + min(inputs.tail_ms, MAX_CHAIN_BOOST_MS)
+            - min(inputs.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
         )
 
 
-def _urgency_ms(facts: PriorityInputs) -> int:
-    latest_ms = latest_start_ms(facts.deadline_ms, facts.latest_ms, facts.run_ms)
+def _urgency_ms(inputs: PriorityInputs) -> int:
+    latest_ms = latest_start_ms(inputs.deadline_ms, inputs.latest_ms, inputs.run_ms)
     if not latest_ms:
         return 0
-    return min(DEADLINE_HORIZON_MS, max(0, DEADLINE_HORIZON_MS - (latest_ms - facts.now_ms)))
+    return min(DEADLINE_HORIZON_MS, max(0, DEADLINE_HORIZON_MS - (latest_ms - inputs.now_ms)))
 
 
 def latest_start_ms(deadline_ms: int, latest_ms: int, run_ms: int) -> int:
-    """By its own deadline and by those behind it, whichever is earlier; 0: whenever."""
+    """Return the latest start time that meets the deadlines of the task and its dependents, or 0 if there are none."""
     own_ms = max(1, deadline_ms - run_ms) if deadline_ms else 0
     if not own_ms or not latest_ms:
         return own_ms or latest_ms
     return min(own_ms, latest_ms)
 
 
-def evaluate_policy(policy: PriorityPolicy, facts: PriorityInputs) -> int:
-    """The answer of a policy of one's own, within bounds. Raises TypeError if it is no whole number."""
-    answer = policy.head_start_ms(facts)
-    if not isinstance(answer, int):
-        raise TypeError(f"policy {type(policy).__name__}: head_start_ms returned {answer!r}, expected whole ms")
-    return max(-MAX_OFFSET_MS, min(MAX_OFFSET_MS, answer))
+def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
+    """Call a custom policy and clamp its offset. Raises `TypeError` if the policy does not return an integer."""
+    offset_ms = policy.head_start_ms(inputs)
+    if not isinstance(offset_ms, int):
+        raise TypeError(f"policy {type(policy).__name__}: head_start_ms returned {offset_ms!r}, expected whole ms")
+    return max(-MAX_OFFSET_MS, min(MAX_OFFSET_MS, offset_ms))
 
 
 DEFAULT_PRIORITY_POLICY: Final = DefaultPriorityPolicy()

@@ -1,10 +1,11 @@
-"""What to do when an attempt has failed: assess, then plan.
+"""Classify failures and decide how to recover from them.
 
-Law: a strategy is asked on one peer, and only about what stands in its `Case`; what it decides is data in an
-operation. About what a peer finds it is asked once per failure, by the peer that ran the attempt. What the state finds
-(a peer lost, a dependency failed, time run out) leaves nobody to be asked: there it is asked beforehand, by the peer
-that takes the task in, and its answer stands in the task's terms. Without a strategy the built-in rule holds, which is
-this file too.
+Invariant: a recovery strategy runs on one peer and sees only a `FailureContext`. Its decision enters the Raft log as
+data.
+
+For a handler failure, the peer that ran the attempt calls the strategy. The state machine detects lost peers, failed
+dependencies and total timeouts, and it cannot call plugins. The accepting peer therefore makes those decisions in
+advance and stores them in the task's options. `DefaultRecovery` applies when no strategy is configured.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,7 @@ PRECOMPUTED_ACTIONS: Final[Mapping[StateMachineFailure, tuple[RecoveryAction, ..
     "dependency": ("fail", "hold", "failure_handler"),
     "deadline": ("fail", "hold", "failure_handler"),
 }
-"""What the state finds, on every peer at once, and what may be decided for it beforehand."""
+"""The actions that a strategy can choose in advance for each failure that the state machine detects."""
 BUILT_IN: Final = "built-in"
 DELAY_MAX_MS: Final = 366 * 24 * 3600 * 1000
 
@@ -36,8 +37,11 @@ _RESOURCE_ERRORS: Final = frozenset({"MemoryError", "ENOMEM", "ENOSPC", "EMFILE"
 
 
 class FailureContext(msgspec.Struct, frozen=True):
-    """A failed attempt, assessed: its type, and its impact. Asked beforehand there is no attempt yet: `attempt`,
-    `failures` and `waiting_behind` are 0, and `ran_ms` is how long the handler usually takes."""
+    """The information that a recovery strategy receives about a failure.
+
+    For decisions made in advance, `attempt`, `failures` and `dependents` are 0, and `ran_ms` is the handler's typical
+    run time.
+    """
 
     failure: FailureType
     task: TaskId
@@ -45,25 +49,30 @@ class FailureContext(msgspec.Struct, frozen=True):
     namespace: str
     attempt: Count
     failures: Count
-    """Of this round, this one included."""
+    """Failed attempts since the submission or the last manual retry, including this one."""
     error: TaskError
     kinds: tuple[str, ...]
-    """Names of the error's class and of its bases."""
+    """Names of the error's class and its base classes."""
     retry_override: RetryOverride
-    """What the handler said itself: nothing, `fail`, or `retry` after `delay_ms`."""
+    """`fail` if the handler raised `Fail`, `retry` if it raised `RetryAfter`, and otherwise empty."""
     delay_ms: Ms
     retry: Retry | None
     has_failure_handler: bool
     in_failure_handler: bool
-    """It was an attempt of the failure handler."""
+    """Whether the failed attempt was running the task's failure handler."""
     dependents: Count
-    """Live tasks that wait for this one."""
+    """Number of unfinished tasks that depend on this one."""
     ran_ms: Ms
 
 
 class RecoveryDecision(msgspec.Struct, frozen=True):
-    """`delay_ms`: before the next attempt, for `retry`. `recovery_ms`: how long it may take until the task will have
-    succeeded; 0: the delay and as long as the failed attempt took."""
+    """The decision of a recovery strategy.
+
+    Attributes:
+        action: What to do with the task.
+        delay_ms: Delay before the next attempt, if the action is `retry`.
+        recovery_ms: Estimated time until the task succeeds. 0 means the delay plus the failed attempt's run time.
+    """
 
     action: RecoveryAction
     delay_ms: Ms = 0
@@ -71,42 +80,41 @@ class RecoveryDecision(msgspec.Struct, frozen=True):
 
 
 class RecoveryStrategy(Protocol):
-    """A strategy of one's own, by failure type: `name` is told with every plan it made."""
+    """A plugin that decides how to recover from a type of failure. Its `name` is recorded with each decision."""
 
     @property
     def name(self) -> str: ...
 
-    def decide(self, case: FailureContext) -> RecoveryDecision: ...
+    def decide(self, context: FailureContext) -> RecoveryDecision: ...
 
 
 class DefaultRecovery:
-    """The built-in one: the retry rule of the task, then its failure handler, then failed."""
+    """Applies the task's retry policy, then runs its failure handler, and finally fails the task."""
 
     name = BUILT_IN
 
-    def decide(self, case: FailureContext) -> RecoveryDecision:
-        delay_ms = _default_delay_ms(case)
+    def decide(self, context: FailureContext) -> RecoveryDecision:
+        delay_ms = _default_delay_ms(context)
         if delay_ms is not None:
             return RecoveryDecision("retry", delay_ms)
         return RecoveryDecision(
-            "failure_handler" if case.has_failure_handler and not case.in_failure_handler else "fail"
+            "failure_handler" if context.has_failure_handler and not context.in_failure_handler else "fail"
         )
 
 
-def _default_delay_ms(case: FailureContext) -> int | None:
-    if case.retry_override == "fail":
+def _default_delay_ms(context: FailureContext) -> int | None:
+    if context.retry_override == "fail":
         return None
-    if case.in_failure_handler:
-        wanted_ms = next_failure_handler_retry_ms(case.task, case.failures, case.error)
-        return case.delay_ms if case.retry_override == "retry" and wanted_ms is not None else wanted_ms
-    if case.retry_override == "retry":
-        return case.delay_ms if case.retry is not None and case.failures <= case.retry.max else None
-    return next_retry_ms(case.retry, case.task, case.failures, case.error, case.kinds)
+    if context.in_failure_handler:
+        backoff_ms = next_failure_handler_retry_ms(context.task, context.failures, context.error)
+        return context.delay_ms if context.retry_override == "retry" and backoff_ms is not None else backoff_ms
+    if context.retry_override == "retry":
+        return context.delay_ms if context.retry is not None and context.failures <= context.retry.max else None
+    return next_retry_ms(context.retry, context.task, context.failures, context.error, context.kinds)
 
 
 def classify(error: TaskError, kinds: tuple[str, ...]) -> FailureType:
-    """The type of a failure that a peer has found. A `TimeoutError` that the handler raised itself is one too: what it
-    called did not answer in time."""
+    """Classify an attempt's error. A `TimeoutError` raised by the handler itself also counts as a timeout."""
     if error.type == TIMEOUT_ERROR_TYPE or TIMEOUT_ERROR_TYPE in kinds:
         return "timeout"
     if (

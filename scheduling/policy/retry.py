@@ -1,7 +1,7 @@
-"""When a failed attempt is tried again.
+"""Retry policies and backoff.
 
-Law: the delay is a function of the task and the number of the retry. The jitter that keeps a crowd apart comes from
-the task's id, so every peer and every replay finds the same delay.
+Invariant: a delay depends only on the policy, the task ID and the retry number. The task ID seeds the jitter, so every
+peer and every log replay computes the same delay.
 """
 
 import math
@@ -14,38 +14,46 @@ from quorate.scheduling.model.task import Retry, TaskError, TaskId
 INITIAL_BACKOFF_MS = 2_000
 MAX_BACKOFF_MS = 300_000
 MAX_DOUBLINGS = 8
-"""After so many the doubling has passed the longest delay: 2 s * 2**8 > 300 s."""
+"""Eight doublings exceed the maximum backoff: 2 s * 2**8 > 300 s."""
 MAX_SCHEDULE_DELAY_S = 366 * 24 * 3600
-"""A row of a schedule beyond a year is taken as a year: a delay is a finite number whatever was asked."""
+"""Delays in a retry schedule are clamped to one year, so they are always finite."""
 
 PRESETS: dict[str, Retry] = {
     "online": Retry(max=99, schedule=(30, 30, 60, 60, 120, 120, 180, 180, 300), preset="online"),
     "on-premises": Retry(max=9, schedule=(120, 120, 240, 900), preset="on-premises"),
 }
-"""Ready-made tables, row n before retry n; the last row repeats until `max`. `online`: something that is looked after
-and will be back soon; `on-premises`: something that a person may have to restart."""
+"""Predefined retry schedules.
+
+`online` suits a monitored service that recovers quickly, and `on-premises` suits one that may need a manual restart.
+"""
 
 FAILURE_HANDLER_RETRY = Retry(max=30)
-"""How a failure handler is tried again, whatever the task's own rule says: about two hours."""
+"""The fixed retry policy of failure handlers, which lasts about two hours."""
 PERMANENT_ERRORS = frozenset({"Fail", "BadArguments", "MissingResult", "ResultNotSerializable", "ResultTooLarge"})
-"""Errors of a failure handler that another attempt cannot mend: it said so itself, or the data is at fault."""
+"""Errors after which a failure handler is not retried, because another attempt would fail in the same way."""
 
 
 def resolve_retry(retry: Retry) -> Retry:
-    """With the rows of its preset; rows without `max` are each used once. Raises ValueError naming what is wrong."""
+    """Expand a preset, and default `max` to the length of the schedule.
+
+    Raises:
+        ValueError: The preset is unknown or is combined with a different schedule.
+    """
     if not retry.preset:
         return msgspec.structs.replace(retry, max=len(retry.schedule)) if retry.schedule and not retry.max else retry
-    table = PRESETS.get(retry.preset)
-    if table is None:
+    preset = PRESETS.get(retry.preset)
+    if preset is None:
         raise ValueError(f"preset: got {retry.preset!r}, expected one of {', '.join(sorted(PRESETS))}")
-    if retry.schedule and retry.schedule != table.schedule:
+    if retry.schedule and retry.schedule != preset.schedule:
         raise ValueError("schedule: a preset has its own; send one of the two")
-    return msgspec.structs.replace(table, max=retry.max or table.max, on=retry.on)
+    return msgspec.structs.replace(preset, max=retry.max or preset.max, on=retry.on)
 
 
 def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
-    """The delay before retry `nth` (from 1): its row of the schedule, the last one repeated; without a schedule 1-2
-    s, 2-4 s ... 150-300 s."""
+    """Return the delay before retry `nth`, counted from 1.
+
+    The last delay of a schedule repeats. Without a schedule, the delays are 1-2 s, 2-4 s and so on, up to 150-300 s.
+    """
     if retry.schedule:
         return _clamp_delay_ms(retry.schedule[min(nth, len(retry.schedule)) - 1])
     ceiling_ms = min(MAX_BACKOFF_MS, INITIAL_BACKOFF_MS << min(nth - 1, MAX_DOUBLINGS))
@@ -54,13 +62,12 @@ def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
 
 
 def split_errors(text: str) -> tuple[str, ...]:
-    """`Exception1;Exception2:ErrorCode2` as names."""
+    """Split a list of errors such as `Exception1;Exception2:ErrorCode2`."""
     return tuple(name for part in text.split(";") if (name := part.strip()))
 
 
 def is_retryable(retry: Retry, error: TaskError, kinds: tuple[str, ...] = ()) -> bool:
-    """Whether this error is tried again while retries are left. No list: every one. `kinds`: the names of the error's
-    class and of the classes it derives from."""
+    """Return whether the error or a base class in `kinds` matches `retry.on`. An empty filter matches every error."""
     return not retry.on or any(_matches_error(name, error, kinds) for name in retry.on)
 
 
@@ -72,23 +79,34 @@ def _matches_error(name: str, error: TaskError, kinds: tuple[str, ...]) -> bool:
 def next_retry_ms(
     retry: Retry | None, task: TaskId, failures: int, error: TaskError, kinds: tuple[str, ...] = ()
 ) -> int | None:
-    """The delay after the attempt that made the count `failures`, or None: the task has failed."""
+    """Compute the backoff before the next attempt.
+
+    Args:
+        retry: Retry policy, or None for no retries.
+        task: Task ID, which seeds the jitter.
+        failures: Number of failed attempts, including this one.
+        error: The error that this attempt raised.
+        kinds: Names of the error's class and its base classes.
+
+    Returns:
+        The delay in milliseconds, or None if the task must not be retried.
+    """
     if retry is None or failures > retry.max or not is_retryable(retry, error, kinds):
         return None
     return retry_delay_ms(retry, task, failures)
 
 
 def next_failure_handler_retry_ms(task: TaskId, failures: int, error: TaskError) -> int | None:
-    """The same for the failure handler's own attempts."""
+    """Return the backoff before the next attempt of a failure handler, or None to give up."""
     if failures > FAILURE_HANDLER_RETRY.max or error.type in PERMANENT_ERRORS:
         return None
     return retry_delay_ms(FAILURE_HANDLER_RETRY, task, failures)
 
 
-def _clamp_delay_ms(row_s: float) -> int:
-    if math.isnan(row_s):
+def _clamp_delay_ms(delay_s: float) -> int:
+    if math.isnan(delay_s):
         return 0
-    return int(min(max(row_s, 0.0), MAX_SCHEDULE_DELAY_S) * 1000)
+    return int(min(max(delay_s, 0.0), MAX_SCHEDULE_DELAY_S) * 1000)
 
 
 def _jitter(task: TaskId, nth: int) -> int:

@@ -1,25 +1,25 @@
-"""How votes are counted.
+"""Count the ballots of an application-level vote.
 
-Law: what is decided is decided for good: an early decision is one that no vote still missing could change.
+Invariant: a decision is final. A vote is decided early only if no outstanding ballot could change the result.
 """
 
 from typing import Literal, NamedTuple
 
 VoteRule = Literal["majority", "weighted", "unanimous"]
-"""`majority`: each voter counts the same. `weighted`: by weight. `unanimous`: nobody may be against it."""
+"""`majority` counts voters equally, `weighted` counts their weights, and `unanimous` fails on any "no"."""
 Choice = Literal["yes", "no", "abstain"]
 VoteDecision = Literal["accepted", "rejected", "undecided"]
 
 
 class Tally(NamedTuple):
-    """Weights."""
+    """The total voter weight for each choice."""
 
     yes: int
     no: int
     abstained: int
     total: int
     is_veto_missing: bool = False
-    """Somebody whose no alone rejects it has not voted."""
+    """Whether a voter with a veto has yet to vote."""
 
     @property
     def voted(self) -> int:
@@ -31,12 +31,12 @@ class Tally(NamedTuple):
 
 
 def default_quorum(rule: VoteRule, total: int) -> int:
-    """More than half of all, and for unanimity all."""
+    """Return the default quorum: all voters for `unanimous`, and otherwise more than half."""
     return total if rule == "unanimous" else total // 2 + 1
 
 
 def decide_vote(rule: VoteRule, quorum: int, tally: Tally, *, is_over: bool) -> VoteDecision | None:
-    """None: votes that are still missing matter. is_over: none will come any more."""
+    """Return the decision, or None if outstanding ballots could change it. `is_over` means that voting has closed."""
     if is_over or not tally.missing:
         return _final_decision(rule, quorum, tally)
     if rule == "unanimous" and tally.no:

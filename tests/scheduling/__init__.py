@@ -1,1 +1,1 @@
-"""The pure rules."""
+"""Tests for the task model and the scheduling rules."""

@@ -1,7 +1,7 @@
-"""Are the books right? Pure functions over records.
+"""The final audit, implemented as pure functions over the collected records.
 
-Law: the expectation comes from the orders alone, the evidence from those who would have been wronged (gateway,
-warehouse, carrier), and only then from the cluster's own answer. A check that found no evidence at all has failed.
+Expectations are derived from the orders alone. They are compared with the records of the gateway, the warehouse and the
+carrier, and then with the cluster's state. A check that finds nothing to examine fails.
 """
 
 from collections.abc import Callable
@@ -52,5 +52,5 @@ CHECKS: tuple[Callable[[Books], CheckResult], ...] = (
 
 
 def check(books: Books) -> list[CheckResult]:
-    """All findings, in the order of a report."""
-    return [one(books) for one in CHECKS]
+    """Run all checks and return their results in display order."""
+    return [run_check(books) for run_check in CHECKS]

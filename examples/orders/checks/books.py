@@ -1,7 +1,4 @@
-"""Everything that the check looks at, and what it finds.
-
-Law: records only. Nothing here asks the cluster, reads a file or looks at a clock, and neither do the `checks`.
-"""
+"""The records that the final audit examines (the "books"), and the result type of its checks."""
 
 from collections.abc import Mapping
 from functools import cached_property
@@ -22,7 +19,7 @@ EXAMPLES_SHOWN = 3
 
 
 class TaskRecord(msgspec.Struct, frozen=True):
-    """What a peer says of one task in the end. Times are milliseconds of the cluster's hybrid clock."""
+    """A task's final state, as reported by a peer. Times are milliseconds of the cluster's hybrid logical clock."""
 
     id: str
     step: Step
@@ -32,15 +29,15 @@ class TaskRecord(msgspec.Struct, frozen=True):
     ended_ms: int
     attempt: int
     fence: int
-    """Of the attempt whose result was committed."""
+    """The fencing token of the attempt whose result was committed."""
     record_id: str
-    """What that attempt's handler returned; "" where it returned nothing of the kind."""
+    """The receipt, stock movement or parcel ID that the handler returned, if any."""
     group: str = ""
-    """The saga that it is a step or a compensation of."""
+    """ID of the saga that the task belongs to, if any."""
 
 
 class SagaRecord(msgspec.Struct, frozen=True):
-    """What the cluster says of a saga that it still remembers."""
+    """A saga's final state, as reported by the cluster."""
 
     id: str
     number: str
@@ -48,7 +45,7 @@ class SagaRecord(msgspec.Struct, frozen=True):
 
 
 class ReportTask(msgspec.Struct, frozen=True):
-    """What the cluster says of one task of the recurring report."""
+    """The final state of one scheduled report task."""
 
     id: str
     occurrence_ms: int
@@ -56,37 +53,37 @@ class ReportTask(msgspec.Struct, frozen=True):
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """The gateway answered 503 to everybody for a while. Times are of the machine's monotonic clock."""
+    """A period in which the gateway returned 503 for every request. Times are from the host's monotonic clock."""
 
     began_ns: int
     ends_ns: int
     seen: tuple[str, ...]
-    """The states of the circuit breaker of `orders.pay`, one after the other, as a peer told them."""
+    """The observed states of the `orders.pay` circuit breaker, in order."""
 
 
 class Interruption(msgspec.Struct, frozen=True):
-    """A process was killed or frozen: from then on it did nothing for the order it was about."""
+    """The time at which a process was killed or frozen."""
 
     pid: int
     at_ns: int
 
 
 class Books(msgspec.Struct, frozen=True, dict=True):
-    """All records."""
+    """All records from one run of the demo."""
 
     orders: tuple[Order, ...]
-    """Different ones, each once."""
+    """The orders, without duplicate submissions."""
     obstacles: Mapping[str, Obstacle]
-    """By order number, what stands in the way."""
+    """The planned failure of each order that cannot be completed, by order number."""
     acknowledged: tuple[tuple[str, str, str], ...]
-    """(step or "saga", order number, id) of everything that was accepted, repeats included."""
+    """A (step or "saga", order number, ID) tuple for each acknowledged submission, including duplicates."""
     ledger: tuple[LedgerLine, ...]
     opening_stock: Mapping[str, int]
     closing_stock: Mapping[str, int]
     movements: tuple[Movement, ...]
     parcels: tuple[Parcel, ...]
     answers: Mapping[str, tuple[TaskRecord, ...]]
-    """What each peer tells of all tasks, asked separately."""
+    """The tasks that each peer reports, by peer ID."""
     sagas: tuple[SagaRecord, ...]
     begun: tuple[AttemptStart, ...]
     ended: tuple[AttemptEnd, ...]
@@ -96,16 +93,16 @@ class Books(msgspec.Struct, frozen=True, dict=True):
     reports: tuple[Report, ...]
     report_every_ms: int
     sales: Sales | None
-    """What the map-reduce returned; None: it never ended well."""
+    """The result of the map-reduce, or None if it did not succeed."""
 
     @property
     def tasks(self) -> tuple[TaskRecord, ...]:
-        """One peer's answer; `peers_agree` says whether it matters whose."""
+        """The tasks that the first peer reports. `peers_agree` checks that the others report the same."""
         return next(iter(self.answers.values()), ())
 
     @cached_property
     def expectations(self) -> Mapping[str, Expectation]:
-        """By order number, what has to become of it."""
+        """The expected steps of each order, by order number."""
         return {
             order.number: expectation_of(order, self.obstacles.get(order.number, Obstacle.NONE))
             for order in self.orders
@@ -118,14 +115,14 @@ class CheckResult(NamedTuple):
     detail: str
 
 
-def check_result(name: str, wrong: list[str], says: str) -> CheckResult:
-    """Well if nothing is wrong; otherwise the first of what is."""
-    if not wrong:
-        return CheckResult(name, ok=True, detail=says)
-    more = f" and {len(wrong) - EXAMPLES_SHOWN:,} more" if len(wrong) > EXAMPLES_SHOWN else ""
-    return CheckResult(name, ok=False, detail="; ".join(wrong[:EXAMPLES_SHOWN]) + more)
+def check_result(name: str, problems: list[str], detail: str) -> CheckResult:
+    """Return a passing result if there are no problems, and otherwise a failure that lists the first few."""
+    if not problems:
+        return CheckResult(name, ok=True, detail=detail)
+    more = f" and {len(problems) - EXAMPLES_SHOWN:,} more" if len(problems) > EXAMPLES_SHOWN else ""
+    return CheckResult(name, ok=False, detail="; ".join(problems[:EXAMPLES_SHOWN]) + more)
 
 
 def join_names(names: list[str]) -> str:
-    """In a sentence."""
+    """Join names as in "a, b and c"."""
     return ", ".join(names[:-1]) + f" and {names[-1]}" if len(names) > 1 else "".join(names)

@@ -1,4 +1,4 @@
-"""Money, goods and parcels, by the records of those who would have been wronged."""
+"""Check payments, stock movements and parcels against the records of the external services."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
@@ -15,9 +15,7 @@ CARRIER_STEPS = frozenset({Step.SHIP, Step.SIGN, Step.COLLECT, Step.RECALL})
 
 
 def money_moved_once(books: Books) -> CheckResult:
-    """By the gateway's own ledger: each order that owes moved its money once, the right sum the right way; what was
-    paid and cannot be sent came back once; no other money moved.
-    """
+    """Check that the ledger contains each expected charge and refund exactly once, and no others."""
     owed = {
         (TRANSFERS[step], order.number): order.amount_cents
         for order in books.orders
@@ -28,75 +26,71 @@ def money_moved_once(books: Books) -> CheckResult:
     for line in books.ledger:
         if line.outcome is LedgerOutcome.MOVED:
             moved[line.motion, line.order].append(line.cents)
-    wrong = [f"{number}: no {motion}" for motion, number in sorted(owed.keys() - moved.keys())]
-    for (motion, number), sums in moved.items():
-        due = owed.get((motion, number))
+    problems = [f"{number}: no {transfer}" for transfer, number in sorted(owed.keys() - moved.keys())]
+    for (transfer, number), sums in moved.items():
+        due = owed.get((transfer, number))
         if due is None:
-            wrong.append(f"{number}: {motion} of {sums[0]} cents that nobody owed")
+            problems.append(f"{number}: {transfer} of {sums[0]} cents that nobody owed")
         elif len(sums) > 1:
-            wrong.append(f"{number}: {len(sums)} times {motion}")
+            problems.append(f"{number}: {len(sums)} times {transfer}")
         elif sums[0] != due:
-            wrong.append(f"{number}: {motion} of {sums[0]} cents, owed {due}")
-    deeds = Counter(line.outcome for line in books.ledger)
+            problems.append(f"{number}: {transfer} of {sums[0]} cents, owed {due}")
+    outcomes = Counter(line.outcome for line in books.ledger)
     return check_result(
         "money moved once",
-        wrong,
-        f"{len(books.ledger):,} requests: {deeds[LedgerOutcome.MOVED]:,} moved money, "
-        f"{deeds[LedgerOutcome.REPEATED]:,} repeats, {deeds[LedgerOutcome.REFUSED]:,} failed",
+        problems,
+        f"{len(books.ledger):,} requests: {outcomes[LedgerOutcome.MOVED]:,} moved money, "
+        f"{outcomes[LedgerOutcome.REPEATED]:,} repeats, {outcomes[LedgerOutcome.REFUSED]:,} failed",
     )
 
 
 def goods_moved_once(books: Books) -> CheckResult:
-    """By the warehouse's own records: each order moved its goods once, and once back if it could not be sent."""
+    """Check that each order moved its stock once, and moved it back once if the order was compensated."""
     expected = [
         (order.number, order.country, step, change)
         for order in books.orders
         for step, change in goods_moved(order, books.expectations[order.number]).items()
     ]
-    moved = ((one.number, one.warehouse, one.step, one.change) for one in books.movements)
+    moved = ((record.number, record.warehouse, record.step, record.change) for record in books.movements)
     return check_result(
         "goods moved once", _compare(expected, moved, "movement"), f"{len(books.movements):,} movements"
     )
 
 
 def stock_adds_up(books: Books) -> CheckResult:
-    """What lies on each shelf is what lay there, changed once by every order that was not undone."""
+    """Check that the closing stock equals the opening stock plus the changes of all completed orders."""
     due = Counter(books.opening_stock)
     for order in books.orders:
         if books.expectations[order.number].fails is None:
             due[order.country] += stock_change(order)
-    wrong = [
+    problems = [
         f"{warehouse}: {books.closing_stock.get(warehouse, 0):,} on the shelf, expected {due[warehouse]:,}"
         for warehouse in sorted(due.keys() | books.closing_stock.keys())
         if books.closing_stock.get(warehouse, 0) != due[warehouse]
     ]
-    return check_result("shelves add up", wrong, f"{len(due):,} warehouses")
+    return check_result("shelves add up", problems, f"{len(due):,} warehouses")
 
 
 def parcels_sent_once(books: Books) -> CheckResult:
-    """Each sale has one parcel out, signed for where that was asked, each cancellation one back, to and from the right
-    country; a parcel that nobody signed for came back once.
-    """
+    """Check that each shipment, signature, recall and collection happened once, for the right country."""
     expected = [
         (order.number, order.country, step)
         for order in books.orders
         for step in books.expectations[order.number].effects
         if step in CARRIER_STEPS
     ]
-    wrong = _compare(expected, ((one.number, one.country, one.step) for one in books.parcels), "parcel")
-    steps = Counter(one.step for one in books.parcels)
+    problems = _compare(expected, ((record.number, record.country, record.step) for record in books.parcels), "parcel")
+    steps = Counter(record.step for record in books.parcels)
     return check_result(
         "parcels sent once",
-        wrong,
+        problems,
         f"{steps[Step.SHIP]:,} out, {steps[Step.SIGN]:,} of them signed for, {steps[Step.RECALL]:,} recalled; "
         f"{steps[Step.COLLECT]:,} collected",
     )
 
 
 def sales_are_atomic(books: Books) -> CheckResult:
-    """By all records together: of each sale either everything stands (paid, off the shelf, at the customer's) or
-    nothing does; and of each kind there are some.
-    """
+    """Check that every sale was fully completed or fully compensated, and that both cases occurred."""
     balance: dict[str, Counter[str]] = defaultdict(Counter)
     for line in books.ledger:
         if line.outcome is LedgerOutcome.MOVED:
@@ -105,7 +99,7 @@ def sales_are_atomic(books: Books) -> CheckResult:
         balance[movement.number]["units"] -= movement.change
     for parcel in books.parcels:
         balance[parcel.number]["parcels"] += {Step.SHIP: 1, Step.RECALL: -1}.get(parcel.step, 0)
-    wrong, done, undone = [], 0, 0
+    problems, done, undone = [], 0, 0
     for order in books.orders:
         if order.kind is not Kind.SALE:
             continue
@@ -116,58 +110,59 @@ def sales_are_atomic(books: Books) -> CheckResult:
         elif not any(has.values()):
             undone += 1
         else:
-            wrong.append(f"{order.number} stands half: {', '.join(f'{has[what]} {what}' for what in whole)}")
+            problems.append(f"{order.number} stands half: {', '.join(f'{has[kind]} {kind}' for kind in whole)}")
     if not done or not undone:
-        wrong.append(f"{done:,} orders done and {undone:,} undone: nothing to tell them apart by")
-    return check_result("never half", wrong, f"{done:,} sales done, {undone:,} undone")
+        problems.append(f"{done:,} orders done and {undone:,} undone: nothing to tell them apart by")
+    return check_result("never half", problems, f"{done:,} sales done, {undone:,} undone")
 
 
 def sagas_ended(books: Books) -> CheckResult:
-    """Each saga that the cluster still remembers was done, or undone where it could not be; none waits for anybody."""
-    wrong = [] if books.sagas else ["no saga to look at"]
+    """Check that every retained saga ended with the expected outcome."""
+    problems = [] if books.sagas else ["no saga to look at"]
     ends = Counter(saga.outcome for saga in books.sagas)
     for saga in books.sagas:
-        course = books.expectations.get(saga.number)
-        due = "done" if course is not None and course.fails is None else "undone"
+        expectation = books.expectations.get(saga.number)
+        due = "done" if expectation is not None and expectation.fails is None else "undone"
         if saga.outcome != due:
-            wrong.append(f"{saga.number}: its saga has ended {saga.outcome or 'not at all'}, expected {due}")
-    return check_result("sagas ended", wrong, f"{ends['done']:,} done, {ends['undone']:,} undone")
+            problems.append(f"{saga.number}: its saga has ended {saga.outcome or 'not at all'}, expected {due}")
+    return check_result("sagas ended", problems, f"{ends['done']:,} done, {ends['undone']:,} undone")
 
 
 def steps_in_order(books: Books) -> CheckResult:
-    """The evidence of each step is later than that of the step before, and names it. What undoes a step comes after
-    everything that was done, in reverse order, and names what it undoes.
+    """Check that each step ran after its predecessor and received its result.
+
+    Compensations must run in reverse order and receive the result of the step that they undo.
     """
     evidence = evidence_of(books)
-    wrong = []
+    problems = []
     followed = 0
-    for number, course in books.expectations.items():
-        for before, after in pairwise(course.effects):
+    for number, expectation in books.expectations.items():
+        for before, after in pairwise(expectation.effects):
             first, then = evidence.get((before, number)), evidence.get((after, number))
             if first is None or then is None:
-                wrong.append(f"{number}: no evidence of {before if first is None else after}")
+                problems.append(f"{number}: no evidence of {before if first is None else after}")
                 continue
             followed += 1
             named = evidence.get((UNDOES.get(after, before), number), first)
             if then.at_ns < first.at_ns:
-                wrong.append(f"{number}: {after} came {(first.at_ns - then.at_ns) / 1e6:.1f} ms before {before}")
+                problems.append(f"{number}: {after} came {(first.at_ns - then.at_ns) / 1e6:.1f} ms before {before}")
             elif then.because != named.record_id:
-                wrong.append(
+                problems.append(
                     f"{number}: {after} was told {then.because!r}, but what it follows told {named.record_id!r}"
                 )
     if followed == 0:
-        wrong.append("no order with two steps to compare")
-    return check_result("steps in order", wrong, f"{followed:,} pairs of steps")
+        problems.append("no order with two steps to compare")
+    return check_result("steps in order", problems, f"{followed:,} pairs of steps")
 
 
-def _compare(expected: Iterable[tuple[object, ...]], found: Iterable[tuple[object, ...]], what: str) -> list[str]:
-    """Differences between what should be there once and what is there."""
-    due, there = Counter(expected), Counter(found)
-    wrong = [f"{key[0]}: no {what} {_describe(key)}" for key in due - there]
-    wrong += [
-        f"{key[0]}: {what} {_describe(key)} {'again' if key in due else 'that nobody ordered'}" for key in there - due
+def _compare(expected: Iterable[tuple[object, ...]], found: Iterable[tuple[object, ...]], kind: str) -> list[str]:
+    """Describe the records that are missing, duplicated or unexpected."""
+    due, actual = Counter(expected), Counter(found)
+    problems = [f"{key[0]}: no {kind} {_describe(key)}" for key in due - actual]
+    problems += [
+        f"{key[0]}: {kind} {_describe(key)} {'again' if key in due else 'that nobody ordered'}" for key in actual - due
     ]
-    return wrong
+    return problems
 
 
 def _describe(key: tuple[object, ...]) -> str:

@@ -1,4 +1,4 @@
-"""What shows that a step happened, wherever it is recorded."""
+"""Find the external record that proves each step ran."""
 
 from typing import NamedTuple
 
@@ -19,7 +19,7 @@ class Evidence(NamedTuple):
 
 
 def evidence_of(books: Books) -> dict[tuple[Step, str], Evidence]:
-    """The first record of each step. Of a sale, money goes back when the charge is undone."""
+    """Return the first receipt, stock movement or parcel for each (step, order number)."""
     evidence: dict[tuple[Step, str], Evidence] = {}
     by_number = {order.number: order for order in books.orders}
     for line in books.ledger:

@@ -1,4 +1,4 @@
-"""Never more at work in a warehouse than it has robots, by what the handlers wrote down."""
+"""Check the throttle that limits each warehouse to its number of robots."""
 
 from bisect import bisect_right
 from collections import defaultdict
@@ -8,38 +8,43 @@ from examples.orders.workflows import ROBOT_STEPS, ROBOTS
 
 
 def throttle_respected(books: Books) -> CheckResult:
-    """At no moment did more attempts than `ROBOTS` work in one warehouse, over all peers; somewhere all of them did.
-    Whoever is killed or frozen lets go of the robot at that moment.
+    """Check that concurrency per warehouse reached `ROBOTS` somewhere and never exceeded it.
+
+    An attempt stops counting when its process is killed or frozen.
     """
     warehouses = {order.number: order.country for order in books.orders}
-    ends = {(one.step, one.number, one.fence): one.at_ns for one in books.ended}
-    cuts: dict[int, list[int]] = defaultdict(list)
-    for one in sorted(books.interruptions, key=lambda one: one.at_ns):
-        cuts[one.pid].append(one.at_ns)
-    moments: dict[str, list[tuple[int, int]]] = defaultdict(list)
-    wrong = []
-    for begun in books.begun:
-        if begun.step not in ROBOT_STEPS:
+    ends = {(record.step, record.number, record.fence): record.at_ns for record in books.ended}
+    interruptions: dict[int, list[int]] = defaultdict(list)
+    for record in sorted(books.interruptions, key=lambda record: record.at_ns):
+        interruptions[record.pid].append(record.at_ns)
+    changes: dict[str, list[tuple[int, int]]] = defaultdict(list)
+    problems = []
+    for start in books.begun:
+        if start.step not in ROBOT_STEPS:
             continue
-        end_ns = ends.get((begun.step, begun.number, begun.fence), 0)
-        cut_at = bisect_right(cuts[begun.pid], begun.at_ns)
-        cut_ns = cuts[begun.pid][cut_at] if cut_at < len(cuts[begun.pid]) else 0
-        until_ns = min(filter(None, (end_ns, cut_ns)), default=0)
+        end_ns = ends.get((start.step, start.number, start.fence), 0)
+        index = bisect_right(interruptions[start.pid], start.at_ns)
+        interrupted_ns = interruptions[start.pid][index] if index < len(interruptions[start.pid]) else 0
+        until_ns = min(filter(None, (end_ns, interrupted_ns)), default=0)
         if not until_ns:
-            wrong.append(f"{begun.number}/{begun.step} with fence {begun.fence} never let go of its robot")
+            problems.append(f"{start.number}/{start.step} with fence {start.fence} never let go of its robot")
             continue
-        moments[warehouses.get(begun.number, "")] += [(begun.at_ns, 1), (until_ns, -1)]
-    most = {warehouse: _peak_concurrency(of_one) for warehouse, of_one in moments.items()}
-    wrong += [f"{warehouse}: {count} at once, it has {ROBOTS}" for warehouse, count in most.items() if count > ROBOTS]
-    if max(most.values(), default=0) < ROBOTS:
-        wrong.append(f"at most {max(most.values(), default=0)} robots were at work at once: nothing held anybody back")
-    return check_result("robots enough", wrong, f"at most {ROBOTS} at once in each of {len(most):,} warehouses")
+        changes[warehouses.get(start.number, "")] += [(start.at_ns, 1), (until_ns, -1)]
+    peak = {warehouse: _peak_concurrency(deltas) for warehouse, deltas in changes.items()}
+    problems += [
+        f"{warehouse}: {count} at once, it has {ROBOTS}" for warehouse, count in peak.items() if count > ROBOTS
+    ]
+    if max(peak.values(), default=0) < ROBOTS:
+        problems.append(
+            f"at most {max(peak.values(), default=0)} robots were at work at once: nothing held anybody back"
+        )
+    return check_result("robots enough", problems, f"at most {ROBOTS} at once in each of {len(peak):,} warehouses")
 
 
-def _peak_concurrency(moments: list[tuple[int, int]]) -> int:
-    """How many there were at once; who ends at the moment in which another begins makes room for it."""
-    now = most = 0
-    for _, change in sorted(moments):
+def _peak_concurrency(changes: list[tuple[int, int]]) -> int:
+    """Return the peak of the running total. At equal times, ends are counted before starts."""
+    now = peak = 0
+    for _, change in sorted(changes):
         now += change
-        most = max(most, now)
-    return most
+        peak = max(peak, now)
+    return peak

@@ -1,4 +1,4 @@
-"""The map-reduce over the day, against the orders and against the gateway's ledger."""
+"""Check the map-reduce that totals the day's sales."""
 
 from examples.orders.checks.books import Books, CheckResult, check_result
 from examples.orders.gateway.ledger import LedgerOutcome
@@ -7,7 +7,7 @@ from examples.orders.order import Step
 
 
 def sales_add_up(books: Books) -> CheckResult:
-    """What the map-reduce made of the day is what the orders say, and what the gateway's ledger says."""
+    """Check that the computed totals match both the orders and the gateway's ledger."""
     by_orders = add(
         single_transfer("charge" if step is Step.PAY else "refund", order.amount_cents)
         for order in books.orders
@@ -17,12 +17,12 @@ def sales_add_up(books: Books) -> CheckResult:
     by_ledger = add(
         single_transfer(line.motion.value, line.cents) for line in books.ledger if line.outcome is LedgerOutcome.MOVED
     )
-    wrong = [
+    problems = [
         f"{source} say {_describe(due)}, the map-reduce {_describe(books.sales)}"
         for source, due in (("the orders", by_orders), ("the lines of the ledger", by_ledger))
         if books.sales != due
     ]
-    return check_result("sales add up", wrong, _describe(by_ledger))
+    return check_result("sales add up", problems, _describe(by_ledger))
 
 
 def _describe(sales: Sales | None) -> str:

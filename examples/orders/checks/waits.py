@@ -1,4 +1,4 @@
-"""How long who waited for a robot: that is where the queues are."""
+"""Check task priorities at the warehouse robots, where tasks queue up."""
 
 from collections.abc import Iterator
 from statistics import median
@@ -11,7 +11,7 @@ MAX_VIP_WAIT_RATIO = 0.25
 
 
 def vips_ahead(books: Books) -> CheckResult:
-    """VIPs' median wait for a robot, from ready to start, is at most a quarter of the others'."""
+    """Check that the median wait of VIP orders is at most a quarter of that of other orders."""
     vip_orders = {order.number for order in books.orders if order.vip}
     waits: dict[bool, list[int]] = {True: [], False: []}
     for number, wait_ms in _waits(books):
@@ -32,8 +32,9 @@ def vips_ahead(books: Books) -> CheckResult:
 
 
 def _waits(books: Books) -> Iterator[tuple[str, int]]:
-    """(order number, milliseconds) for every step of a robot that began: from the end of the step before, or from its
-    submission, as the cluster tells, to the moment its handler first ran, as the handler tells.
+    """Yield the order number and the wait in milliseconds for each robot step.
+
+    The wait lasts from the submission or the end of the previous step until the handler first runs.
     """
     first: dict[tuple[Step, str], int] = {}
     for begun in books.begun:

@@ -1,7 +1,6 @@
-"""The demo as a client of the cluster: plain HTTP, any peer, until it is answered.
+"""A minimal HTTP client with failover, which shows how to use Quorate without its Python client.
 
-Law: what was not surely refused is asked again, of the next peer, under the same keys; that is safe and it is all
-that failing over takes.
+Any request that was not definitely rejected is retried on the next peer with the same idempotency keys.
 """
 
 import asyncio
@@ -15,26 +14,26 @@ from examples.orders.demo.cluster_file import DemoPeer
 
 RETRY_DELAY_S = 0.1
 REQUEST_TIMEOUT_S = 10.0
-# Until then a peer without a leader keeps a batch; afterwards the next peer is asked.
+# How long a peer may wait for a leader before the client tries the next peer.
 BATCH_TIMEOUT_S = 4.0
 GIVE_UP_AFTER_S = 60.0
 PAGE = 1_000
 
 
 class DemoError(Exception):
-    """The demo cannot go on; the words are for the person who watches."""
+    """The demo cannot continue. The message is shown to the user."""
 
 
 def _is_retryable(status: int) -> bool:
-    """Whether asking again later, or somebody else, may help: too slow, too many, no quorum, unknown."""
+    """Return whether the status means a timeout, overload, a missing quorum or an unknown outcome."""
     return status in (408, 429) or status >= 500
 
 
 class ClusterApi:
-    """The HTTP side of all peers."""
+    """An HTTP client for all peers of the demo cluster."""
 
-    def __init__(self, places: tuple[DemoPeer, ...]) -> None:
-        self.base = {place.id: f"http://{place.http}" for place in places}
+    def __init__(self, members: tuple[DemoPeer, ...]) -> None:
+        self.base = {member.id: f"http://{member.http}" for member in members}
         self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S))
 
     async def __aenter__(self) -> Self:
@@ -44,24 +43,24 @@ class ClusterApi:
         await self._session.close()
 
     async def submit(self, tasks: list[dict[str, Any]], first: str) -> list[str]:
-        """Submit as NDJSON, beginning with peer `first`; the ids, line by line.
+        """Submit tasks as NDJSON, starting with the peer `first`, and return their IDs in order.
 
         Raises:
-            DemoFailed: a line was refused for good, or nobody took it in time.
+            DemoError: A task was rejected, or no peer accepted the batch in time.
         """
         body = b"".join(json.dumps(task, separators=(",", ":")).encode() + b"\n" for task in tasks)
         headers = {"Content-Type": "application/x-ndjson", "Quorate-Timeout": f"{BATCH_TIMEOUT_S:g}"}
         async for peer in self._round_robin(first):
             try:
-                async with self._session.post(f"{self.base[peer]}/v1/tasks", data=body, headers=headers) as answer:
-                    text = await answer.text()
-                    lines = [json.loads(line) for line in text.splitlines() if line] if answer.status == 200 else []
+                async with self._session.post(f"{self.base[peer]}/v1/tasks", data=body, headers=headers) as response:
+                    text = await response.text()
+                    lines = [json.loads(line) for line in text.splitlines() if line] if response.status == 200 else []
             except (aiohttp.ClientError, TimeoutError, json.JSONDecodeError):
                 continue
-            if _is_retryable(answer.status):
+            if _is_retryable(response.status):
                 continue
-            if answer.status != 200:
-                raise DemoError(f"peer {peer} refused a batch: {answer.status} {text[:500]}")
+            if response.status != 200:
+                raise DemoError(f"peer {peer} refused a batch: {response.status} {text[:500]}")
             for line in lines:
                 if line["status"] not in (200, 201) and not _is_retryable(line["status"]):
                     raise DemoError(f"peer {peer} refused a task: {line}")
@@ -70,54 +69,54 @@ class ClusterApi:
         raise DemoError(f"no peer took a batch of {len(tasks)} tasks within {GIVE_UP_AFTER_S:g} s")
 
     async def submit_group(self, group: dict[str, Any], first: str) -> str:
-        """Submit a group, beginning with peer `first`; its id. Raises DemoFailed as `submit`."""
-        told = await self.request("POST", "/v1/groups", group, first, timeout_s=BATCH_TIMEOUT_S)
-        return str(told["id"])
+        """Submit a group, starting with the peer `first`, and return its ID."""
+        data = await self.request("POST", "/v1/groups", group, first, timeout_s=BATCH_TIMEOUT_S)
+        return str(data["id"])
 
     async def request(
         self, method: str, path: str, body: dict[str, Any] | None, first: str, timeout_s: float = REQUEST_TIMEOUT_S
     ) -> dict[str, Any]:
-        """Any call that may be repeated, of the peers in turn.
+        """Send an idempotent request, trying each peer in turn.
 
         Raises:
-            DemoFailed: it was refused for good, or nobody answered in time.
+            DemoError: The request was rejected, or no peer responded in time.
         """
         headers = {"Quorate-Timeout": f"{timeout_s:g}"}
         async for peer in self._round_robin(first):
             try:
                 async with self._session.request(
                     method, f"{self.base[peer]}{path}", json=body, headers=headers
-                ) as answer:
-                    text = await answer.text()
+                ) as response:
+                    text = await response.text()
             except (aiohttp.ClientError, TimeoutError):
                 continue
-            if _is_retryable(answer.status):
+            if _is_retryable(response.status):
                 continue
-            if answer.status >= 400:
-                raise DemoError(f"peer {peer} refused {method} {path}: {answer.status} {text[:500]}")
-            told: dict[str, Any] = json.loads(text) if text else {}
-            return told
+            if response.status >= 400:
+                raise DemoError(f"peer {peer} refused {method} {path}: {response.status} {text[:500]}")
+            data: dict[str, Any] = json.loads(text) if text else {}
+            return data
         raise DemoError(f"no peer answered {method} {path} within {GIVE_UP_AFTER_S:g} s")
 
     async def breaker(self, peer: str, handler: str) -> str:
-        """In which state a peer sees the breaker of a handler; "" if it does not answer."""
+        """Return the state of a handler's circuit breaker, or "" if the peer does not respond."""
         try:
-            told = await self._get(peer, "/v1/breakers", 1.0, {"consistency": "stale"})
+            data = await self._get(peer, "/v1/breakers", 1.0, {"consistency": "stale"})
         except (aiohttp.ClientError, TimeoutError):
             return ""
-        states = {one["name"]: str(one["state"]) for one in told["breakers"] if one["kind"] == "handler"}
+        states = {item["name"]: str(item["state"]) for item in data["breakers"] if item["kind"] == "handler"}
         return states.get(handler, "closed")
 
     async def write_once(self, peer: str, key: str, timeout_s: float) -> bool:
-        """Whether this peer acknowledged one no-op task in time."""
+        """Return whether the peer acknowledged a no-op task in time."""
         body = {"handler": "builtin.noop", "key": key, "labels": {"probe": "yes"}}
         headers = {"Quorate-Timeout": f"{timeout_s:g}"}
         timeout = aiohttp.ClientTimeout(total=timeout_s)
         try:
             async with self._session.post(
                 f"{self.base[peer]}/v1/tasks", json=body, headers=headers, timeout=timeout
-            ) as answer:
-                return answer.status in (200, 201)
+            ) as response:
+                return response.status in (200, 201)
         except (aiohttp.ClientError, TimeoutError):
             return False
 
@@ -125,63 +124,63 @@ class ClusterApi:
         try:
             async with self._session.get(
                 f"{self.base[peer]}/readyz", timeout=aiohttp.ClientTimeout(total=1.0)
-            ) as answer:
-                return answer.status == 200
+            ) as response:
+                return response.status == 200
         except (aiohttp.ClientError, TimeoutError):
             return False
 
     async def leader(self) -> str:
-        """The id of the peer that leads, as the peers see it: the newest term counts, others may not know yet."""
+        """Return the leader of the highest term that any peer reports."""
         async for _ in self._round_robin(next(iter(self.base))):
-            told = await asyncio.gather(*(self._leader_seen_by(peer) for peer in self.base))
-            known = [(term, leader) for term, leader in told if leader in self.base]
+            data = await asyncio.gather(*(self._leader_seen_by(peer) for peer in self.base))
+            known = [(term, leader) for term, leader in data if leader in self.base]
             if known:
                 return max(known)[1]
         raise DemoError(f"no leader within {GIVE_UP_AFTER_S:g} s")
 
     async def _leader_seen_by(self, peer: str) -> tuple[int, str]:
-        """(term, leader); no peer's name where it knows none, or does not answer."""
+        """Return the peer's term and leader. The leader is empty if it is unknown or the peer does not respond."""
         try:
-            told = await self._get(peer, "/v1/cluster", timeout_s=1.0)
+            data = await self._get(peer, "/v1/cluster", timeout_s=1.0)
         except (aiohttp.ClientError, TimeoutError):
             return 0, ""
-        return told["term"], told["leader"] or ""
+        return data["term"], data["leader"] or ""
 
     async def tasks(self, peer: str, handler: str) -> AsyncIterator[dict[str, Any]]:
-        """Every task of a handler that this peer knows, live ones and history."""
+        """Yield all tasks of a handler, including finished ones."""
         async for task in self._pages(peer, "/v1/tasks", "tasks", {"handler": handler}):
             yield task
 
     async def groups(self, peer: str) -> AsyncIterator[dict[str, Any]]:
-        """Every group that this peer remembers."""
+        """Yield all groups that the peer still retains."""
         async for group in self._pages(peer, "/v1/groups", "groups", {}):
             yield group
 
-    async def _pages(self, peer: str, path: str, what: str, query: dict[str, str]) -> AsyncIterator[dict[str, Any]]:
+    async def _pages(self, peer: str, path: str, field: str, query: dict[str, str]) -> AsyncIterator[dict[str, Any]]:
         cursor = ""
         while True:
-            asked = query | {"limit": str(PAGE)} | ({"cursor": cursor} if cursor else {})
-            page = await self._get(peer, path, REQUEST_TIMEOUT_S, asked)
-            for one in page[what]:
-                yield one
+            params = query | {"limit": str(PAGE)} | ({"cursor": cursor} if cursor else {})
+            page = await self._get(peer, path, REQUEST_TIMEOUT_S, params)
+            for item in page[field]:
+                yield item
             cursor = page.get("cursor") or ""
             if not cursor:
                 return
 
     async def _get(self, peer: str, path: str, timeout_s: float, query: dict[str, str] | None = None) -> dict[str, Any]:
         timeout = aiohttp.ClientTimeout(total=timeout_s)
-        async with self._session.get(f"{self.base[peer]}{path}", params=query or {}, timeout=timeout) as answer:
-            answer.raise_for_status()
-            told: dict[str, Any] = await answer.json()
-            return told
+        async with self._session.get(f"{self.base[peer]}{path}", params=query or {}, timeout=timeout) as response:
+            response.raise_for_status()
+            data: dict[str, Any] = await response.json()
+            return data
 
     async def _round_robin(self, first: str) -> AsyncIterator[str]:
-        """Peers to ask, one after the other, for as long as the demo has patience."""
+        """Yield peer IDs in rotation for up to `GIVE_UP_AFTER_S` seconds."""
         names = list(self.base)
         start = names.index(first)
         deadline = asyncio.get_running_loop().time() + GIVE_UP_AFTER_S
-        turn = 0
+        attempt = 0
         while asyncio.get_running_loop().time() < deadline:
-            yield names[(start + turn) % len(names)]
-            turn += 1
+            yield names[(start + attempt) % len(names)]
+            attempt += 1
             await asyncio.sleep(RETRY_DELAY_S)

@@ -1,4 +1,4 @@
-"""The demo's cluster file: three peers on this machine, on ports that are free now."""
+"""Generate a cluster file for three local peers on free ports."""
 
 from pathlib import Path
 
@@ -8,12 +8,12 @@ import yaml
 from quorate.netsim.live.network.ports import free_ports
 
 PEERS = ("a", "b", "c")
-# Enough threads that a kill cuts many steps short, few enough that two cores also have time for the cluster.
+# Enough threads for a kill to interrupt many steps, but few enough to run well on two cores.
 WORKERS = {"min": 8, "max": 10}
 
 
 class DemoPeer(msgspec.Struct, frozen=True):
-    """Where one peer is found."""
+    """A peer's addresses and data directory."""
 
     id: str
     raft: str
@@ -21,21 +21,19 @@ class DemoPeer(msgspec.Struct, frozen=True):
     data: Path
 
 
-def allocate_peers(folder: Path) -> tuple[DemoPeer, ...]:
-    """A place per peer, on free loopback ports, with its data below `folder`."""
+def allocate_peers(directory: Path) -> tuple[DemoPeer, ...]:
+    """Assign free loopback ports and a data directory to each peer."""
     ports = free_ports(2 * len(PEERS))
     return tuple(
-        DemoPeer(id=peer, raft=f"127.0.0.1:{raft}", http=f"127.0.0.1:{http}", data=folder / "data" / peer)
+        DemoPeer(id=peer, raft=f"127.0.0.1:{raft}", http=f"127.0.0.1:{http}", data=directory / "data" / peer)
         for peer, raft, http in zip(PEERS, ports[: len(PEERS)], ports[len(PEERS) :], strict=True)
     )
 
 
-def write_cluster_file(path: Path, places: tuple[DemoPeer, ...]) -> None:
+def write_cluster_file(path: Path, peers: tuple[DemoPeer, ...]) -> None:
     content = {
         "cluster": "orders-demo",
-        "peers": [
-            {"id": place.id, "raft": place.raft, "http": place.http, "data": str(place.data)} for place in places
-        ],
+        "peers": [{"id": peer.id, "raft": peer.raft, "http": peer.http, "data": str(peer.data)} for peer in peers],
         "modules": ["examples.orders.handlers"],
         "workers": WORKERS,
     }

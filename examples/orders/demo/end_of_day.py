@@ -1,7 +1,4 @@
-"""The recurring report, the sums of the day, and what every peer tells when all is over.
-
-Law: every peer is asked for itself, once nothing is under way any more.
-"""
+"""Schedule the report, total the day's sales, and collect each peer's final state once all work has finished."""
 
 import asyncio
 import time
@@ -20,12 +17,12 @@ POLL_INTERVAL_S = 0.1
 LIVE_STATES = frozenset({"held", "scheduled", "blocked", "ready", "running"})
 REPORT = "nightly-report"
 REPORT_EVERY_S = 2
-"""What is a night in a shop is two seconds here."""
+"""The demo runs its "nightly" report every two seconds."""
 SALES_SHARDS = 64
 
 
 class FinalState(msgspec.Struct, frozen=True):
-    """By the cluster, in the end."""
+    """The cluster's state at the end of the demo."""
 
     answers: dict[str, tuple[TaskRecord, ...]]
     sagas: tuple[SagaRecord, ...]
@@ -34,25 +31,25 @@ class FinalState(msgspec.Struct, frozen=True):
 
 
 async def schedule_report(peers: ClusterApi) -> None:
-    """One report for every occasion, also while one before it still runs: so none may be left out."""
+    """Create the report schedule. It allows overlaps and catches up, so no occurrence may be skipped."""
     task = {"handler": f"orders.{Step.REPORT}", "priority": 100}
     body = {"rule": f"every {REPORT_EVERY_S}s", "task": task, "overlap": "allow", "catch_up": "all"}
     await peers.request("PUT", f"/v1/schedules/{REPORT}", body, next(iter(peers.base)))
 
 
 async def close_the_day(peers: ClusterApi) -> FinalState:
-    """No more reports; the sales are summed up; then everybody is asked about everything."""
+    """Delete the report schedule, total the sales, and fetch all tasks from every peer."""
     names = list(peers.base)
     await peers.request("DELETE", f"/v1/schedules/{REPORT}", None, names[0])
     sales = await _sum_up(peers, names[0])
-    answers = {peer: await _settled_tasks(peers, peer) for peer in names}
+    records = {peer: await _settled_tasks(peers, peer) for peer in names}
     sagas = tuple([_saga(group) async for group in peers.groups(names[0]) if group["mode"] == "saga"])
     reports = tuple([_report(task) async for task in peers.tasks(names[0], f"orders.{Step.REPORT}")])
-    return FinalState(answers, sagas, reports, sales)
+    return FinalState(records, sagas, reports, sales)
 
 
 async def _sum_up(peers: ClusterApi, peer: str) -> Sales | None:
-    """Each part of the day for itself, eight at a time taken together, then all of it."""
+    """Total the sales with a map-reduce group that combines eight shards at a time."""
     retry = {"max": 12, "schedule": [0.2], "on": ["GatewayDown"]}
     body = {
         "mode": "map_reduce",
@@ -82,11 +79,11 @@ async def _settled_tasks(peers: ClusterApi, peer: str) -> tuple[TaskRecord, ...]
     deadline = time.monotonic() + SETTLE_TIMEOUT_S
     steps = [step for step in Step if step is not Step.REPORT]
     while True:
-        answers = tuple(
+        records = tuple(
             [_task_record(step, task) for step in steps async for task in peers.tasks(peer, f"orders.{step}")]
         )
-        if not any(answer.state in LIVE_STATES for answer in answers) or time.monotonic() > deadline:
-            return answers
+        if not any(record.state in LIVE_STATES for record in records) or time.monotonic() > deadline:
+            return records
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
@@ -114,10 +111,10 @@ def _report(task: dict[str, Any]) -> ReportTask:
 
 
 def _record_id(result: Any) -> str:
-    told = result.get("told") if isinstance(result, dict) else None
-    return told if isinstance(told, str) else ""
+    record_id = result.get("told") if isinstance(result, dict) else None
+    return record_id if isinstance(record_id, str) else ""
 
 
 def _ms(text: str | None) -> int:
-    """RFC 3339 as milliseconds; 0 where it has not happened."""
+    """Convert an RFC 3339 time to Unix milliseconds, and a missing time to 0."""
     return round(datetime.fromisoformat(text).timestamp() * 1000) if text else 0

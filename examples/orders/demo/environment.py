@@ -1,7 +1,4 @@
-"""The shop, the gateway and the peers as they are set up, and what they leave behind.
-
-Law: what is read at the end was written by other processes.
-"""
+"""Set up the shop's databases, the gateway and the peers, and collect their records for the audit."""
 
 import asyncio
 import time
@@ -45,30 +42,34 @@ POLL_INTERVAL_S = 0.1
 
 
 class DemoEnvironment:
-    """The shop, the gateway and the peers as they are set up."""
+    """The files and processes of one run of the demo."""
 
-    def __init__(self, folder: Path, places: tuple[DemoPeer, ...], processes: Processes, seed: int) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, members: tuple[DemoPeer, ...], processes: Processes, seed: int) -> None:
+        self.folder = directory
         self.processes = processes
-        self._members = places
+        self._members = members
         self._seed = seed
-        self._cluster_file = folder / "cluster.yaml"
+        self._cluster_file = directory / "cluster.yaml"
         self._gateway_port = free_ports(1)[0]
-        self._ledger = folder / "ledger.ndjson"
+        self._ledger = directory / "ledger.ndjson"
         self.obstacles: dict[str, Obstacle] = {}
 
     def open_shop(self, orders: tuple[Order, ...]) -> dict[str, int]:
-        """Shelves full enough for every order to be served in whatever order they come, but for those that ask for
-        what is sold out; gives the opening stock.
-        """
+        """Create the databases and return the opening stock, which suffices for the orders in any sequence."""
         self.obstacles = obstacles(self._seed, orders)
         opening = Counter({order.country: 0 for order in orders})
         for order in orders:
             opening[order.country] += max(0, -stock_change(order))
         inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
-        inventory.initialize(opening, [number for number, what in self.obstacles.items() if what is Obstacle.SOLD_OUT])
+        inventory.initialize(
+            opening, [number for number, obstacle in self.obstacles.items() if obstacle is Obstacle.SOLD_OUT]
+        )
         shipping.initialize(
-            [(number, FAILS_AT[what]) for number, what in self.obstacles.items() if what is not Obstacle.SOLD_OUT]
+            [
+                (number, FAILS_AT[obstacle])
+                for number, obstacle in self.obstacles.items()
+                if obstacle is not Obstacle.SOLD_OUT
+            ]
         )
         inventory.close()
         shipping.close()
@@ -82,22 +83,22 @@ class DemoEnvironment:
         )
         async with aiohttp.ClientSession() as session:
 
-            async def answers() -> bool:
+            async def is_live() -> bool:
                 try:
-                    async with session.get(f"http://127.0.0.1:{self._gateway_port}/livez") as answer:
-                        return answer.status == 200
+                    async with session.get(f"http://127.0.0.1:{self._gateway_port}/livez") as response:
+                        return response.status == 200
                 except aiohttp.ClientError:
                     return False
 
-            await self.wait_until(answers, "the gateway answers")
+            await self.wait_until(is_live, "the gateway answers")
 
     async def start_peers(self, peers: ClusterApi, display: Display) -> None:
         write_cluster_file(self._cluster_file, self._members)
-        for place in self._members:
-            pid = self.start_peer(place.id)
-            display.log(f"peer {place.id} at http://{place.http} (process {pid})")
-        for place in self._members:
-            await self.wait_until(partial(peers.ready, place.id), f"peer {place.id} is ready")
+        for member in self._members:
+            pid = self.start_peer(member.id)
+            display.log(f"peer {member.id} at http://{member.http} (process {pid})")
+        for member in self._members:
+            await self.wait_until(partial(peers.ready, member.id), f"peer {member.id} is ready")
 
     def start_peer(self, peer: str) -> int:
         environment = {
@@ -108,22 +109,24 @@ class DemoEnvironment:
         return self.processes.start(peer, peer_command(self._cluster_file, peer), environment)
 
     def expect_alive(self, except_for: AbstractSet[str]) -> None:
-        """Raises DemoFailed with the end of its log if a process has ended by itself."""
+        """Raise `DemoError` with the end of its log if a process has exited unexpectedly."""
         for name, code in self.processes.exited().items():
             if name not in except_for:
                 raise DemoError(f"{name} ended by itself with exit code {code}:\n{_tail(self.processes.log(name))}")
 
-    async def wait_until(self, fact: Callable[[], Coroutine[Any, Any, bool]], what: str) -> None:
+    async def wait_until(self, condition: Callable[[], Coroutine[Any, Any, bool]], description: str) -> None:
         deadline = time.monotonic() + READY_WITHIN_S
-        while not await fact():
+        while not await condition():
             self.expect_alive(except_for=frozenset())
             if time.monotonic() > deadline:
-                raise DemoError(f"not within {READY_WITHIN_S:g} s: {what}; the logs are in {self.folder / 'logs'}")
+                raise DemoError(
+                    f"not within {READY_WITHIN_S:g} s: {description}; the logs are in {self.folder / 'logs'}"
+                )
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def logs(self) -> dict[str, list[str]]:
-        """What each process has written to its log so far."""
-        names = ["gateway", *(place.id for place in self._members)]
+        """Return the log lines of each process."""
+        names = ["gateway", *(member.id for member in self._members)]
         return {name: self.processes.log(name).read_text("utf-8", errors="replace").splitlines() for name in names}
 
     @property
@@ -136,9 +139,9 @@ class DemoEnvironment:
         opening: dict[str, int],
         acknowledged: Acknowledged,
         attempts: AttemptReader,
-        mishaps: list[Incident],
+        incidents: list[Incident],
         outages: list[Outage],
-        told: FinalState,
+        final_state: FinalState,
     ) -> Books:
         attempts.follow()
         inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
@@ -153,16 +156,16 @@ class DemoEnvironment:
                 closing_stock=inventory.stock(),
                 movements=tuple(inventory.movements()),
                 parcels=tuple(shipping.parcels()),
-                answers=told.answers,
-                sagas=told.sagas,
+                answers=final_state.answers,
+                sagas=final_state.sagas,
                 begun=tuple(attempts.starts),
                 ended=tuple(attempts.ends),
-                interruptions=tuple(Interruption(mishap.pid, mishap.at_ns) for mishap in mishaps),
+                interruptions=tuple(Interruption(incident.pid, incident.at_ns) for incident in incidents),
                 outages=tuple(outages),
-                report_tasks=told.report_tasks,
+                report_tasks=final_state.report_tasks,
                 reports=tuple(reports.all()),
                 report_every_ms=REPORT_EVERY_S * 1000,
-                sales=told.sales,
+                sales=final_state.sales,
             )
         finally:
             inventory.close()

@@ -1,7 +1,4 @@
-"""The gateway's bad moment: for some seconds it answers everybody with 503.
-
-Law: nobody tells the cluster. That its circuit breaker opens, tries half-open and closes again is only watched.
-"""
+"""Simulate a gateway outage and observe the cluster's circuit breaker without intervening."""
 
 import asyncio
 import time
@@ -18,22 +15,22 @@ POLL_INTERVAL_S = 0.02
 WATCHED = "orders.pay"
 
 
-async def gateway_outage(gateway: str, peers: ClusterApi, say: Callable[[str], None]) -> Outage:
-    """Bring it about and wait until the breaker of the payments has closed again, if it does in time."""
+async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], None]) -> Outage:
+    """Start an outage, and record the payment breaker's states until it closes or the wait times out."""
     async with (
         aiohttp.ClientSession() as session,
-        session.post(f"{gateway}/outage", params={"seconds": DURATION_S}) as answer,
+        session.post(f"{gateway}/outage", params={"seconds": DURATION_S}) as response,
     ):
-        told = await answer.json()
-    began_ns, ends_ns = int(told["began_ns"]), int(told["ends_ns"])
-    say(f"the gateway answers 503 to everybody, for {DURATION_S} s")
+        period = await response.json()
+    began_ns, ends_ns = int(period["began_ns"]), int(period["ends_ns"])
+    log(f"the gateway answers 503 to everybody, for {DURATION_S} s")
     seen: list[str] = []
     peer = next(iter(peers.base))
     while time.monotonic_ns() < ends_ns + CLOSED_WITHIN_S * 1e9:
         state = await peers.breaker(peer, WATCHED)
         if state and state != (seen[-1] if seen else "closed"):
             seen.append(state)
-            say(f"the circuit breaker of {WATCHED} is {state.replace('_', '-')}")
+            log(f"the circuit breaker of {WATCHED} is {state.replace('_', '-')}")
         if time.monotonic_ns() > ends_ns and seen and seen[-1] == "closed":
             break
         await asyncio.sleep(POLL_INTERVAL_S)

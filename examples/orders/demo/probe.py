@@ -1,7 +1,6 @@
-"""A writer that never stops, to see from outside when the cluster takes writes.
+"""Measure failover time by writing to the cluster continuously.
 
-Law: only a write that began after an incident proves that the cluster led again; an answer still on its way when it
-happened proves nothing.
+Only a write that started after a fault proves recovery. An earlier write may have been committed by the old leader.
 """
 
 import asyncio
@@ -20,22 +19,22 @@ class Acknowledgement(NamedTuple):
 
 
 class Probe:
-    """One writer per peer, each with one write under way; times are of the machine's monotonic clock."""
+    """Keeps one write in flight to each peer. Times are from the host's monotonic clock."""
 
     def __init__(self, peers: ClusterApi) -> None:
         self._peers = peers
         self.acknowledgements: list[Acknowledgement] = []
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Write to all peers until cancelled."""
         async with asyncio.TaskGroup() as group:
             for peer in self._peers.base:
                 group.create_task(self._write_loop(peer))
 
     async def measure_failover(self, since_s: float, within_s: float) -> float | None:
-        """Seconds from `since_s` to the first acknowledgement of a write that began later; None: none in time."""
+        """Return the seconds from `since_s` until a write that started later was acknowledged, or None on timeout."""
         while time.monotonic() < since_s + within_s:
-            ended = [one.ended_s for one in reversed(self.acknowledgements[-100:]) if one.began_s >= since_s]
+            ended = [write.ended_s for write in reversed(self.acknowledgements[-100:]) if write.began_s >= since_s]
             if ended:
                 return min(ended) - since_s
             await asyncio.sleep(0.01)

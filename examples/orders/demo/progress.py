@@ -1,4 +1,4 @@
-"""What the person who watches sees while it runs: a bar where there is a terminal, plain lines where there is none."""
+"""Show the demo's progress as bars on a terminal, and as plain lines otherwise."""
 
 import time
 from typing import Protocol
@@ -10,14 +10,14 @@ LINE_EVERY_S = 2.0
 
 
 class Display(Protocol):
-    def log(self, words: str) -> None:
-        """One event."""
+    def log(self, message: str) -> None:
+        """Print an event."""
 
     def show(self, orders_submitted: int, orders_done: int, steps_done: int) -> None:
-        """How far it is; called often."""
+        """Update the progress counters. This is called frequently."""
 
     def close(self) -> None:
-        """Nothing more follows."""
+        """Stop displaying progress."""
 
 
 def open_display(console: Console, orders: int, steps: int) -> Display:
@@ -40,8 +40,8 @@ class Bars:
         )
         self._progress.start()
 
-    def log(self, words: str) -> None:
-        self._progress.console.print(words, highlight=False)
+    def log(self, message: str) -> None:
+        self._progress.console.print(message, highlight=False)
 
     def show(self, orders_submitted: int, orders_done: int, steps_done: int) -> None:
         for row, count in zip(self._rows, (orders_submitted, orders_done, steps_done), strict=True):
@@ -58,8 +58,8 @@ class Lines:
         self._began_s = time.monotonic()
         self._next_s = self._began_s
 
-    def log(self, words: str) -> None:
-        self._console.print(f"{time.monotonic() - self._began_s:6.1f} s  {words}", highlight=False, soft_wrap=True)
+    def log(self, message: str) -> None:
+        self._console.print(f"{time.monotonic() - self._began_s:6.1f} s  {message}", highlight=False, soft_wrap=True)
 
     def show(self, orders_submitted: int, orders_done: int, steps_done: int) -> None:
         if time.monotonic() < self._next_s and orders_done < self._orders:
@@ -71,4 +71,4 @@ class Lines:
         )
 
     def close(self) -> None:
-        """Lines need no end."""
+        """Do nothing, because plain lines need no cleanup."""

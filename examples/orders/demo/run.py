@@ -1,7 +1,7 @@
-"""The demo, from an empty folder to checked books.
+"""Run the demo from setup to audit.
 
-Law: what is judged at the end are records that processes other than this one wrote; this one only starts them, gives
-them orders, and hurts them.
+This process only starts the other processes, submits orders and injects faults. The audit examines records that the
+other processes wrote.
 """
 
 import asyncio
@@ -28,76 +28,79 @@ from examples.orders.processes import Processes
 from examples.orders.shop.attempts import AttemptReader
 from examples.orders.shop.services import ATTEMPTS
 
-# Nothing done for this long, although there is work: the demo says so instead of waiting for ever.
+# The demo fails if it makes no progress for this long.
 STUCK_AFTER_S = 60.0
 POLL_INTERVAL_S = 0.1
 DOWN_AT, KILL_AT, FREEZE_AT = 1 / 10, 1 / 3, 1 / 2
-# Orders that may come in until the gateway is down, and until the first mishap is over: it must hit work, and whoever
-# returns must find some. They come in whole batches, so each is more than a batch ahead.
+# The fractions of the orders that are submitted before the outage and before the kill has been handled. Holding orders
+# back ensures that each fault interrupts work and that a restarted peer finds more. Each fraction is more than one
+# batch ahead of the progress that triggers the next fault.
 UNTIL_DOWN, UNTIL_KILLED = 1 / 3, 2 / 3
-# And those that come in at the very moment in which a peer is to be frozen: more than a batch.
+# The fraction that is submitted just before the freeze. It must exceed one batch.
 TO_FREEZE = 0.17
 
 
 class DemoResult(msgspec.Struct, frozen=True):
-    """What is told at the end."""
+    """The check results and throughput of a run."""
 
     findings: list[CheckResult]
     steps: int
     seconds: float
-    """From the first order to the last."""
+    """Time from the first submission until the last order finished."""
 
 
-async def run(submissions: list[Order], folder: Path, seed: int, display: Display, *, key_check: bool) -> DemoResult:
-    """Run the whole demo in `folder`, which must be empty.
-
-    Raises:
-        DemoFailed: it could not be brought to its end.
-    """
+async def run(submissions: list[Order], directory: Path, seed: int, display: Display, *, key_check: bool) -> DemoResult:
+    """Run the demo in an empty directory. Raises `DemoError` if it cannot finish."""
     orders = tuple({order.number: order for order in submissions}.values())
-    places = allocate_peers(folder)
-    with Processes(folder / "logs") as processes:
-        stage = DemoEnvironment(folder, places, processes, seed)
-        opening = stage.open_shop(orders)
-        await stage.start_gateway(key_check=key_check)
-        async with ClusterApi(places) as peers:
-            await stage.start_peers(peers, display)
+    members = allocate_peers(directory)
+    with Processes(directory / "logs") as processes:
+        environment = DemoEnvironment(directory, members, processes, seed)
+        opening = environment.open_shop(orders)
+        await environment.start_gateway(key_check=key_check)
+        async with ClusterApi(members) as peers:
+            await environment.start_peers(peers, display)
             await schedule_report(peers)
-            show = _Scenario(orders, submissions, peers, stage, display)
+            scenario = _Scenario(orders, submissions, peers, environment, display)
             began_s = time.monotonic()
-            await show.run()
+            await scenario.run()
             seconds = time.monotonic() - began_s
             display.log("summing up the day, and asking every peer what became of every task")
-            told = await close_the_day(peers)
-        # Read while everybody still runs: nothing that comes after the last order may change the books unseen.
-        books = stage.books(orders, opening, show.acknowledged, show.attempts, show.incidents, show.outages, told)
-    findings = [*check(books), *check_recovery(show.incidents, books.begun), logs_clean(stage.logs())]
+            final_state = await close_the_day(peers)
+        # Read the records while the peers still run, so that the audit includes any late writes.
+        books = environment.books(
+            orders, opening, scenario.acknowledged, scenario.attempts, scenario.incidents, scenario.outages, final_state
+        )
+    findings = [*check(books), *check_recovery(scenario.incidents, books.begun), logs_clean(environment.logs())]
     return DemoResult(findings, steps=len(books.tasks), seconds=seconds)
 
 
 class _Scenario:
-    """From the first order to the last, mishaps included."""
+    """Submits the orders and injects faults while they are processed."""
 
     def __init__(
         self,
         orders: tuple[Order, ...],
         submissions: list[Order],
         peers: ClusterApi,
-        stage: DemoEnvironment,
+        environment: DemoEnvironment,
         display: Display,
     ) -> None:
-        courses = (expectation_of(order, stage.obstacles.get(order.number, Obstacle.NONE)) for order in orders)
-        self._last_steps = [(course.last, order.number) for course, order in zip(courses, orders, strict=True)]
+        expectations = (
+            expectation_of(order, environment.obstacles.get(order.number, Obstacle.NONE)) for order in orders
+        )
+        self._last_steps = [
+            (expectation.last, order.number) for expectation, order in zip(expectations, orders, strict=True)
+        ]
         self._orders_done = 0
-        self._environment = stage
+        self._environment = environment
         self._display = display
         self._probe = Probe(peers)
-        self.attempts = AttemptReader(stage.folder / ATTEMPTS)
+        self.attempts = AttemptReader(environment.folder / ATTEMPTS)
         self._submission = Submission(peers, submissions, lambda: self._orders_done)
         self.outages: list[Outage] = []
         self._peers = peers
         self._injector = FaultInjector(
-            peers, stage.processes, self._probe, self.attempts, stage.start_peer, display.log
+            peers, environment.processes, self._probe, self.attempts, environment.start_peer, display.log
         )
 
     @property
@@ -111,11 +114,11 @@ class _Scenario:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             background = [group.create_task(self._probe.run()), group.create_task(self._watch())]
-            mishaps = group.create_task(self._inject_faults())
+            faults = group.create_task(self._inject_faults())
             await self._submission.run()
             await self._until_done(1.0)
-            # A mishap repeated near the end may outlast the orders.
-            await mishaps
+            # A fault that is repeated near the end can outlast the orders.
+            await faults
             for task in background:
                 task.cancel()
 
@@ -131,12 +134,12 @@ class _Scenario:
         self._submission.admit(1.0)
 
     async def _until_done(self, share: float) -> None:
-        while self._orders_done < share * len(self._last_steps):  # noqa: ASYNC110 -- done by other processes
+        while self._orders_done < share * len(self._last_steps):  # noqa: ASYNC110 -- Polls other processes.
             await asyncio.sleep(POLL_INTERVAL_S / 2)
 
     async def _watch(self) -> None:
-        """Counts what is done, shows it, and notices when nothing is done any more."""
-        moved_s, steps_before = time.monotonic(), -1
+        """Update the progress display, and fail if progress stops."""
+        progress_s, steps_before = time.monotonic(), -1
         while True:
             self._environment.expect_alive(except_for=self._injector.down)
             self.attempts.follow()
@@ -145,7 +148,7 @@ class _Scenario:
             self._display.show(self._submission.orders_submitted, self._orders_done, len(done))
             now_s = time.monotonic()
             if len(done) != steps_before or self._orders_done == len(self._last_steps):
-                moved_s, steps_before = now_s, len(done)
-            if now_s - moved_s > STUCK_AFTER_S:
+                progress_s, steps_before = now_s, len(done)
+            if now_s - progress_s > STUCK_AFTER_S:
                 raise DemoError(f"nothing was done for {STUCK_AFTER_S:g} s, with {self._orders_done:,} orders done")
             await asyncio.sleep(POLL_INTERVAL_S)

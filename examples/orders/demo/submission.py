@@ -1,9 +1,8 @@
-"""Submits the orders through all peers, batch by batch: chains together, every saga on its own.
+"""Submit the orders in batches through all peers.
 
-Law: a batch goes to the peers in turn, and to the next one if its own does not answer; keys make that safe. No more
-orders are under way than `ORDERS_UNDER_WAY`, as in a shop where orders come in all day: there is always a queue for
-VIPs to pass, and never one without bounds. Beyond that, whoever brings about the mishaps says how many may come in:
-however fast the cluster is, there is work left for a peer that comes back.
+A batch fails over to the next peer, which idempotency keys make safe. At most `MAX_ORDERS_IN_FLIGHT` orders are
+unfinished, so there is a bounded queue for VIP orders to overtake. The fault scenario also holds orders back, so that a
+restarted peer always finds work.
 """
 
 import asyncio
@@ -19,11 +18,11 @@ POLL_INTERVAL_S = 0.05
 
 SAGA = "saga"
 Acknowledged = list[tuple[str, str, str]]
-"""(step of a chain or `SAGA`, order number, id)."""
+"""Tuples of (step or `SAGA`, order number, task or group ID)."""
 
 
 def batches(submissions: Iterable[Order]) -> Iterator[list[Order]]:
-    """Cut into batches of at most `BATCH_ORDERS`, no order twice in one: within a request a name means one task."""
+    """Split submissions into batches. A duplicate starts a new batch, because refs must be unique in a request."""
     batch: list[Order] = []
     numbers: set[str] = set()
     for order in submissions:
@@ -37,7 +36,7 @@ def batches(submissions: Iterable[Order]) -> Iterator[list[Order]]:
 
 
 class Submission:
-    """The submitting side of the demo; `acknowledged` grows as answers come in."""
+    """Submits orders and records the cluster's responses in `acknowledged`."""
 
     def __init__(self, peers: ClusterApi, submissions: list[Order], orders_done: Callable[[], int]) -> None:
         self._peers = peers
@@ -50,26 +49,26 @@ class Submission:
 
     @property
     def orders_submitted(self) -> int:
-        """Different orders that were handed to a peer so far."""
+        """The number of distinct orders submitted so far."""
         return len(self._seen)
 
     def admit(self, share: float) -> None:
-        """From now on this share of the orders, from 0 to 1, may come in."""
+        """Allow this fraction of all orders, from 0 to 1, to be submitted."""
         self._share = share
 
     def admit_more(self, share: float) -> None:
-        """This share of the orders besides those that may come in already."""
+        """Allow an additional fraction of all orders to be submitted."""
         self._share = min(1.0, self._share + share)
 
     async def run(self) -> None:
-        """Until everything is acknowledged: one batch under way per peer."""
+        """Submit all orders, with one batch in flight per peer."""
         async with asyncio.TaskGroup() as group:
             for peer in self._peers.base:
                 group.create_task(self._submit_batches(peer))
 
     async def _submit_batches(self, peer: str) -> None:
         for batch in self._batches:
-            # Orders are done by other processes, which set no event here.
+            # Other processes complete the orders, so there is no event to wait for.
             while not self._has_capacity(batch):  # noqa: ASYNC110
                 await asyncio.sleep(POLL_INTERVAL_S)
             self._seen.update(order.number for order in batch)

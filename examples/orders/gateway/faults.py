@@ -1,7 +1,7 @@
-"""How the payment gateway misbehaves.
+"""The faults that the payment gateway simulates.
 
-Law: a fault is a function of the seed, the payment's key and how often that key was seen, and of nothing else:
-neither the order in which requests arrive nor time changes who suffers what.
+Invariant: a fault depends only on the seed, the idempotency key and the number of requests with that key. Timing and
+arrival order do not affect it.
 """
 
 from enum import StrEnum
@@ -13,21 +13,20 @@ import msgspec
 class Fault(StrEnum):
     NONE = "none"
     ERROR = "error"
-    """500, nothing was charged."""
+    """The gateway returns 500 without charging."""
     BUSY = "busy"
-    """503, nothing was charged."""
+    """The gateway returns 503 without charging."""
     SLOW = "slow"
-    """Answers, but late; within every caller's patience."""
+    """The gateway responds slowly, but within the client's timeout."""
     STALL = "stall"
-    """Charged, and then silent for longer than any caller waits."""
+    """The gateway charges, but responds only after the client has timed out."""
     LOST_ANSWER = "lost_answer"
-    """Charged, and then the connection is cut."""
+    """The gateway charges, then drops the connection."""
     OUTAGE = "outage"
-    """503 to everybody for some seconds; when it happens is not drawn, the demo says it."""
+    """The gateway returns 503 for all requests. The demo triggers this fault explicitly."""
 
 
-# The share of requests that suffer it. STALL and LOST_ANSWER are the ones that charge twice where nobody looks at the
-# key.
+# The fraction of requests with each fault. STALL and LOST_ANSWER cause double charges without idempotency keys.
 FAULT_RATES = {
     Fault.ERROR: 0.03,
     Fault.BUSY: 0.03,
@@ -38,30 +37,30 @@ FAULT_RATES = {
 USUAL_S = (0.030, 0.080)
 SLOW_S = (0.080, 0.180)
 STALL_S = 1.5
-"""Longer than `gateway_client.PATIENCE_S`."""
+"""Longer than the gateway client's `TIMEOUT_S`."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
     fault: Fault
     delay_s: float
-    """Before the answer (or the silence) comes."""
+    """Seconds before the gateway responds or drops the connection."""
 
 
-def plan_fault(seed: int, key: str, sighting: int) -> FaultPlan:
-    """What happens to the `sighting`-th request (from 1) with this key."""
-    digest = blake2b(f"{seed}:{key}:{sighting}".encode(), digest_size=16).digest()
-    chance = int.from_bytes(digest[:8]) / 2**64
+def plan_fault(seed: int, key: str, request_number: int) -> FaultPlan:
+    """Choose the fault for a request. `request_number` counts the requests with this key, from 1."""
+    digest = blake2b(f"{seed}:{key}:{request_number}".encode(), digest_size=16).digest()
+    sample = int.from_bytes(digest[:8]) / 2**64
     spread = int.from_bytes(digest[8:]) / 2**64
-    fault = _fault(chance)
+    fault = _fault(sample)
     if fault is Fault.STALL:
         return FaultPlan(fault, STALL_S)
-    least, most = SLOW_S if fault is Fault.SLOW else USUAL_S
-    return FaultPlan(fault, least + spread * (most - least))
+    low, high = SLOW_S if fault is Fault.SLOW else USUAL_S
+    return FaultPlan(fault, low + spread * (high - low))
 
 
-def _fault(chance: float) -> Fault:
+def _fault(sample: float) -> Fault:
     for fault, share in FAULT_RATES.items():
-        if chance < share:
+        if sample < share:
             return fault
-        chance -= share
+        sample -= share
     return Fault.NONE

@@ -1,7 +1,7 @@
-"""The gateway's ledger: one line for every request that reached the gateway, repeats and refusals included.
+"""The gateway's append-only ledger, with a line for every payment request, including duplicates and failures.
 
-Law: a line is with the operating system before the request is answered, so a caller never knows more than the ledger.
-Lines are only ever appended. Times are the machine's monotonic clock, the one that all processes of the demo share.
+Invariant: a line is written before the response is sent. Times are from the host's monotonic clock, which all demo
+processes share.
 """
 
 import os
@@ -20,13 +20,13 @@ class TransferKind(StrEnum):
 
 class LedgerOutcome(StrEnum):
     MOVED = "moved"
-    """Money moved: this line is a charge or a refund."""
+    """The request charged or refunded money."""
     REPEATED = "repeated"
-    """The key was known: answered with the first receipt, nothing moved."""
+    """The request was a duplicate and received the original receipt."""
     REFUSED = "refused"
-    """Nothing moved: the gateway failed, or the request was wrong."""
+    """The gateway failed or rejected the request, and no money moved."""
     VOIDED = "voided"
-    """Nothing was charged, so nothing goes back; nothing will be charged."""
+    """The order was voided before it was charged, so there was nothing to refund."""
 
 
 class LedgerLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -36,18 +36,18 @@ class LedgerLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     order: str
     cents: int
     because: str
-    """What the caller named as the step before ("" for the first step)."""
+    """The record ID from the previous step, or "" for the first step."""
     outcome: LedgerOutcome
     fault: Fault
     receipt: str
-    """Of the charge or refund that the answer tells of; "" if it was refused."""
+    """The receipt in the response, or "" if the request failed."""
 
 
 class Ledger:
-    """The writing end; one gateway process owns the file."""
+    """Writes the ledger. One gateway process owns the file."""
 
     def __init__(self, path: Path) -> None:
-        """Raises FileExistsError: a ledger is never continued by another gateway, which would not know its keys."""
+        """Create the file. It must not exist, because a new gateway would not know the keys in an old ledger."""
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
         self._encoder = msgspec.json.Encoder()
 

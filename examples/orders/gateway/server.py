@@ -1,15 +1,14 @@
-"""The payment gateway: a small HTTP process of its own that fails and stalls on a seed.
+"""A simulated payment gateway: an HTTP server with reproducible failures and delays.
 
-Law: one idempotency key moves money once. A repeat gets the first receipt; the same key with other contents is
-refused (422). Every request that arrives is in the ledger before it is answered. `--no-key-check` breaks the law on
-purpose: then a repeat is charged again.
+Invariant: each idempotency key moves money once. A duplicate request gets the original receipt, and reusing a key with
+a different body gets 422. Every payment request is written to the ledger before the response is sent. `--no-key-check`
+disables deduplication to show that the audit detects double charges.
 
-`POST /charges`, `/refunds` and `/voids`, header `Idempotency-Key`, body `{"order": ..., "cents": ..., "because": ...}`;
-201 or 200 with `{"receipt": ...}`. A void gives back whatever was charged for the order, if anything, and later charges
-for it are refused (409). `GET /statement?part=0&of=16`: what moved, for one part of the orders.
-`POST /outage?seconds=6`: from now on everything is answered with 503, for so long.
+`POST /charges`, `/refunds` and `/voids` take an `Idempotency-Key` header and a `PaymentRequest`, and return
+`{"receipt": ...}`. A void refunds any charge for the order and makes later charges fail with 409. `GET
+/statement?part=0&of=16` returns the totals for one shard of the orders. `POST /outage?seconds=6` starts an outage.
 
-`python -m examples.orders.gateway.server --port 8900 --ledger ledger.ndjson --seed 2011`
+Run with `python -m examples.orders.gateway.server --port 8900 --ledger ledger.ndjson`.
 """
 
 import asyncio
@@ -40,7 +39,7 @@ class _Payment(msgspec.Struct, frozen=True):
 
 
 class Gateway:
-    """Answers requests; what moved is remembered by key for the life of the process."""
+    """The gateway's request handlers. Idempotency keys are stored in memory."""
 
     def __init__(self, ledger: Ledger, seed: int, *, key_check: bool) -> None:
         self._ledger = ledger
@@ -65,11 +64,11 @@ class Gateway:
         return app
 
     async def _outage(self, request: web.Request) -> web.Response:
-        asked = request.query.get("seconds", "")
-        if not asked.isdigit() or not 0 < int(asked) <= OUTAGE_MAX_S:
+        seconds = request.query.get("seconds", "")
+        if not seconds.isdigit() or not 0 < int(seconds) <= OUTAGE_MAX_S:
             return web.json_response({"detail": f"expected `seconds`, from 1 to {OUTAGE_MAX_S}"}, status=400)
         began_ns = time.monotonic_ns()
-        self._down_until_ns = began_ns + int(asked) * 1_000_000_000
+        self._down_until_ns = began_ns + int(seconds) * 1_000_000_000
         return web.json_response({"began_ns": began_ns, "ends_ns": self._down_until_ns})
 
     async def _statement(self, request: web.Request) -> web.Response:
@@ -91,58 +90,66 @@ class Gateway:
     async def _serve(self, request: web.Request, motion: TransferKind, *, voids: bool = False) -> web.StreamResponse:
         key = request.headers.get("Idempotency-Key", "")
         try:
-            asked = msgspec.json.decode(await request.read(), type=PaymentRequest)
+            payment = msgspec.json.decode(await request.read(), type=PaymentRequest)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return web.json_response({"detail": f"no payment: {error}"}, status=400)
-        if not key or asked.cents <= 0:
+        if not key or payment.cents <= 0:
             return web.json_response({"detail": "expected an Idempotency-Key header and cents above 0"}, status=400)
-        what = self._plan_fault(key)
-        # Decided and written down before the first await: two requests with one key cannot both find it unknown.
-        line, status = self._decide(motion, key, asked, what, voids=voids)
+        plan = self._plan_fault(key)
+        # Decide and record without awaiting, so that two requests with the same key cannot both be treated as new.
+        line, status = self._decide(motion, key, payment, plan, voids=voids)
         self._ledger.write(line)
-        return await self._respond(request, line, status, what)
+        return await self._respond(request, line, status, plan)
 
     def _plan_fault(self, key: str) -> FaultPlan:
         if time.monotonic_ns() < self._down_until_ns:
             return FaultPlan(Fault.OUTAGE, USUAL_S[0])
-        sighting = self._request_counts[key] = self._request_counts.get(key, 0) + 1
-        return plan_fault(self._seed, key, sighting)
+        request_number = self._request_counts[key] = self._request_counts.get(key, 0) + 1
+        return plan_fault(self._seed, key, request_number)
 
     def _decide(
-        self, motion: TransferKind, key: str, asked: PaymentRequest, what: FaultPlan, *, voids: bool
+        self, motion: TransferKind, key: str, payment: PaymentRequest, plan: FaultPlan, *, voids: bool
     ) -> tuple[LedgerLine, int]:
-        def line(deed: LedgerOutcome, receipt: str) -> LedgerLine:
+        def line(outcome: LedgerOutcome, receipt: str) -> LedgerLine:
             return LedgerLine(
-                time.monotonic_ns(), motion, key, asked.order, asked.cents, asked.because, deed, what.fault, receipt
+                time.monotonic_ns(),
+                motion,
+                key,
+                payment.order,
+                payment.cents,
+                payment.because,
+                outcome,
+                plan.fault,
+                receipt,
             )
 
-        if what.fault is Fault.ERROR:
+        if plan.fault is Fault.ERROR:
             return line(LedgerOutcome.REFUSED, ""), 500
-        if what.fault in (Fault.BUSY, Fault.OUTAGE):
+        if plan.fault in (Fault.BUSY, Fault.OUTAGE):
             return line(LedgerOutcome.REFUSED, ""), 503
-        before = self._payments.get(key) if self._key_check else None
-        if before is not None and (before.motion, before.request) != (motion, asked):
+        previous = self._payments.get(key) if self._key_check else None
+        if previous is not None and (previous.motion, previous.request) != (motion, payment):
             return line(LedgerOutcome.REFUSED, ""), 422
-        if before is not None:
-            return line(LedgerOutcome.REPEATED, before.receipt), 200
-        if motion is TransferKind.CHARGE and asked.order in self._voided:
+        if previous is not None:
+            return line(LedgerOutcome.REPEATED, previous.receipt), 200
+        if motion is TransferKind.CHARGE and payment.order in self._voided:
             return line(LedgerOutcome.REFUSED, ""), 409
         self._receipts += 1
-        moved = self._payments[key] = _Payment(motion, asked, f"{motion}-{self._receipts}")
+        moved = self._payments[key] = _Payment(motion, payment, f"{motion}-{self._receipts}")
         if voids:
-            self._voided.add(asked.order)
-            if asked.order not in self._charged:
+            self._voided.add(payment.order)
+            if payment.order not in self._charged:
                 return line(LedgerOutcome.VOIDED, moved.receipt), 201
         if motion is TransferKind.CHARGE:
-            self._charged.add(asked.order)
-        self._transfers.append((asked.order, single_transfer(motion.value, asked.cents)))
+            self._charged.add(payment.order)
+        self._transfers.append((payment.order, single_transfer(motion.value, payment.cents)))
         return line(LedgerOutcome.MOVED, moved.receipt), 201
 
     async def _respond(
-        self, request: web.Request, line: LedgerLine, status: int, what: FaultPlan
+        self, request: web.Request, line: LedgerLine, status: int, plan: FaultPlan
     ) -> web.StreamResponse:
-        await asyncio.sleep(what.delay_s)
-        if what.fault is Fault.LOST_ANSWER and request.transport is not None:
+        await asyncio.sleep(plan.delay_s)
+        if plan.fault is Fault.LOST_ANSWER and request.transport is not None:
             request.transport.abort()
         if line.outcome is LedgerOutcome.REFUSED:
             return web.json_response({"detail": f"{line.motion} refused"}, status=status)

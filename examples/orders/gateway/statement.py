@@ -1,4 +1,4 @@
-"""The day's sales: how much was charged and given back, by part of the orders and altogether."""
+"""Totals of charges and refunds."""
 
 from collections.abc import Iterable
 from typing import Literal, TypedDict
@@ -6,7 +6,7 @@ from zlib import crc32
 
 
 class Sales(TypedDict):
-    """Sums in cents."""
+    """The number of charges and refunds, and their sums in cents."""
 
     charges: int
     charged: int
@@ -18,12 +18,12 @@ NO_SALES: Sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}
 
 
 def part_of(order: str, of: int) -> int:
-    """Which of so many parts an order belongs to."""
+    """Assign an order to one of `of` shards."""
     return crc32(order.encode()) % of
 
 
 def single_transfer(motion: Literal["charge", "refund"], cents: int) -> Sales:
-    """A single one."""
+    """Return the totals for a single charge or refund."""
     if motion == "charge":
         return {"charges": 1, "charged": cents, "refunds": 0, "refunded": 0}
     return {"charges": 0, "charged": 0, "refunds": 1, "refunded": cents}

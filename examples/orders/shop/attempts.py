@@ -1,8 +1,7 @@
-"""Which attempts ran where and when, told by the handlers themselves.
+"""A log in which handlers record when and where each attempt ran.
 
-Law: a line is with the operating system before the step begins, and another one when it has ended; what a killed or
-frozen process was doing is therefore exactly its begun lines without an end. One file per process, appended to by
-nobody else.
+Each process appends to its own file, once before a step and once after it. Start records without an end record
+therefore identify the attempts that a kill or freeze interrupted.
 """
 
 import os
@@ -21,7 +20,7 @@ from examples.orders.shop.shipping import Undeliverable
 class AttemptStart(msgspec.Struct, frozen=True, tag="begun"):
     at_ns: int
     wall_ms: int
-    """The same moment on the machine's wall clock, to be set beside what the cluster says."""
+    """The start time on the wall clock, for comparison with the cluster's timestamps."""
     peer: str
     pid: int
     step: Step
@@ -36,7 +35,7 @@ class AttemptEnd(msgspec.Struct, frozen=True, tag="ended"):
     number: str
     fence: int
     error: str
-    """The exception's type; "" where the step went well."""
+    """The exception type, or "" if the step succeeded."""
 
 
 _FINAL_OUTCOMES = frozenset({"", SoldOut.__name__, Undeliverable.__name__})
@@ -45,19 +44,19 @@ _DECODER: msgspec.json.Decoder[AttemptLine] = msgspec.json.Decoder(AttemptLine)
 
 
 class AttemptLog:
-    """The writing end of one process; safe to use from several threads (each line is one appending write)."""
+    """Writes the attempt log of one process. It is thread-safe, because each line is a single append."""
 
-    def __init__(self, folder: Path, peer: str) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
+    def __init__(self, directory: Path, peer: str) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
         self._peer, self._pid = peer, os.getpid()
-        self._file = os.open(folder / f"{peer}-{self._pid}.ndjson", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        self._file = os.open(directory / f"{peer}-{self._pid}.ndjson", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 
     def close(self) -> None:
         os.close(self._file)
 
     @contextmanager
     def attempt(self, step: Step, number: str, attempt: int, fence: int) -> Iterator[None]:
-        """Frames the body of a step with its two lines."""
+        """Log the start and the end of the enclosed step."""
         self._write(
             AttemptStart(
                 time.monotonic_ns(), time.time_ns() // 1_000_000, self._peer, self._pid, step, number, attempt, fence
@@ -77,24 +76,24 @@ class AttemptLog:
 
 
 class AttemptReader:
-    """Follows the files of all processes as they grow."""
+    """Reads the attempt logs of all processes incrementally."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory
         self._read_bytes: dict[Path, int] = {}
         self.starts: list[AttemptStart] = []
         self.ends: list[AttemptEnd] = []
         self.done: set[tuple[Step, str]] = set()
-        """(step, order number) of steps that went well at least once, or were refused for good."""
+        """The (step, order number) pairs that have succeeded or failed permanently."""
         self._running: dict[int, set[tuple[Step, str, int]]] = {}
 
     def follow(self) -> None:
-        """Take in whatever was appended since the last call."""
+        """Read the lines that were appended since the last call."""
         for path in sorted(self._folder.glob("*.ndjson")):
             with path.open("rb") as file:
                 file.seek(self._read_bytes.get(path, 0))
                 text = file.read()
-            # A line still being written, or torn by a kill, is not a line.
+            # Ignore a last line that is still being written or was truncated by a kill.
             complete = text[: text.rfind(b"\n") + 1]
             self._read_bytes[path] = self._read_bytes.get(path, 0) + len(complete)
             pid = int(path.stem.rpartition("-")[2])
@@ -102,7 +101,7 @@ class AttemptReader:
                 self._record(pid, _DECODER.decode(line))
 
     def running(self, pid: int) -> int:
-        """Attempts that this process has begun and not ended."""
+        """Return the number of unfinished attempts in a process."""
         return len(self._running.get(pid, ()))
 
     def _record(self, pid: int, line: AttemptLine) -> None:

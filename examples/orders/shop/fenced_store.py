@@ -1,8 +1,7 @@
-"""A shared SQLite file that rejects stale holders.
+"""A shared SQLite database that checks fencing tokens.
 
-Law: per order and step the fence only rises. Whoever comes with a lower one than was seen before has lost the task to
-somebody else (it was frozen, say) and is turned away before it writes anything. All of a step happens in one
-transaction, or none of it.
+Invariant: the stored token for each order and step never decreases. An attempt with a lower token has been superseded,
+for example after a freeze, and is rejected before it writes. Each step is one transaction.
 """
 
 import sqlite3
@@ -13,8 +12,7 @@ from pathlib import Path
 
 from examples.orders.order import Step
 
-# A peer that is frozen inside a transaction holds the file's lock until it thaws; the others wait that long rather
-# than fail.
+# A peer that is frozen inside a transaction holds the database lock until it resumes, so other peers must wait.
 LOCK_TIMEOUT_S = 30.0
 
 _FENCES = (
@@ -24,25 +22,25 @@ _FENCES = (
 
 
 class StaleFenceError(Exception):
-    """A newer attempt of the same step was here before; this one's task is no longer its own."""
+    """A newer attempt of the same step has already accessed the database."""
 
 
 class PermanentError(Exception):
-    """No attempt of this step will ever be served."""
+    """The step cannot succeed, so it must not be retried."""
 
 
-# Above every fence.
+# Greater than every real fencing token.
 MAX_FENCE = 2**63 - 1
 
 
 class FencedStore:
-    """One connection per process, one transaction at a time in it; other processes are kept apart by SQLite."""
+    """A per-process connection that runs one transaction at a time. SQLite's locking isolates processes."""
 
     def __init__(self, path: Path, schema: tuple[str, ...]) -> None:
         self._lock = threading.Lock()
         self._connection = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
-        # Write-ahead log: readers do not stop writers, and a killed process leaves nothing half-written. The demo
-        # kills processes, it does not cut the power, so a flush per checkpoint is enough.
+        # In WAL mode, readers do not block writers and a killed process leaves no partial writes. The demo does not
+        # simulate power loss, so NORMAL synchronization is sufficient.
         self._connection.execute("PRAGMA journal_mode=WAL")
         self._connection.execute("PRAGMA synchronous=NORMAL")
         for statement in (_FENCES, *schema):
@@ -53,7 +51,7 @@ class FencedStore:
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """Commits at the end, rolls back on any exception."""
+        """Open a transaction that commits on success and rolls back on any exception."""
         with self._lock:
             self._connection.execute("BEGIN IMMEDIATE")
             try:
@@ -65,10 +63,10 @@ class FencedStore:
 
     @contextmanager
     def step(self, step: Step, number: str, fence: int) -> Iterator[sqlite3.Connection]:
-        """A transaction that belongs to one attempt of one order's step.
+        """Open a transaction for one attempt of a step.
 
         Raises:
-            StaleFence: an attempt with a higher fence was here; nothing is changed.
+            StaleFenceError: A higher fencing token has already been used for this step.
         """
         with self.transaction() as connection:
             row = connection.execute(
@@ -84,11 +82,7 @@ class FencedStore:
 
     @contextmanager
     def compensation(self, step: Step, undone: Step, number: str, fence: int) -> Iterator[sqlite3.Connection]:
-        """As `step`; from then on no attempt of the step that it undoes is let in, however late it comes.
-
-        Raises:
-            StaleFence: as `step`.
-        """
+        """Like `step`, but also reject all future attempts of the step `undone`."""
         with self.step(step, number, fence) as connection:
             connection.execute("INSERT OR REPLACE INTO fences VALUES (?, ?, ?)", (undone, number, MAX_FENCE))
             yield connection

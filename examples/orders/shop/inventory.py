@@ -1,7 +1,7 @@
-"""What lies in the warehouses, in one SQLite file that the peers of this machine share.
+"""Warehouse stock, stored in a SQLite database that all local peers share.
 
-Law: a step moves an order's goods once, however often it is asked; the shelf and the record of the movement change
-together; no shelf goes below zero. What undoes a step moves back what that step moved, and nothing if it moved nothing.
+Invariant: each step moves an order's goods at most once. The stock level and the movement record change atomically, and
+stock never becomes negative. A compensation reverses only a movement that happened.
 """
 
 import sqlite3
@@ -31,7 +31,7 @@ class Movement(msgspec.Struct, frozen=True):
     warehouse: str
     change: int
     because: str
-    """What the step before told: a receipt, a parcel; "" for the first step."""
+    """The receipt or parcel ID from the previous step, or "" for the first step."""
     fence: int
     at_ns: int
 
@@ -41,7 +41,7 @@ class NoSuchWarehouse(Exception):
 
 
 class SoldOut(PermanentError):
-    """What the order asks for is not there, and will not be."""
+    """The ordered goods are permanently out of stock."""
 
 
 class Inventory:
@@ -52,40 +52,34 @@ class Inventory:
         self._store.close()
 
     def initialize(self, stock: Mapping[str, int], sold_out: Iterable[str]) -> None:
-        """Put the opening stock on the shelves; once, before the first order. sold_out: numbers of the orders that ask
-        for what there is no more of.
-        """
+        """Set the opening stock and the numbers of the orders that will fail as sold out."""
         with self._store.transaction() as connection:
             connection.executemany("INSERT INTO sold_out VALUES (?)", ((number,) for number in sold_out))
             connection.executemany("INSERT INTO stock VALUES (?, ?)", stock.items())
 
     def move(self, step: Step, number: str, warehouse: str, change: int, because: str, fence: int) -> str:
-        """The movement's id; asked again for the same order, the first one's.
+        """Move goods and return the movement's ID. A repeated call returns the original ID.
 
         Raises:
-            StaleFence: this attempt is no longer the holder of its task.
-            SoldOut: and nothing is changed.
-            NoSuchWarehouse: it has no shelf.
-            sqlite3.IntegrityError: not enough on the shelf.
+            StaleFenceError: A newer attempt has superseded this one.
+            SoldOut: The goods are sold out.
+            NoSuchWarehouse: The warehouse does not exist.
+            sqlite3.IntegrityError: The stock would become negative.
         """
         with self._store.step(step, number, fence) as connection:
-            before = _find_movement(connection, step, number)
-            if before:
-                return before
+            existing = _find_movement(connection, step, number)
+            if existing:
+                return existing
             if connection.execute("SELECT 1 FROM sold_out WHERE number = ?", (number,)).fetchone() is not None:
                 raise SoldOut(f"order {number}: what it asks for is sold out")
             return _move(connection, step, number, warehouse, change, because, fence)
 
     def undo(self, step: Step, undone: Step, number: str, warehouse: str, change: int, because: str, fence: int) -> str:
-        """The movement back, or "" if `undone` never moved anything; it will not do so any more.
-
-        Raises:
-            StaleFence: this attempt is no longer the holder of its task.
-        """
+        """Reverse and block the step `undone`. Return the new movement's ID, or "" if there was nothing to reverse."""
         with self._store.compensation(step, undone, number, fence) as connection:
-            before = _find_movement(connection, step, number)
-            if before or not _find_movement(connection, undone, number):
-                return before
+            existing = _find_movement(connection, step, number)
+            if existing or not _find_movement(connection, undone, number):
+                return existing
             return _move(connection, step, number, warehouse, change, because, fence)
 
     def stock(self) -> dict[str, int]:
@@ -101,7 +95,7 @@ class Inventory:
 
 
 def _find_movement(connection: sqlite3.Connection, step: Step, number: str) -> str:
-    """The movement that there is; "" if there is none."""
+    """Return the ID of the step's movement, or "" if there is none."""
     row = connection.execute("SELECT id FROM movements WHERE number = ? AND step = ?", (number, step)).fetchone()
     return "" if row is None else f"movement-{row[0]}"
 

@@ -1,7 +1,4 @@
-"""The reports that the recurring task files, in one SQLite file that the peers of this machine share.
-
-Law: a task files one report, however often it is run; a stale holder files none.
-"""
+"""Scheduled reports, stored in a SQLite database that all local peers share."""
 
 import time
 from pathlib import Path
@@ -20,7 +17,7 @@ _SCHEMA = (
 class Report(msgspec.Struct, frozen=True):
     task: str
     parcels: int
-    """That were out at that moment."""
+    """Number of parcels shipped at the time of the report."""
     fence: int
     at_ns: int
 
@@ -33,7 +30,7 @@ class Reports:
         self._store.close()
 
     def file(self, task: str, parcels: int, fence: int) -> None:
-        """Raises StaleFence: this attempt is no longer the holder of its task."""
+        """Store at most one report per task. A superseded attempt raises `StaleFenceError`."""
         with self._store.step(Step.REPORT, task, fence) as connection:
             row = (task, parcels, fence, time.monotonic_ns())
             connection.execute("INSERT OR IGNORE INTO reports VALUES (?, ?, ?, ?)", row)

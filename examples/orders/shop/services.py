@@ -1,7 +1,6 @@
-"""This process's own access to what the peers share: gateway, inventory, parcels, reports, the log of attempts.
+"""Per-process connections to the gateway, the shop's databases and the attempt log.
 
-Law: opened once per process, by the first attempt that needs it and not by an import: a program that only names the
-handlers has no shop.
+The first attempt opens them, so importing the handlers has no side effects.
 """
 
 import os
@@ -22,12 +21,12 @@ ATTEMPTS, INVENTORY, SHIPPING, REPORTS = "attempts", "inventory.sqlite", "shippi
 
 class Shop:
     def __init__(self) -> None:
-        folder = Path(os.environ[FOLDER_VARIABLE])
+        directory = Path(os.environ[FOLDER_VARIABLE])
         self.gateway = os.environ[GATEWAY_VARIABLE]
-        self.attempts = AttemptLog(folder / ATTEMPTS, os.environ[PEER_VARIABLE])
-        self.inventory = Inventory(folder / INVENTORY)
-        self.shipping = Shipping(folder / SHIPPING)
-        self.reports = Reports(folder / REPORTS)
+        self.attempts = AttemptLog(directory / ATTEMPTS, os.environ[PEER_VARIABLE])
+        self.inventory = Inventory(directory / INVENTORY)
+        self.shipping = Shipping(directory / SHIPPING)
+        self.reports = Reports(directory / REPORTS)
 
 
 _FIRST = threading.Lock()
@@ -35,6 +34,6 @@ _opened = cache(Shop)
 
 
 def open_shop() -> Shop:
-    """The one of this process; safe from any thread."""
+    """Return this process's `Shop`, creating it on first use. This function is thread-safe."""
     with _FIRST:
         return _opened()

@@ -1,7 +1,6 @@
-"""What the carrier does, in one SQLite file that the peers of this machine share: parcels out and back, signatures.
+"""The carrier's shipments, signatures and returns, stored in a SQLite database that all local peers share.
 
-Law: each step is done once for an order, however often it is asked for. What undoes a step brings back what that step
-sent, and nothing if it sent nothing.
+Invariant: each step happens at most once per order. A compensation recalls only a parcel that was sent.
 """
 
 import sqlite3
@@ -26,16 +25,16 @@ class Parcel(msgspec.Struct, frozen=True):
     id: str
     number: str
     step: Step
-    """SHIP: to the customer; SIGN: handed over at the door; RECALL, COLLECT: back to us."""
+    """SHIP sends the parcel, SIGN confirms its delivery, and RECALL and COLLECT return it to the shop."""
     country: str
     because: str
-    """The movement that took the goods off the shelf; "" for the first step."""
+    """The record ID from the previous step, or "" for the first step."""
     fence: int
     at_ns: int
 
 
 class Undeliverable(PermanentError):
-    """There is no such address, or nobody there who signs."""
+    """The address does not exist, or the customer did not sign."""
 
 
 class Shipping:
@@ -46,40 +45,36 @@ class Shipping:
         self._store.close()
 
     def initialize(self, refusals: Iterable[tuple[str, Step]]) -> None:
-        """What the carrier will not be able to do, by order number; once, before the first order."""
+        """Set the (order number, step) pairs that will fail as undeliverable."""
         with self._store.transaction() as connection:
             connection.executemany("INSERT INTO refusals VALUES (?, ?)", refusals)
 
     def send(self, step: Step, number: str, country: str, because: str, fence: int) -> str:
-        """The parcel's id; asked again for the same order, the first one's.
+        """Record a carrier step and return the parcel ID. A repeated call returns the original ID.
 
         Raises:
-            StaleFence: this attempt is no longer the holder of its task.
-            Undeliverable: and nothing is changed.
+            StaleFenceError: A newer attempt has superseded this one.
+            Undeliverable: The carrier cannot perform this step.
         """
         with self._store.step(step, number, fence) as connection:
-            before = _find_parcel(connection, step, number)
-            if before:
-                return before
+            existing = _find_parcel(connection, step, number)
+            if existing:
+                return existing
             refused = connection.execute("SELECT 1 FROM refusals WHERE number = ? AND step = ?", (number, step))
             if refused.fetchone() is not None:
                 raise Undeliverable(f"order {number}: the carrier cannot {step} it")
             return _send(connection, step, number, country, because, fence)
 
     def undo(self, step: Step, undone: Step, number: str, country: str, because: str, fence: int) -> str:
-        """The parcel back, or "" if `undone` never sent any; it will not do so any more.
-
-        Raises:
-            StaleFence: this attempt is no longer the holder of its task.
-        """
+        """Reverse and block the step `undone`. Return the ID of the return parcel, or "" if nothing was sent."""
         with self._store.compensation(step, undone, number, fence) as connection:
-            before = _find_parcel(connection, step, number)
-            if before or not _find_parcel(connection, undone, number):
-                return before
+            existing = _find_parcel(connection, step, number)
+            if existing or not _find_parcel(connection, undone, number):
+                return existing
             return _send(connection, step, number, country, because, fence)
 
     def count(self) -> int:
-        """Parcels sent to customers so far."""
+        """Return the number of parcels shipped so far."""
         with self._store.transaction() as connection:
             row = connection.execute("SELECT count(*) FROM parcels WHERE step = ?", (Step.SHIP,)).fetchone()
             return int(row[0])
@@ -93,7 +88,7 @@ class Shipping:
 
 
 def _find_parcel(connection: sqlite3.Connection, step: Step, number: str) -> str:
-    """The parcel that there is; "" if there is none."""
+    """Return the ID of the step's parcel, or "" if there is none."""
     row = connection.execute("SELECT id FROM parcels WHERE number = ? AND step = ?", (number, step)).fetchone()
     return "" if row is None else f"parcel-{row[0]}"
 

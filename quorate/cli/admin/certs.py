@@ -1,4 +1,4 @@
-"""Commands that look after a cluster file and what it points at. They need no running cluster."""
+"""The `quorate certs` commands, which do not need a running cluster."""
 
 from pathlib import Path
 
@@ -21,7 +21,10 @@ MARKS = {"ok": ("ok", "green"), "warning": ("warning", "yellow"), "problem": ("p
 @click.option("--peer", "peer_id", metavar="ID", help="As this peer (default: all peers on loopback addresses).")
 @click.option("-o", "--output", envvar="QUORATE_OUTPUT", type=click.Choice([TABLE, JSON]), default=TABLE)
 def doctor(file: Path, peer_id: str | None, output: str) -> None:
-    """Check the cluster FILE (default cluster.yaml) and this machine; exit code 1 if something must be mended."""
+    """Check a cluster file and this host for problems.
+
+    FILE defaults to cluster.yaml. Exits with code 1 if a problem must be fixed.
+    """
     from quorate.node.doctor import diagnose
 
     findings = diagnose(file, peer_id)
@@ -43,29 +46,35 @@ def doctor(file: Path, peer_id: str | None, output: str) -> None:
 
 @click.group()
 def certs() -> None:
-    """Certificates of a cluster."""
+    """Create and rotate TLS certificates."""
 
 
 @certs.command("create")
 @FILE
 @DIRECTORY
 def create_certs(file: Path, folder: Path | None) -> None:
-    """Make a certificate authority, a certificate for each peer of FILE and one for a client."""
+    """Create a CA, peer certificates and a client certificate.
+
+    FILE is the cluster file that lists the peers.
+    """
     from quorate.node.config import load
     from quorate.node.security import certs as security_certs
 
     config = load(file)
-    where = folder or security_certs.certificate_directory(config)
-    _print_paths(security_certs.create(config, where))
+    target = folder or security_certs.certificate_directory(config)
+    _print_paths(security_certs.create(config, target))
     if config.tls is None:
-        click.echo(f"Add to {file}:\n\n{_tls_section(where, file.absolute().parent)}", err=True)
+        click.echo(f"Add to {file}:\n\n{_tls_section(target, file.absolute().parent)}", err=True)
 
 
 @certs.command("rotate")
 @FILE
 @DIRECTORY
 def rotate_certs(file: Path, folder: Path | None) -> None:
-    """Make new certificates of the same authority; running peers notice them."""
+    """Issue new certificates from the existing CA.
+
+    Running peers reload them automatically.
+    """
     from quorate.node.config import load
     from quorate.node.security import certs as security_certs
 
@@ -78,33 +87,36 @@ def _print_paths(files: list[Path]) -> None:
         click.echo(path)
 
 
-def _tls_section(folder: Path, beside: Path) -> str:
-    """The paths count from the cluster file where they can: the same file serves every machine."""
+def _tls_section(folder: Path, base: Path) -> str:
+    """Format the `tls` section. Paths are relative where possible, so one cluster file works on every host."""
     from quorate.node.security.certs import default_paths
 
-    told = folder.absolute()
-    told = told.relative_to(beside) if told.is_relative_to(beside) else told
-    places = msgspec.to_builtins(default_paths(told), enc_hook=str)
-    return "tls:\n" + "".join(f"  {name}: '{place}'\n" for name, place in places.items())
+    path = folder.absolute()
+    path = path.relative_to(base) if path.is_relative_to(base) else path
+    paths = msgspec.to_builtins(default_paths(path), enc_hook=str)
+    return "tls:\n" + "".join(f"  {name}: '{value}'\n" for name, value in paths.items())
 
 
 @click.group()
 def tokens() -> None:
-    """Bearer tokens of HTTP clients."""
+    """Create bearer tokens for HTTP clients."""
 
 
 @tokens.command("create")
 @FILE
 @click.argument("name")
 def create_token(file: Path, name: str) -> None:
-    """Make a token for NAME and print it, this once; the cluster FILE names where its hash is kept."""
+    """Create and print a token for the principal NAME.
+
+    The token is shown only once. Its hash is stored in the token file that the cluster file FILE names.
+    """
     from quorate.node.config import load
     from quorate.node.security import tokens as security_tokens
 
     config = load(file)
     if config.tokens is None:
-        to_do = f"Add to it, then repeat:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
-        raise CommandError(f"{file} names no file for tokens.", to_do, ExitCode.REJECTED)
+        hint = f"Add to it, then repeat:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
+        raise CommandError(f"{file} names no file for tokens.", hint, ExitCode.REJECTED)
     click.echo(security_tokens.create(config.tokens.file, name))
 
 

@@ -1,4 +1,4 @@
-"""`quorate completion`: lets a shell complete commands, options and values."""
+"""The `quorate completion` command."""
 
 import click
 from click.shell_completion import get_completion_class
@@ -9,13 +9,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Print what makes a shell complete `quorate`.
-
-    \b
-    bash:  quorate completion bash >> ~/.bashrc
-    zsh:   quorate completion zsh  >> ~/.zshrc
-    fish:  quorate completion fish > ~/.config/fish/completions/quorate.fish
-    """
+    """Print a shell completion script."""
     kind = get_completion_class(shell)
     if kind is None:
         raise CommandError(

@@ -1,4 +1,4 @@
-"""`quorate recover` and `quorate snapshot restore`: a new cluster out of what is left."""
+"""The `quorate recover` command."""
 
 from __future__ import annotations  # the client is imported when a peer is asked
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 PROBE_TIMEOUT_S = 3.0
-"""For each of the other peers."""
+"""Seconds to wait for each of the other peers to respond."""
 
 
 @click.command()
@@ -25,10 +25,11 @@ PROBE_TIMEOUT_S = 3.0
 @click.argument("peer_id", metavar="ID")
 @click.option("--yes", is_flag=True, help="Do it; otherwise only tell what would be.")
 def recover(file: Path, peer_id: str, yes: bool) -> None:
-    """Let the peer ID of the cluster FILE go on alone, when a majority is lost for ever. Run it where its data is.
+    """Force a new cluster after a permanent loss of quorum.
 
-    The peer must not run. What the others had acknowledged and this one never got is lost. The old peers are shut out
-    for ever: they come back with empty data folders, and vote again when they have caught up.
+    Stop the surviving peer ID and run this command on its host. FILE is the cluster file. Acknowledged writes that
+    never reached this peer are lost. The other peers must rejoin with empty data directories, and they vote again once
+    they have caught up.
     """
     from quorate.node.admin.restore import read_last_entry
     from quorate.node.admin.restore import recover as go_on_alone
@@ -52,20 +53,20 @@ def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> Non
     from quorate.client.sync import Client
     from quorate.errors import QuorateError
 
-    answer = []
+    reachable = []
     access = client_arguments_from_file(file)
     for peer in config.peers:
         if peer.id == peer_id:
             continue
-        one = {**access, "endpoints": f"{config.http_scheme}://{peer.http}"}
+        arguments = {**access, "endpoints": f"{config.http_scheme}://{peer.http}"}
         try:
-            with Client(**one, timeout=PROBE_TIMEOUT_S, connect_timeout=PROBE_TIMEOUT_S) as client:
+            with Client(**arguments, timeout=PROBE_TIMEOUT_S, connect_timeout=PROBE_TIMEOUT_S) as client:
                 client.cluster()
         except QuorateError:
             continue
-        answer.append(peer.id)
-    if len(answer) + 1 > len(config.peers) // 2:
-        they = f"{', '.join(answer)} answer{'s' if len(answer) == 1 else ''}"
+        reachable.append(peer.id)
+    if len(reachable) + 1 > len(config.peers) // 2:
+        they = f"{', '.join(reachable)} answer{'s' if len(reachable) == 1 else ''}"
         raise CommandError(
             f"{they}: with {peer_id} that is a majority of {len(config.peers)}, and nothing is lost.",
             f"Start {peer_id}; the cluster goes on by itself. Nothing was done.",
@@ -78,24 +79,24 @@ def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> Non
 @click.argument("file", envvar="QUORATE_FILE", type=FILE)
 @click.argument("peer_id", metavar="ID")
 def restore(saved: Path, file: Path, peer_id: str) -> None:
-    """Begin a new cluster with the copy SAVED, in the data folder of the peer ID of the cluster FILE.
+    """Create a new cluster from a backup.
 
-    Run it where that peer is to run; its folder must be empty. The other peers of FILE start with empty folders, and
-    vote when they hold what it holds. Peers of the old cluster can never join.
+    Run this command on the host of the peer ID, whose data directory must be empty. FILE is the cluster file. The other
+    peers start with empty data directories and vote once they have caught up. Peers of the old cluster cannot join.
     """
     from quorate.node.admin.restore import restore as begin_with
     from quorate.node.config import load
 
     config = load(file, peer_id)
     with translate_storage_errors():
-        found = begin_with(config, peer_id, saved)
-    click.echo(f"{peer_id} begins with {found.live_tasks} live and {found.ended_tasks} ended tasks.")
+        summary = begin_with(config, peer_id, saved)
+    click.echo(f"{peer_id} begins with {summary.live_tasks} live and {summary.ended_tasks} ended tasks.")
     click.echo(f"Start {peer_id}, then the others with empty data folders.")
 
 
 @contextmanager
 def translate_storage_errors() -> Iterator[None]:
-    """What the data folder or the copy is at fault for."""
+    """Convert errors about the data directory or the backup file into command errors."""
     from quorate.consensus.storage.backup_format import InvalidBackupError
     from quorate.node.admin.restore import RestoreError
     from quorate.node.process import DATA_DIRECTORY_ERRORS

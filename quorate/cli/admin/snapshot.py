@@ -1,4 +1,4 @@
-"""`quorate snapshot`: copies of a whole cluster."""
+"""The `quorate snapshot` commands."""
 
 import os
 from datetime import UTC, datetime
@@ -16,16 +16,17 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 @click.group()
 def snapshot() -> None:
-    """Copies of a whole cluster: save, inspect, restore."""
+    """Back up and restore the cluster."""
 
 
 @snapshot.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @with_connection
 def save(connection: CliConnection, file: Path) -> None:
-    """Save the cluster into FILE: every task, schedule, value and setting, and the history of what has ended.
+    """Write a backup of the whole cluster to FILE.
 
-    What was acknowledged before is in it. FILE appears when it is complete and checked; one of that name is replaced.
+    The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
+    replaced only after the backup is complete and verified.
     """
     part = file.with_name(file.name + ".part")
     try:
@@ -33,40 +34,43 @@ def save(connection: CliConnection, file: Path) -> None:
             client.operations.backup(written.write)
             written.flush()
             os.fsync(written.fileno())
-        told = _verify_backup(part)
+        summary = _verify_backup(part)
         part.replace(file)
     finally:
         part.unlink(missing_ok=True)
-    connection.output.record(told)
+    connection.output.record(summary)
 
 
 @snapshot.command()
 @click.argument("file", type=_FILE)
 @click.option("-o", "--output", envvar="QUORATE_OUTPUT", type=click.Choice([TABLE, JSON]), default=TABLE)
 def inspect(file: Path, output: str) -> None:
-    """Check every byte of FILE, and tell what is in it. Needs no cluster."""
+    """Verify a backup file and summarize its contents.
+
+    This command does not need a running cluster.
+    """
     Output(output).record(_verify_backup(file))
 
 
 def _verify_backup(file: Path) -> dict[str, object]:
-    """Raises Ended if it is not whole."""
+    """Return a summary of a backup, or raise `CommandError` if it is damaged."""
     from quorate.consensus.admin.backup import verify_backup
     from quorate.consensus.storage.backup_format import InvalidBackupError
 
     with file.open("rb") as opened:
         try:
-            found = verify_backup(opened)
-        except InvalidBackupError as bad:
-            raise CommandError(f"{file} is no usable copy: {bad}.", "Take another one.", ExitCode.REJECTED) from bad
-    header = found.header
+            summary = verify_backup(opened)
+        except InvalidBackupError as error:
+            raise CommandError(f"{file} is no usable copy: {error}.", "Take another one.", ExitCode.REJECTED) from error
+    header = summary.header
     return {
         "cluster": header.cluster,
         "saved_at": datetime.fromtimestamp(header.at_ms / 1000, UTC).isoformat(timespec="seconds"),
         "index": header.index,
         "by": f"{header.peer}, quorate {header.quorate_version}",
-        "live_tasks": found.live_tasks,
-        "ended_tasks": found.ended_tasks,
-        "schedules": found.schedules,
+        "live_tasks": summary.live_tasks,
+        "ended_tasks": summary.ended_tasks,
+        "schedules": summary.schedules,
         "bytes": file.stat().st_size,
     }
 

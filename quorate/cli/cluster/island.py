@@ -1,4 +1,4 @@
-"""`quorate reconcile`: what peers that had been cut off have brought back, and what a person has to decide."""
+"""The `quorate island` commands, which deal with work done in a minority partition."""
 
 from typing import Any, cast
 
@@ -17,7 +17,7 @@ CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "o
 
 @click.group()
 def reconcile() -> None:
-    """What islands brought back: list, conflicts, show, resolve."""
+    """Inspect what peers uploaded after a partition."""
 
 
 @reconcile.command("list")
@@ -29,30 +29,30 @@ def reconcile() -> None:
 def list_reconciliations(
     connection: CliConnection, peer: str, phase: str | None, limit: int, consistency: Consistency
 ) -> None:
-    """List the cuts that peers came back from, newest first.
+    """List reconciliations, newest first.
 
-    Below them: which peers have more to tell than the cluster has heard, and what holds them up.
+    Peers that still have results to upload are reported on stderr.
     """
     with connection.client() as client:
         found = client.reconciliations.list(peer=peer, phase=phase or "", limit=limit, consistency=consistency)
         members = client.cluster()["peers"]
-    connection.output.rows(COLUMNS, [msgspec.to_builtins(one) for one in found])
+    connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in found])
     for member in members:
         if member["connected"] and member["http"] and peer in ("", member["id"]):
             _report_pending_uploads(connection, member["id"], member["http"])
 
 
 def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> None:
-    """On standard error, beside the list: it is of this moment and of one peer, not on record."""
+    """Report on stderr how many offline results a peer has yet to upload."""
     try:
         with connection.client(http) as client:
-            told = client.reconciliations.pending_upload()
+            info = client.reconciliations.pending_upload()
     except QuorateError as error:
         click.echo(f"Peer {peer} does not say whether it has more to tell: {error}", err=True)
         return
-    if told.untold or told.held_up:
-        why = f"; held up by {told.held_up}" if told.held_up else ""
-        click.echo(f"Peer {peer} has done {told.untold} more that the cluster has not heard of{why}.", err=True)
+    if info.untold or info.held_up:
+        blocker = f"; held up by {info.held_up}" if info.held_up else ""
+        click.echo(f"Peer {peer} has done {info.untold} more that the cluster has not heard of{blocker}.", err=True)
 
 
 @reconcile.command()
@@ -62,11 +62,11 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
 @click.option("--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="At most so many.")
 @with_connection
 def conflicts(connection: CliConnection, is_open: bool, namespace: str, reconciliation: str, limit: int) -> None:
-    """List tasks with which an island and the cluster have both dealt, newest first."""
+    """List conflicts, newest first."""
     phase = "open" if is_open else ""
     with connection.client() as client:
         found = client.reconciliations.conflicts(limit, phase=phase, namespace=namespace, reconciliation=reconciliation)
-    connection.output.rows(CONFLICT_COLUMNS, [msgspec.to_builtins(one) for one in found])
+    connection.output.rows(CONFLICT_COLUMNS, [msgspec.to_builtins(info) for info in found])
 
 
 @reconcile.command()
@@ -75,12 +75,12 @@ def conflicts(connection: CliConnection, is_open: bool, namespace: str, reconcil
 def show(connection: CliConnection, number: str) -> None:
     """Show a reconciliation, or what both sides say of a conflict. No two of them have the same id."""
     with connection.client() as client:
-        told: Any
+        info: Any
         try:
-            told = client.reconciliations.conflict(number)
+            info = client.reconciliations.conflict(number)
         except NotFoundError:
-            told = client.reconciliations.get(number)
-    connection.output.record(msgspec.to_builtins(told))
+            info = client.reconciliations.get(number)
+    connection.output.record(msgspec.to_builtins(info))
 
 
 @reconcile.command()
@@ -88,13 +88,14 @@ def show(connection: CliConnection, number: str) -> None:
 @click.argument("keep", type=click.Choice(["cluster", "island", "merge", "undo"]))
 @with_connection
 def resolve(connection: CliConnection, conflict: str, keep: str) -> None:
-    """Decide an open conflict: whose result stands.
+    """Resolve a conflict by choosing which result to keep.
 
-    `merge` has its handler make one of both; `undo` keeps the cluster's, and undoes what the island did.
+    `cluster` and `island` keep the result of that side, and `merge` runs the task's merge handler. The last choice
+    keeps the cluster's result and compensates the island's execution.
     """
     with connection.client() as client:
-        told = client.reconciliations.resolve(conflict, cast("Keep", keep))
-    connection.output.record(msgspec.to_builtins(told))
+        info = client.reconciliations.resolve(conflict, cast("Keep", keep))
+    connection.output.record(msgspec.to_builtins(info))
 
 
 COMMANDS = {"reconcile": reconcile}

@@ -1,4 +1,4 @@
-"""Commands about the cluster: its members, its leader, what it accepts."""
+"""The `quorate member` commands, which manage the peers of a cluster."""
 
 from collections.abc import Callable
 
@@ -45,17 +45,16 @@ FAILURE_COLUMNS = (
 
 @click.group()
 def members() -> None:
-    """Who belongs to the cluster."""
+    """Add, remove and inspect the cluster's peers."""
 
 
 @members.command("list")
 @with_connection
 def list_members(connection: CliConnection) -> None:
-    """The members, as the peer that answers sees them.
+    """List the members, as seen by the responding peer.
 
-    ROLE: a learner is about to be a voter. BEHIND: entries of the leader's log that it still lacks. SESSION: it is
-    trusted to run tasks. DUTY: whether it takes any on. SLOTS: attempts it may hold now, those claimed ahead of a free
-    thread included.
+    A learner becomes a voter once it has caught up. Replication lag is measured in log entries. A peer needs a session
+    to run tasks. SLOTS is the number of attempts that it can hold, including prefetched ones.
     """
     with connection.client() as client:
         cluster = client.cluster()
@@ -63,8 +62,8 @@ def list_members(connection: CliConnection) -> None:
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
         if peer.get("duty") == "away" and not connection.output.is_json:
-            gone = f"{peer['id']} is away. Start it, or take it out for good: quorate members remove {peer['id']}"
-            click.echo(gone, err=True)
+            hint = f"{peer['id']} is away. Start it, or take it out for good: quorate members remove {peer['id']}"
+            click.echo(hint, err=True)
 
 
 @members.command("add")
@@ -73,9 +72,10 @@ def list_members(connection: CliConnection) -> None:
 @click.option("--nonvoter", is_flag=True, help="It follows and runs tasks, and does not vote.")
 @with_connection
 def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) -> None:
-    """Make PEER a member; start it before or after. It learns first, and then votes.
+    """Add a peer, or change the address of a member.
 
-    For one that is a member already: give it another address.
+    The peer can be started before or after this command. It joins as a learner and becomes a voter once it has caught
+    up.
     """
     _change(connection, lambda client: client.add_member(peer, "nonvoter" if nonvoter else "voter", raft))
 
@@ -84,7 +84,10 @@ def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) 
 @click.argument("peer")
 @with_connection
 def remove_member(connection: CliConnection, peer: str) -> None:
-    """Take PEER out, whether it runs or not. What it was running is run again by others."""
+    """Remove a peer from the cluster.
+
+    The peer does not need to be running. Its running tasks are requeued for other peers.
+    """
     _change(connection, lambda client: client.remove_member(peer))
 
 
@@ -96,14 +99,17 @@ def remove_member(connection: CliConnection, peer: str) -> None:
 @click.option("--voter", is_flag=True, help="They will vote; otherwise they follow and run tasks.")
 @with_connection
 def invite(connection: CliConnection, uses: int, ttl: float, voter: bool) -> None:
-    """Make a token with which new peers may join, and print the command to type there. It is shown this once."""
+    """Create a join token and print the command that uses it.
+
+    The token is shown only once.
+    """
     with connection.client() as client:
-        made = client.operations.create_join_token(uses=uses, ttl=ttl, role="voter" if voter else "nonvoter")
+        created = client.operations.create_join_token(uses=uses, ttl=ttl, role="voter" if voter else "nonvoter")
     if connection.output.is_json:
-        connection.output.record(msgspec.to_builtins(made))
+        connection.output.record(msgspec.to_builtins(created))
         return
-    click.echo(f"quorate peer --join {made.join} --token {made.token}")
-    if made.join.startswith("https:") and not made.certificates:
+    click.echo(f"quorate peer --join {created.join} --token {created.token}")
+    if created.join.startswith("https:") and not created.certificates:
         click.echo(
             "That peer cannot make certificates: name one that has ca.key beside its ca.pem, or bring certificates.",
             err=True,
@@ -113,9 +119,9 @@ def invite(connection: CliConnection, uses: int, ttl: float, voter: bool) -> Non
 @members.command()
 @with_connection
 def invitations(connection: CliConnection) -> None:
-    """Invitations, and who has come with them."""
+    """List join tokens and the peers that have used them."""
     with connection.client() as client:
-        found = [msgspec.to_builtins(one) for one in client.operations.join_tokens()]
+        found = [msgspec.to_builtins(entry) for entry in client.operations.join_tokens()]
     connection.output.rows(("id", "role", "uses", "joined", "expires_at", "by"), found)
 
 
@@ -123,7 +129,10 @@ def invitations(connection: CliConnection) -> None:
 @click.argument("invitation")
 @with_connection
 def revoke(connection: CliConnection, invitation: str) -> None:
-    """Let nobody join with INVITATION (its id) any more. Who has joined stays."""
+    """Revoke a join token.
+
+    Peers that have already joined remain members.
+    """
     with connection.client() as client:
         client.operations.revoke_join_token(invitation)
     connection.output.record({"id": invitation, "revoked": True})
@@ -133,7 +142,7 @@ def revoke(connection: CliConnection, invitation: str) -> None:
 @click.argument("peer")
 @with_connection
 def promote(connection: CliConnection, peer: str) -> None:
-    """Let PEER vote."""
+    """Make a non-voting member a voter."""
     _change(connection, lambda client: _set_role(client, peer, "voter"))
 
 
@@ -141,15 +150,15 @@ def promote(connection: CliConnection, peer: str) -> None:
 @click.argument("peer")
 @with_connection
 def demote(connection: CliConnection, peer: str) -> None:
-    """Let PEER vote no more; it goes on running tasks."""
+    """Make a voter a non-voting member that still runs tasks."""
     _change(connection, lambda client: _set_role(client, peer, "nonvoter"))
 
 
 def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChange:
-    """A name that is mistyped must not become a member that never comes."""
+    """Change a member's role. Check that it exists first, because `add_member` would add a mistyped ID."""
     if peer not in (known := [member["id"] for member in client.cluster()["peers"]]):
-        to_do = f"There are {', '.join(known)}. A new one comes with `quorate members add {peer}`."
-        raise CommandError(f"{peer!r} is not a member of this cluster", to_do, ExitCode.NOT_FOUND)
+        hint = f"There are {', '.join(known)}. A new one comes with `quorate members add {peer}`."
+        raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
     return client.add_member(peer, role)
 
 
@@ -161,13 +170,13 @@ def _change(connection: CliConnection, change: Callable[[Client], MemberChange])
 
 @click.group()
 def leader() -> None:
-    """Who leads."""
+    """Show or transfer Raft leadership."""
 
 
 @leader.command("show")
 @with_connection
 def show_leader(connection: CliConnection) -> None:
-    """The leader and its term, as the peer that answers sees it."""
+    """Show the leader and term, as seen by the responding peer."""
     with connection.client() as client:
         cluster = client.cluster()
     names = ("leader", "term", "commit_index", "peer", "role", "stale_s", "island")
@@ -178,7 +187,11 @@ def show_leader(connection: CliConnection) -> None:
 @click.argument("to", required=False)
 @with_connection
 def transfer_leadership(connection: CliConnection, to: str | None) -> None:
-    """Hand leadership to the peer TO, or to the fittest; done when that one leads. Writes wait for a moment."""
+    """Transfer leadership to another peer.
+
+    TO defaults to the healthiest voter. Writes pause briefly, and the command returns once the new leader has taken
+    over.
+    """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.operations.transfer_leadership(to)))
 
@@ -187,16 +200,18 @@ def transfer_leadership(connection: CliConnection, to: str | None) -> None:
 @CONSISTENCY
 @with_connection
 def failures(connection: CliConnection, consistency: Consistency) -> None:
-    """Peers that failed: what that meant, what was planned, and what became of it.
+    """List peer failures and how the cluster recovered.
 
-    KIND: silent (dead, hanging or cut off), or restarted before anybody noticed. RUNNING: what was lost with it. PLAN:
-    elsewhere, or await a peer that has the handlers. EXPECTED S, RECOVERED S: until all of it ran again.
+    KIND shows whether the peer stopped responding or restarted before its failure was detected. RUNNING is the number
+    of lost attempts. PLAN shows whether they move to other peers or wait for a peer with their handlers. EXPECTED S and
+    RECOVERED S are the estimated and actual seconds until all of them ran again.
     """
     with connection.client() as client:
-        found = [msgspec.to_builtins(one) for one in client.operations.failures(consistency)]
+        found = [msgspec.to_builtins(entry) for entry in client.operations.failures(consistency)]
     if not connection.output.is_json:
         found = [
-            one | one["assessment"] | one["plan"] | one["result"] | {"plan": one["plan"]["action"]} for one in found
+            entry | entry["assessment"] | entry["plan"] | entry["result"] | {"plan": entry["plan"]["action"]}
+            for entry in found
         ]
     connection.output.rows(FAILURE_COLUMNS, found)
 
@@ -204,7 +219,7 @@ def failures(connection: CliConnection, consistency: Consistency) -> None:
 @click.command()
 @with_connection
 def openapi(connection: CliConnection) -> None:
-    """What the peers accept and answer, as an OpenAPI document."""
+    """Print the OpenAPI document of the HTTP API."""
     with connection.client() as client:
         connection.output.document(client.openapi())
 

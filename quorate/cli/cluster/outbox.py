@@ -1,4 +1,4 @@
-"""`quorate outbox`: what a peer has taken in while it reached no majority."""
+"""The `quorate island outbox` commands."""
 
 from typing import Any
 
@@ -14,9 +14,9 @@ COLUMNS = ("number", "state", "accepted_at", "ids", "became", "done", "why")
 
 @click.group()
 def outbox() -> None:
-    """What a peer keeps for the cluster: put, list, forget.
+    """Store tasks on one peer until a quorum returns.
 
-    Each peer has an outbox of its own: name that peer with --endpoints.
+    Each peer has its own outbox. Select the peer with --endpoints.
     """
 
 
@@ -27,27 +27,27 @@ def outbox() -> None:
 @partition_options
 @with_connection
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:
-    """Submit a task: to the cluster if it can be reached, else this peer keeps it until then.
+    """Submit a task, or store it if there is no quorum.
 
-    With `--island run` the peers that are cut off together run it meanwhile.
+    With `--island run`, the peers in the minority partition may run the task in the meantime.
     """
     given = {name: value for name, value in fields.items() if value is not None}
     with connection.client() as client:
-        letter = client.outbox.put({"handler": handler, "args": parse_args(args), **given})
-    connection.output.record(msgspec.to_builtins(letter))
+        entry = client.outbox.put({"handler": handler, "args": parse_args(args), **given})
+    connection.output.record(msgspec.to_builtins(entry))
 
 
 @outbox.command("list")
 @with_connection
 def list_entries(connection: CliConnection) -> None:
-    """Show what waits, and what became of the rest.
+    """List pending and delivered outbox entries.
 
-    DONE: how many of its tasks an island has run, and the cluster has not heard of it.
+    The table also counts the tasks that ran in a minority partition and whose results have not been uploaded yet.
     """
     with connection.client() as client:
-        found = [msgspec.to_builtins(letter) for letter in client.outbox.list()]
+        found = [msgspec.to_builtins(entry) for entry in client.outbox.list()]
     if not connection.output.is_json:
-        found = [{**letter, "done": len(letter["done"]) or None} for letter in found]
+        found = [{**entry, "done": len(entry["done"]) or None} for entry in found]
     connection.output.rows(COLUMNS, found)
 
 
@@ -55,7 +55,7 @@ def list_entries(connection: CliConnection) -> None:
 @click.argument("number", type=click.IntRange(1))
 @with_connection
 def forget(connection: CliConnection, number: int) -> None:
-    """Take back what still waits, or take note of what became of it."""
+    """Withdraw a pending entry, or remove a delivered one."""
     with connection.client() as client:
         client.outbox.delete(number)
     connection.output.record({"number": number, "forgotten": True})

@@ -1,4 +1,4 @@
-"""`quorate peer` runs a peer in this process; `quorate up` runs all peers of a file as processes of their own."""
+"""The `quorate peer` command."""
 
 from pathlib import Path
 from typing import Literal
@@ -12,7 +12,7 @@ DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
 
 JOIN_TIMEOUT_S = 60.0
-"""So long a newcomer goes on asking to be let in."""
+"""Seconds for which a new peer retries its join request."""
 
 
 @click.command()
@@ -52,9 +52,10 @@ def peer(
     found: bool,
     log_format: Literal["text", "json"],
 ) -> int:
-    """Run the peer ID of the cluster FILE, until SIGTERM or Ctrl-C.
+    """Run one peer, or join a running cluster.
 
-    Or let a new one join a running cluster, with --join and --token; the same command starts it again later.
+    Runs the peer ID from the cluster file FILE until SIGTERM or Ctrl-C. With --join and --token, a new peer joins a
+    running cluster instead. The same command restarts that peer later.
     """
     from quorate.node.config import load
     from quorate.node.process import StartupError, run
@@ -71,8 +72,8 @@ def peer(
         raise click.UsageError("name the cluster FILE and the peer's ID, or --join and --token")
     try:
         return run(load(file, peer_id), peer_id, bootstrap=found)
-    except StartupError as refused:
-        raise CommandError(str(refused), refused.hint, ExitCode.REJECTED) from refused
+    except StartupError as error:
+        raise CommandError(str(error), error.hint, ExitCode.REJECTED) from error
 
 
 def _join(at: str, token: str, folder: Path, wanted: str, raft: str, http: str) -> tuple[Path, str]:
@@ -82,10 +83,10 @@ def _join(at: str, token: str, folder: Path, wanted: str, raft: str, http: str) 
         file, peer_id = join(
             JoinOptions(at, token, folder, wanted, raft, http),
             JOIN_TIMEOUT_S,
-            lambda why: click.echo(f"{why}. Asking again, for {JOIN_TIMEOUT_S:g} s at most.", err=True),
+            lambda reason: click.echo(f"{reason}. Asking again, for {JOIN_TIMEOUT_S:g} s at most.", err=True),
         )
-    except JoinError as refused:
-        raise CommandError(f"{refused}.", refused.hint, ExitCode.REJECTED) from refused
+    except JoinError as error:
+        raise CommandError(f"{error}.", error.hint, ExitCode.REJECTED) from error
     click.echo(f"This is peer {peer_id}, and from now on started by: quorate peer {file} {peer_id}", err=True)
     return file, peer_id
 
@@ -93,9 +94,9 @@ def _join(at: str, token: str, folder: Path, wanted: str, raft: str, http: str) 
 @click.command()
 @click.argument("file", envvar="QUORATE_FILE", type=FILE, default="cluster.yaml")
 def up(file: Path) -> int:
-    """Run all peers of the cluster FILE (default cluster.yaml) here, until Ctrl-C.
+    """Run all peers of a cluster file on this host.
 
-    Each is a process of its own; one that ends is not started again, and the others go on.
+    FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
     """
     from quorate.cli.cluster.up import PeerSupervisor
     from quorate.node.config import load

@@ -1,4 +1,4 @@
-"""`quorate drain` and `quorate rolling`."""
+"""The `quorate cluster restart` command."""
 
 from __future__ import annotations  # the client is imported when a command connects
 
@@ -33,9 +33,10 @@ DRAIN_TIMEOUT = click.option(
 @click.option("--why", default="", help="Shown with the pause.")
 @with_connection
 def drain(connection: CliConnection, peer: str, within: float, why: str) -> None:
-    """Empty a PEER, e.g. to restart its machine; done when it runs nothing and does not lead.
+    """Move all work and leadership away from a peer.
 
-    It takes on nothing, also after a restart, until `quorate resume peer PEER`.
+    The command returns when the peer runs no tasks and is not the leader. The peer accepts no new tasks, even after a
+    restart, until you run `quorate cluster resume peer PEER`.
     """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.operations.drain(peer, within, reason=why)))
@@ -55,41 +56,41 @@ def drain(connection: CliConnection, peer: str, within: float, why: str) -> None
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_connection
 def rolling(connection: CliConnection, within: float, only: str, ready_within: float, command: tuple[str, ...]) -> None:
-    """Restart one peer after the other, each by `-- COMMAND`; whoever leads comes last.
+    """Restart the peers one at a time, with the leader last.
 
-    The command is run here, once for each peer, with {peer} and {host} filled in, and has to make whatever runs the
-    peers restart it, e.g. `-- ssh {host} sudo systemctl restart quorate@{peer}`. Before it the peer is drained;
-    after it all peers have to be well and caught up before the next one's turn. The first trouble ends it.
+    For each peer, this drains the peer, runs COMMAND on the local host, and waits until all peers are healthy and
+    caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}. The restart stops at
+    the first error.
     """
     from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
 
     def restart(peer: str, http: str) -> None:
         host = urlsplit(http).hostname or ""
-        words = [word.replace("{peer}", peer).replace("{host}", host) for word in command]
+        argv = [word.replace("{peer}", peer).replace("{host}", host) for word in command]
         try:
-            code = subprocess.run(words, env={**os.environ, "QUORATE_PEER": peer}, check=False).returncode
+            code = subprocess.run(argv, env={**os.environ, "QUORATE_PEER": peer}, check=False).returncode
         except OSError as failure:
-            raise RollingRestartError(f"`{' '.join(words)}` cannot be run: {failure.strerror}", peer) from failure
+            raise RollingRestartError(f"`{' '.join(argv)}` cannot be run: {failure.strerror}", peer) from failure
         if code:
-            raise RollingRestartError(f"`{' '.join(words)}` ended with exit code {code}", peer)
+            raise RollingRestartError(f"`{' '.join(argv)}` ended with exit code {code}", peer)
 
     with connection.client() as client:
         chosen = [name for name in only.split(",") if name]
         try:
-            for peer, now in rolling_restart(
+            for peer, status in rolling_restart(
                 _ClusterAdapter(connection, client), chosen, restart, RestartTimeouts(within, ready_within)
             ):
-                click.echo(f"{peer}  {now}")
+                click.echo(f"{peer}  {status}")
         except RollingRestartError as halted:
-            left = f"{halted.drained} stays drained: when it is well, `quorate resume peer {halted.drained}`. "
-            to_do = "Then repeat the command, with --only for the peers that are left."
+            resume_hint = f"{halted.drained} stays drained: when it is well, `quorate resume peer {halted.drained}`. "
+            hint = "Then repeat the command, with --only for the peers that are left."
             raise CommandError(
-                f"Halted: {halted}.", (left if halted.drained else "") + to_do, ExitCode.REJECTED
+                f"Halted: {halted}.", (resume_hint if halted.drained else "") + hint, ExitCode.REJECTED
             ) from halted
 
 
 class _ClusterAdapter:
-    """The cluster, as `rolling.Cluster`."""
+    """Adapts a client to the interface that the rolling restart needs."""
 
     def __init__(self, connection: CliConnection, client: Client) -> None:
         self._connection = connection
@@ -99,8 +100,8 @@ class _ClusterAdapter:
         return self._client.cluster()
 
     def view_of(self, http: str) -> View:
-        with self._connection.client(http) as one:
-            return one.cluster()
+        with self._connection.client(http) as client:
+            return client.cluster()
 
     def drain(self, peer: str, within_s: float) -> None:
         self._client.operations.drain(peer, within_s, reason="rolling restart")

@@ -1,4 +1,4 @@
-"""`quorate status` and `quorate level`: how the cluster is, and what its versions may do."""
+"""The `quorate status` command."""
 
 import click
 import msgspec
@@ -14,9 +14,9 @@ STATUS_FIELDS = (
 @click.command()
 @with_connection
 def status(connection: CliConnection) -> None:
-    """How the cluster is, as the peer that answers sees it.
+    """Show the cluster's health, as seen by the responding peer.
 
-    LEVEL: what its versions may do. PARTITIONS: members that this peer cannot reach.
+    `level` is the active feature level. `partitions` lists the members that this peer cannot reach.
     """
     with connection.client() as client:
         cluster = client.cluster()
@@ -25,13 +25,13 @@ def status(connection: CliConnection) -> None:
 
 @click.group()
 def level() -> None:
-    """What the versions of Quorate in the cluster may do: its feature level."""
+    """Show or raise the cluster's feature level."""
 
 
 @level.command("show")
 @with_connection
 def show_level(connection: CliConnection) -> None:
-    """Each member with its version and the feature levels that it knows."""
+    """List each member's version and supported feature levels."""
     with connection.client() as client:
         cluster = client.cluster()
     connection.output.rows(COLUMNS, cluster["peers"])
@@ -41,9 +41,10 @@ def show_level(connection: CliConnection) -> None:
 @click.argument("to", type=click.IntRange(1, 1_000_000), required=False)
 @with_connection
 def raise_level(connection: CliConnection, to: int | None) -> None:
-    """Let the cluster use what its new version brings: feature level TO, or the highest that all voters know.
+    """Enable the features of a new version after an upgrade.
 
-    From then on no peer can go back to a version that does not know it.
+    TO defaults to the highest level that all voters support. Afterwards, peers cannot be downgraded to a version that
+    lacks this level.
     """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.operations.raise_level(to)))

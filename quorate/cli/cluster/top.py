@@ -1,8 +1,7 @@
-"""`quorate top`: the cluster at work, looked at again and again.
+"""The `quorate top` command.
 
-Laws:
-- It looks at what one peer knows by itself, so it works without a majority too, and costs the others nothing.
-- Once it shows something it goes on through whatever happens to peers: who cannot be reached is asked again.
+It reads one peer's local state, so it works without a quorum and puts no load on other peers. After the first
+successful sample, connection errors are displayed and retried.
 """
 
 from __future__ import annotations  # the client is imported when a command connects
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from quorate.client.sync import Client
 
 MAX_RUNNING_TASKS = 200
-"""Running tasks that are looked at, the newest: more than a screen shows."""
+"""Maximum number of running tasks to fetch, which is more than fit on a screen."""
 _LATEST = datetime.max.replace(tzinfo=UTC)
 
 
@@ -42,7 +41,7 @@ class MemberSummary(msgspec.Struct, frozen=True):
 
 
 class ClusterSummary(msgspec.Struct, frozen=True):
-    """Of what `GET /v1/cluster` tells; what an older peer leaves out is empty."""
+    """The displayed fields of `GET /v1/cluster`. The defaults cover fields that older peers omit."""
 
     leader: str | None = None
     cluster: str = ""
@@ -57,7 +56,7 @@ class ClusterSummary(msgspec.Struct, frozen=True):
 
 
 class ClusterSample(msgspec.Struct, frozen=True):
-    """`running`: what has run longest comes first. Rates are per second since the look before, None at the first."""
+    """The data for one refresh. `running` is sorted by start time, and the rates are None in the first sample."""
 
     cluster: ClusterSummary
     running: list[TaskInfo]
@@ -66,24 +65,23 @@ class ClusterSample(msgspec.Struct, frozen=True):
 
 
 class ClusterSampler:
-    """At one cluster."""
+    """Polls a cluster and computes rates between consecutive samples."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._previous: tuple[float, ClusterSummary] | None = None
 
     def sample(self) -> ClusterSample:
-        """Raises QuorateError."""
         cluster, at = msgspec.convert(self._client.cluster(), ClusterSummary), time.monotonic()
         found = islice(self._client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS)
         running = sorted(found, key=lambda task: (task.started_at or _LATEST, task.id))
         before, self._previous = self._previous, (at, cluster)
         if before is None:
             return ClusterSample(cluster, running)
-        then, passed_s = before[1], at - before[0]
-        accepted = (cluster.accepted - then.accepted) / passed_s
-        ended = (cluster.ended - then.ended) / passed_s
-        # Not below zero: the peer that answers now may lag behind the one that did before.
+        previous, elapsed_s = before[1], at - before[0]
+        accepted = (cluster.accepted - previous.accepted) / elapsed_s
+        ended = (cluster.ended - previous.ended) / elapsed_s
+        # Clamp rates at zero, because this peer may lag behind the one that served the previous sample.
         return ClusterSample(cluster, running, round(max(0.0, accepted), 1), round(max(0.0, ended), 1))
 
 
@@ -104,31 +102,31 @@ class ClusterSampler:
 )
 @with_connection
 def top(connection: CliConnection, every: float, looks: int | None) -> None:
-    """Watch the cluster at work: who leads, what waits, what runs where and for how long.
+    """Show a live view of peers and running tasks.
 
-    With -o json each look is one line.
+    With -o json, each refresh prints one line.
     """
     if looks is None and not sys.stdout.isatty():
         looks = 1
     with connection.client() as client:
-        turns = _ticks(every, looks)
+        ticks = _ticks(every, looks)
         if connection.output.is_json:
-            looking = ClusterSampler(client)
-            for _ in turns:
-                connection.output.line(looking.sample())
+            sampler = ClusterSampler(client)
+            for _ in ticks:
+                connection.output.line(sampler.sample())
         else:
-            _watch(ClusterSampler(client), turns)
+            _watch(ClusterSampler(client), ticks)
 
 
-def _ticks(every_s: float, looks: int | None) -> Iterator[int]:
+def _ticks(interval_s: float, looks: int | None) -> Iterator[int]:
     for number in count() if looks is None else range(looks):
         if number:
-            time.sleep(every_s)
+            time.sleep(interval_s)
         yield number
 
 
-def _watch(looking: ClusterSampler, turns: Iterator[int]) -> None:
-    """On a terminal it has the screen for itself until Ctrl-C, which is its normal end."""
+def _watch(sampler: ClusterSampler, ticks: Iterator[int]) -> None:
+    """Display samples. On a terminal, use the full screen and treat Ctrl-C as a normal exit."""
     from rich.console import Console
     from rich.live import Live
 
@@ -136,20 +134,20 @@ def _watch(looking: ClusterSampler, turns: Iterator[int]) -> None:
 
     console = Console()
     if not console.is_terminal:
-        for _ in turns:
-            console.print(render(looking.sample(), None))
+        for _ in ticks:
+            console.print(render(sampler.sample(), None))
         return
-    next(turns)
-    seen = looking.sample()  # who cannot be reached from the start is told of as by any other command
+    next(ticks)
+    sample = sampler.sample()  # A connection error in the first sample ends the command.
     with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as screen:
-        screen.update(render(seen, console.height), refresh=True)
-        for _ in turns:
-            trouble = ""
+        screen.update(render(sample, console.height), refresh=True)
+        for _ in ticks:
+            last_error = ""
             try:
-                seen = looking.sample()
+                sample = sampler.sample()
             except QuorateError as error:
-                trouble = str(error)
-            screen.update(render(seen, console.height, trouble), refresh=True)
+                last_error = str(error)
+            screen.update(render(sample, console.height, last_error), refresh=True)
 
 
 COMMANDS = {"top": top}

@@ -1,8 +1,4 @@
-"""What `quorate top` shows of one look.
-
-Law: it fits the height it is given; what is left out is counted. Whatever users named is shown without control
-characters.
-"""
+"""Render the screen of `quorate top`. User-supplied names are stripped of control characters."""
 
 from __future__ import annotations  # looks are made by `top`, which draws with this
 
@@ -22,25 +18,27 @@ if TYPE_CHECKING:
 
 ALERT_STYLE = "bold red"
 HEADER_LINES = 7
-"""Lines that are neither a peer nor a task."""
+"""Number of lines that are not peer or task rows."""
 
 
-def render(look: ClusterSample, height: int | None, trouble: str = "") -> RenderableType:
-    """`height`: lines; None: all there is. `trouble`: why this is an old look."""
-    peers = look.cluster.peers
-    room = len(look.running) if height is None else max(0, height - HEADER_LINES - len(peers))
-    left_out = len(look.running) - room
-    parts: list[RenderableType] = [_status_line(look.cluster, trouble), _task_summary(look), ""]
+def render(sample: ClusterSample, height: int | None, last_error: str = "") -> RenderableType:
+    """Render a sample in at most `height` lines, with a count of the tasks that do not fit.
+
+    `last_error` is set if the latest refresh failed and the sample is stale.
+    """
+    peers = sample.cluster.peers
+    max_rows = len(sample.running) if height is None else max(0, height - HEADER_LINES - len(peers))
+    hidden = len(sample.running) - max_rows
+    parts: list[RenderableType] = [_status_line(sample.cluster, last_error), _task_summary(sample), ""]
     parts.append(_table(("peer", "standing", "region", "running", "behind", "version"), map(_peer_row, peers)))
-    tasks = map(_task_row, look.running[:room])
+    tasks = map(_task_row, sample.running[:max_rows])
     parts += ["", _table(("task", "handler", "namespace", "peer", "attempt", "for"), tasks)]
-    if left_out > 0:
-        parts.append(Text(f"and {left_out:,} more", style="dim"))
+    if hidden > 0:
+        parts.append(Text(f"and {hidden:,} more", style="dim"))
     return Group(*parts)
 
 
-def _status_line(cluster: ClusterSummary, trouble: str) -> Text:
-    """Who leads, and what is wrong."""
+def _status_line(cluster: ClusterSummary, last_error: str) -> Text:
     line = Text.assemble((format_value(cluster.cluster), "bold"), f" as {cluster.peer} sees it: ")
     if cluster.leader:
         line.append(f"{cluster.leader} leads, term {cluster.term}")
@@ -48,17 +46,17 @@ def _status_line(cluster: ClusterSummary, trouble: str) -> Text:
         line.append("nobody leads", style=ALERT_STYLE)
     if cluster.partitions:
         line.append(f"; cannot reach {', '.join(cluster.partitions)}", style=ALERT_STYLE)
-    if trouble:
-        line.append(f"; seen before this: {format_value(trouble)}", style=ALERT_STYLE)
+    if last_error:
+        line.append(f"; seen before this: {format_value(last_error)}", style=ALERT_STYLE)
     return _one_line(line)
 
 
-def _task_summary(look: ClusterSample) -> Text:
-    by_state = ", ".join(f"{count:,} {state}" for state, count in sorted(look.cluster.tasks.items()))
-    words = f"{look.cluster.live_tasks:,} live tasks" + (f": {by_state}" if by_state else "")
-    if look.accepted_per_s is not None:
-        words += f"; {look.accepted_per_s:,g}/s accepted, {look.ended_per_s:,g}/s ended"
-    return _one_line(Text(words))
+def _task_summary(sample: ClusterSample) -> Text:
+    by_state = ", ".join(f"{count:,} {state}" for state, count in sorted(sample.cluster.tasks.items()))
+    summary = f"{sample.cluster.live_tasks:,} live tasks" + (f": {by_state}" if by_state else "")
+    if sample.accepted_per_s is not None:
+        summary += f"; {sample.accepted_per_s:,g}/s accepted, {sample.ended_per_s:,g}/s ended"
+    return _one_line(Text(summary))
 
 
 def _one_line(text: Text) -> Text:
@@ -67,21 +65,21 @@ def _one_line(text: Text) -> Text:
 
 
 def _peer_row(peer: MemberSummary) -> Sequence[str | Text]:
-    standing = peer.duty if peer.connected else Text("not reached", style=ALERT_STYLE)
+    state = peer.duty if peer.connected else Text("not reached", style=ALERT_STYLE)
     behind = "" if peer.behind is None else f"{peer.behind:,}"
     running = f"{peer.running} of {peer.slots}"
-    return peer.id, standing, format_value(peer.region), running, behind, format_value(peer.version)
+    return peer.id, state, format_value(peer.region), running, behind, format_value(peer.version)
 
 
 def _task_row(task: TaskInfo) -> Sequence[str | Text]:
     ran_s = 0.0 if task.started_at is None else max(0.0, (datetime.now(UTC) - task.started_at).total_seconds())
-    again = Text(f"{task.attempt} (again)", style="yellow") if task.attempt > 1 else str(task.attempt)
+    attempt = Text(f"{task.attempt} (again)", style="yellow") if task.attempt > 1 else str(task.attempt)
     return (
         task.id,
         format_value(task.handler),
         format_value(task.namespace),
         task.peer or "",
-        again,
+        attempt,
         _format_duration(ran_s),
     )
 
@@ -93,7 +91,7 @@ def _format_duration(seconds: float) -> str:
 
 
 def _table(columns: Iterable[str], rows: Iterable[Sequence[str | Text]]) -> Table:
-    """A line for each row, however narrow the terminal."""
+    """Build a table whose rows never wrap."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in columns:
         table.add_column(column.upper(), no_wrap=True, overflow="ellipsis")

@@ -1,7 +1,7 @@
-"""All peers of a cluster file as child processes of this one.
+"""The `quorate up` command, which runs all peers of a cluster file as child processes.
 
-Law: what a peer prints is passed on with its name before it. None is started again. Ctrl-C or SIGTERM lets all of them
-end in peace, a second one ends them at once; when this process ends, so have they.
+Each output line is prefixed with the peer's ID. Ctrl-C or SIGTERM stops the peers gracefully, and a second signal kills
+them. No peer outlives this process.
 """
 
 import queue
@@ -23,11 +23,11 @@ from quorate.node.security import certs
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
 KILL_AFTER_S = 5.0
-"""Beyond the time the peers give themselves to stop."""
+"""Seconds to wait beyond the peers' own shutdown timeout."""
 POLL_INTERVAL_S = 0.25
 STARTUP_TIMEOUT_S = 60.0
 STARTED = b" started "
-"""In the first line of a peer's log, and in no error of one that cannot start."""
+"""This text appears in a peer's first log line and in no startup error."""
 
 
 class PeerSupervisor:
@@ -38,12 +38,15 @@ class PeerSupervisor:
         self._width = max(len(peer.id) for peer in config.peers)
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._starting = {peer.id for peer in config.peers}
-        """Peers that have not said yet that they run: until then it may be others that answer at their addresses."""
+        """Peers that have not logged their start.
+
+        Until they do, another process may be answering at their addresses.
+        """
         self._stopping = threading.Event()
         self._print_lock = threading.Lock()
 
     def run(self) -> int:
-        """Until all peers have ended; 0 if that was asked for."""
+        """Run until all peers have exited, and return the exit code."""
         signal.signal(signal.SIGTERM, _raise_interrupt)
         try:
             for number, peer in enumerate(self._config.peers):
@@ -62,7 +65,7 @@ class PeerSupervisor:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            start_new_session=True,  # Ctrl-C is for us; we tell them in our own way
+            start_new_session=True,  # Only this process receives Ctrl-C. It then stops the peers.
         )
         self._processes[peer] = process
         threading.Thread(target=self._forward_output, args=(peer, process, colour), daemon=True).start()
@@ -115,16 +118,14 @@ class PeerSupervisor:
                 process.kill()
                 process.wait()
 
-    # --- what to try next ---------------------------------------------------------------------------------------------
-
     def _print_welcome(self) -> None:
-        """Once there is a leader, say what can be done."""
+        """Print suggested commands once the cluster has a leader."""
         endpoints = [f"{self._config.http_scheme}://{peer.http}" for peer in self._config.peers]
         leader = self._wait_for_leader(endpoints)
         if leader is None or any(process.poll() is not None for process in self._processes.values()):
             return
         where = f"--cluster {self._file}"
-        process = self._processes.get(leader)  # none if a peer that joined later leads
+        process = self._processes.get(leader)  # None if the leader is a peer that joined later.
         to_kill = f"  kill -9 {process.pid}    # {leader} dies, and the others go on\n" if process else ""
         self._print(
             f"\nThe cluster {self._config.cluster} is up, {leader} leads. Try in another terminal:\n\n"
@@ -142,11 +143,11 @@ class PeerSupervisor:
             access = {"ca": str(tls.ca), "cert": str(admin.cert), "key": str(admin.key)}
         until = time.monotonic() + STARTUP_TIMEOUT_S
         try:
-            with Client(endpoints, timeout=2.0, **access) as client:  # type: ignore[arg-type]  # texts, all of them
+            with Client(endpoints, timeout=2.0, **access) as client:  # type: ignore[arg-type]  # All values are strings.
                 while time.monotonic() < until and not self._stopping.wait(POLL_INTERVAL_S):
                     if not self._starting and (leader := _current_leader(client)):
                         return leader
-        except ValueError:  # no client certificate here: whoever has one knows what to try
+        except ValueError:  # Skip the suggestions if this host has no client certificate.
             return None
         return None
 

@@ -1,7 +1,7 @@
-"""Arguments of a task from words of a command line.
+"""Parse task arguments from the command line.
 
-Law: a value that is JSON is that JSON, everything else is a text: `cents=999` is a number, `order=o-1` a text,
-`zip='"01067"'` the text 01067.
+A value is parsed as JSON if possible and is otherwise a string. `cents=999` is a number, while `order=o-1` and
+`zip='"01067"'` are strings.
 """
 
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ import msgspec
 
 
 def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
-    """`name=value` words, or one JSON object or array. Raises click.BadParameter."""
+    """Parse `name=value` pairs, or a single JSON object or array. Invalid input raises `click.BadParameter`."""
     if len(words) == 1 and words[0].lstrip()[:1] in ("{", "["):
         return _parse_document(words[0])
     args: dict[str, Any] = {}

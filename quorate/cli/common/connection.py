@@ -1,7 +1,7 @@
-"""What every command that asks a cluster has in common: where, as whom, for how long, and how it is told.
+"""Connection and output options shared by all commands that contact a cluster.
 
-Law: what is said behind the command wins over what is said before it, that over the environment. A cluster file counts
-as much as the place where it is named, and there it is the last.
+Options after the command override options before it, which override the environment. A cluster file has the precedence
+of the place where it is named, but explicit options in the same place override it.
 """
 
 from __future__ import annotations  # `Client` is imported when a command connects, so that `--help` costs nothing
@@ -67,7 +67,7 @@ def common_options(command: F) -> F:
 
 
 def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The common options, and the connection they make as the first argument."""
+    """Add the shared options to a command, and pass it a `CliConnection` as its first argument."""
 
     def wrapped(*args: Any, **kwargs: Any) -> Any:
         for name in _NAMES:
@@ -76,11 +76,13 @@ def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
 
     wrapped.__name__ = command.__name__
     wrapped.__doc__ = command.__doc__
-    wrapped.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]  # as click keeps them
+    wrapped.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]  # Click stores parameters here.
     return common_options(wrapped)
 
 
 class CliConnection:
+    """The resolved connection and output options of one command invocation."""
+
     def __init__(self, context: click.Context) -> None:
         self._from_command_line = _command_line_options(context.find_root()) | _command_line_options(context)
         self._from_environment = {name: value for name in _NAMES if (value := context.params[name]) is not None}
@@ -88,39 +90,40 @@ class CliConnection:
         self.output = Output(self._options.get("output", TABLE))
 
     def client(self, only: str = "") -> Client:
-        """`only`: the address of a peer that alone is asked. Raises ValueError for options that cannot be used,
-        ConfigError for a cluster file that cannot.
+        """Create a client. If `only` is a peer address, the client contacts no other peer.
+
+        Raises:
+            ValueError: An option is invalid.
+            ConfigError: The cluster file is invalid.
         """
         from quorate.client.sync import Client
 
-        access = self._resolve_arguments()
+        arguments = self._resolve_arguments()
         if only:
-            access["endpoints"] = only
+            arguments["endpoints"] = only
         timeout_s = self._options.get("timeout", TIMEOUT_S)
-        client = Client(**access, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
+        client = Client(**arguments, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
         if not only:
             click.get_current_context().call_on_close(lambda: _warn_if_partitioned(client))
         return client
 
     def _resolve_arguments(self) -> dict[str, Any]:
-        """Raises ConfigError."""
         file = self._options.get("cluster")
-        found = {} if file is None else client_arguments_from_file(file)
+        from_file = {} if file is None else client_arguments_from_file(file)
         if "cluster" in self._from_command_line:
-            return _client_arguments(self._from_environment) | found | _client_arguments(self._from_command_line)
-        return found | _client_arguments(self._options)
+            return _client_arguments(self._from_environment) | from_file | _client_arguments(self._from_command_line)
+        return from_file | _client_arguments(self._options)
 
 
 def _command_line_options(context: click.Context) -> dict[str, Any]:
-    """What stands on the command line, not in the environment."""
     params = context.params
     return {name: params[name] for name in _NAMES if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
 
 
-def _client_arguments(given: dict[str, Any]) -> dict[str, Any]:
-    """By the names that `Client` has for them."""
+def _client_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """Convert option names to `Client` keyword arguments."""
     names = {"endpoints": "endpoints", "token": "token", "ca": "ca", "cert": "cert", "tls_key": "key"}
-    return {names[name]: value for name, value in given.items() if name in names}
+    return {names[name]: value for name, value in options.items() if name in names}
 
 
 def _warn_if_partitioned(client: Client) -> None:
@@ -129,15 +132,15 @@ def _warn_if_partitioned(client: Client) -> None:
 
 
 def client_arguments_from_file(file: Path) -> dict[str, Any]:
-    """The peers of a cluster file, and the client certificate beside theirs, if it is there."""
+    """Read endpoints and TLS settings from a cluster file, including the admin certificate if it exists."""
     from quorate.node.config import load
     from quorate.node.security import certs
 
     config = load(file)
-    access: dict[str, Any] = {"endpoints": [f"{config.http_scheme}://{peer.http}" for peer in config.peers]}
+    arguments: dict[str, Any] = {"endpoints": [f"{config.http_scheme}://{peer.http}" for peer in config.peers]}
     if config.tls is not None:
-        access["ca"] = str(config.tls.ca)
+        arguments["ca"] = str(config.tls.ca)
         client = config.tls.for_peer(certs.ADMIN)
         if client.cert.is_file() and client.key.is_file():
-            access |= {"cert": str(client.cert), "key": str(client.key)}
-    return access
+            arguments |= {"cert": str(client.cert), "key": str(client.key)}
+    return arguments

@@ -1,8 +1,4 @@
-"""How the command ends: exit codes, and errors in two sentences.
-
-Law: 0 done, 1 usage or refused, 2 cannot connect, 3 not found, 4 conflict, 5 no quorum, 6 unknown, 7 the awaited task
-did not succeed, or a simulation found a broken promise.
-"""
+"""Exit codes, and the translation of exceptions into error messages with hints."""
 
 from enum import IntEnum
 from typing import NamedTuple
@@ -32,15 +28,15 @@ class ExitCode(IntEnum):
     UNKNOWN = 6
     FAILED = 7
     INTERRUPTED = 130
-    """As shells say of a program that Ctrl-C ended."""
+    """The shell convention for a program stopped by Ctrl-C."""
 
 
 class CommandError(click.ClickException):
-    """Ends the command: what happened, what to do, and the exit code."""
+    """A command failure with a message, a hint for the user and an exit code."""
 
-    def __init__(self, happened: str, to_do: str, code: ExitCode) -> None:
-        super().__init__(happened)
-        self.hint = to_do
+    def __init__(self, message: str, hint: str, code: ExitCode) -> None:
+        super().__init__(message)
+        self.hint = hint
         self.code = code
 
 
@@ -51,7 +47,7 @@ class ErrorReport(NamedTuple):
 
 
 def describe_error(error: BaseException) -> ErrorReport | None:
-    """None for what nobody foresaw."""
+    """Return the message, hint and exit code for an error, or None if the error is unexpected."""
     match error:
         case CommandError():
             return ErrorReport(error.message, error.hint, error.code)
@@ -68,44 +64,44 @@ def describe_error(error: BaseException) -> ErrorReport | None:
 
 
 def _describe_cluster_error(error: QuorateError) -> ErrorReport:
-    happened = str(error)
+    message = str(error)
     match error:
         case TaskFailedError():
-            return ErrorReport(happened, f"`quorate get {error.task}` shows all of it.", ExitCode.FAILED)
+            return ErrorReport(message, f"`quorate get {error.task}` shows all of it.", ExitCode.FAILED)
         case TaskCancelledError():
-            return ErrorReport(happened, f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED)
+            return ErrorReport(message, f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED)
         case ConnectError():
-            to_do = (
+            hint = (
                 "Start the peers with `quorate up FILE`, or name them with --endpoints or QUORATE_ENDPOINTS;"
                 " where they want TLS, --cluster FILE finds addresses and certificates."
             )
-            return ErrorReport(happened, to_do, ExitCode.CANNOT_CONNECT)
+            return ErrorReport(message, hint, ExitCode.CANNOT_CONNECT)
         case OutcomeUnknownError():
             return ErrorReport(
-                happened, "Repeat the command with the same --key: it is done at most once.", ExitCode.UNKNOWN
+                message, "Repeat the command with the same --key: it is done at most once.", ExitCode.UNKNOWN
             )
         case NotFoundError():
-            to_do = (
+            hint = (
                 "Look at the name or id, and at --namespace; a task that has ended is kept for 7 days unless the"
                 " cluster file says otherwise."
             )
-            return ErrorReport(happened, to_do, ExitCode.NOT_FOUND)
+            return ErrorReport(message, hint, ExitCode.NOT_FOUND)
         case ConflictError():
-            to_do = _CONFLICT_HINTS.get(
+            hint = _CONFLICT_HINTS.get(
                 error.kind, "Look how it stands now, with `get` or `show` in place of this command."
             )
-            return ErrorReport(happened, to_do, ExitCode.CONFLICT)
+            return ErrorReport(message, hint, ExitCode.CONFLICT)
         case NoQuorumError():
-            to_do = (
+            hint = (
                 "A majority of the peers must be up; `quorate members list` shows how one of them sees it."
                 " Until then `quorate outbox put` leaves a task with one peer, and reads take `--consistency stale`."
             )
-            return ErrorReport(happened, to_do, ExitCode.NO_QUORUM)
+            return ErrorReport(message, hint, ExitCode.NO_QUORUM)
         case RequestRejectedError():
             return ErrorReport(
-                happened, _STATUS_HINTS.get(error.status, "Nothing was done; correct it and repeat."), ExitCode.REJECTED
+                message, _STATUS_HINTS.get(error.status, "Nothing was done; correct it and repeat."), ExitCode.REJECTED
             )
-    return ErrorReport(happened, "", ExitCode.REJECTED)
+    return ErrorReport(message, "", ExitCode.REJECTED)
 
 
 _STATUS_HINTS = {
@@ -124,15 +120,14 @@ _CONFLICT_HINTS = {
     "broken": "Repeat it, all of you: that begins a new round.",
     "version_mismatch": "`quorate values get KEY` shows the version it has now.",
 }
-"""By the kind of the problem."""
+"""Hints for HTTP 409 responses, by problem kind."""
 
 
 def _describe_local_error(error: BaseException) -> ErrorReport | None:
-    """What comes from the machine this runs on."""
     if isinstance(error, OSError):
-        place = f"{error.filename}: " if error.filename else ""
+        prefix = f"{error.filename}: " if error.filename else ""
         return ErrorReport(
-            f"{place}{error.strerror or error}", "Mend that and repeat; nothing else was done.", ExitCode.REJECTED
+            f"{prefix}{error.strerror or error}", "Mend that and repeat; nothing else was done.", ExitCode.REJECTED
         )
     if type(error).__name__ in ("ConfigError", "CertsError", "TokensError") or isinstance(error, ValueError):
         return ErrorReport(str(error), "Nothing was done.", ExitCode.REJECTED)

@@ -1,7 +1,4 @@
-"""Options that say which tasks are meant.
-
-Law: every command that means many tasks has the same options. A time is RFC 3339, or an age: `36h` is so long ago.
-"""
+"""Task filter options shared by `task list`, `task bulk` and `events`."""
 
 import re
 from collections.abc import Callable
@@ -18,6 +15,8 @@ _UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 
 class TimeOrAge(click.ParamType[str]):
+    """An RFC 3339 time, or an age such as `36h` for 36 hours ago."""
+
     name = "time"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -36,9 +35,9 @@ def _is_timestamp(text: str) -> bool:
         return False
 
 
-def parse_labels(_context: click.Context, _option: click.Parameter, said: tuple[str, ...]) -> dict[str, str]:
-    """Each `name=value`."""
-    pairs = [word.partition("=") for word in said]
+def parse_labels(_context: click.Context, _option: click.Parameter, values: tuple[str, ...]) -> dict[str, str]:
+    """Parse repeated `name=value` options."""
+    pairs = [word.partition("=") for word in values]
     for name, sign, value in pairs:
         if not name or not sign:
             raise click.BadParameter(f"got {name + sign + value!r}, expected name=value")

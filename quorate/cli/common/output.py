@@ -1,6 +1,6 @@
-"""What is printed, for people and for programs.
+"""Print results as tables or JSON.
 
-Law: `json` has every field and keeps its names: one document, or one a line where it goes on. `table` may change
+JSON output contains every field under a stable name. Streams print one document per line. The table format may change
 between versions.
 """
 
@@ -13,9 +13,9 @@ import msgspec
 
 TABLE, JSON = "table", "json"
 NO_WRAP_COLUMNS = frozenset({"id", "state", "mutant"})
-"""Columns a narrow terminal does not break."""
+"""Columns that are never wrapped, so that their values can be copied."""
 PIPE_WIDTH = 100_000
-"""Characters of a line that goes to a pipe."""
+"""The line width when stdout is not a terminal, which effectively disables wrapping."""
 
 
 class Output:
@@ -23,26 +23,26 @@ class Output:
         self.is_json = form == JSON
 
     def document(self, value: object) -> None:
-        """One JSON document, indented for a terminal."""
+        """Print one JSON document, indented if stdout is a terminal."""
         encoded = msgspec.json.encode(value)
         click.echo(msgspec.json.format(encoded, indent=2) if sys.stdout.isatty() else encoded)
 
     def line(self, value: object) -> None:
-        """One JSON document on one line, of a series without end."""
+        """Print one item of a stream as a line of JSON."""
         click.echo(msgspec.json.encode(value))
 
     def record(self, value: Mapping[str, Any]) -> None:
-        """One thing: its fields below each other, those that say nothing left out."""
+        """Print one object, as JSON or with one non-empty field per line."""
         if self.is_json:
             self.document(value)
             return
-        told = {name: text for name, part in value.items() if (text := format_value(part))}
-        width = max(map(len, told), default=0)
-        for name, text in told.items():
+        fields = {name: text for name, part in value.items() if (text := format_value(part))}
+        width = max(map(len, fields), default=0)
+        for name, text in fields.items():
             click.echo(f"{name:<{width}}  {text}")
 
     def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any]]) -> None:
-        """Many things: a table of some of their fields, or all of them as one JSON array."""
+        """Print a table of the given columns, or a JSON array of the complete objects."""
         if self.is_json:
             self.document(list(values))
             return
@@ -52,7 +52,6 @@ class Output:
 
         table = Table(box=None, pad_edge=False, header_style="bold")
         for column in columns:
-            # A narrow terminal breaks the words of people, never an id somebody wants to copy.
             table.add_column(column.replace("_", " ").upper(), no_wrap=column in NO_WRAP_COLUMNS, overflow="fold")
         for value in values:
             table.add_row(*(Text(format_value(value.get(column))) for column in columns))
@@ -60,7 +59,7 @@ class Output:
 
 
 def format_value(value: object) -> str:
-    """Without control characters: what a stranger wrote must not move the reader's cursor."""
+    """Format a value for display. Control characters are removed to prevent terminal escape injection."""
     if value is None or value is False or (isinstance(value, str | dict | list | tuple) and not value):
         return ""
     text = value if isinstance(value, str) else "yes" if value is True else msgspec.json.encode(value).decode()

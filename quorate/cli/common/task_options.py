@@ -1,6 +1,6 @@
-"""What `quorate submit` and `quorate outbox put` take about cuts: what becomes of a task where no majority is reached.
+"""Task options shared by `submit`, `schedule set` and `island outbox put`.
 
-Law: what is not given is left to the handler, its queue and the first words.
+An omitted option falls back to the default of the handler, the queue or the cluster.
 """
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ C = TypeVar("C", bound=Callable[..., Any])
 
 
 def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
-    """`HANDLER`, or `HANDLER=JSON` with its arguments."""
+    """Parse `HANDLER` or `HANDLER=JSON`, where the JSON holds the arguments."""
     if given is None:
         return None
     handler, equals, args = given.partition("=")

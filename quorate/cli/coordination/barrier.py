@@ -1,4 +1,4 @@
-"""`quorate barriers`, `quorate latches`: programs that wait for each other, and who is there."""
+"""The `quorate coord barrier` commands."""
 
 from typing import Any
 
@@ -15,10 +15,9 @@ WHY = click.option("--why", default="", metavar="TEXT", help="Told to those who 
 BROKEN = click.option("--broken", is_flag=True, help="None passes; otherwise those who are there do.")
 
 
-# --- barriers ---------------------------------------------------------------------------------------------------------
 @click.group()
 def barriers() -> None:
-    """Barriers: wait at one, list them, show one, release who waits."""
+    """Make processes wait for each other at a barrier."""
 
 
 @barriers.command("wait")
@@ -31,10 +30,13 @@ def barriers() -> None:
 def wait_at_barrier(
     connection: CliConnection, name: str, parties: int, party: str, within: float, namespace: str
 ) -> None:
-    """Go on when so many PARTIES are there; exit code 4 if they are not in time, or one has died."""
+    """Wait until PARTIES processes have reached the barrier.
+
+    Exits with code 4 if the wait times out or a party fails.
+    """
     with connection.client() as client:
-        told = client.barrier(name, parties, party=party, timeout=within, namespace=namespace).wait()
-    connection.output.record(msgspec.to_builtins(told))
+        info = client.barrier(name, parties, party=party, timeout=within, namespace=namespace).wait()
+    connection.output.record(msgspec.to_builtins(info))
 
 
 @barriers.command("list")
@@ -42,10 +44,10 @@ def wait_at_barrier(
 @NAMESPACE
 @with_connection
 def list_barriers(connection: CliConnection, prefix: str, namespace: str) -> None:
-    """List the barriers at which somebody waits."""
+    """List barriers that have waiting parties."""
     with connection.client() as client:
         connection.output.rows(
-            COLUMNS, [msgspec.to_builtins(one) for one in client.barriers(prefix, namespace=namespace)]
+            COLUMNS, [msgspec.to_builtins(info) for info in client.barriers(prefix, namespace=namespace)]
         )
 
 
@@ -54,7 +56,7 @@ def list_barriers(connection: CliConnection, prefix: str, namespace: str) -> Non
 @NAMESPACE
 @with_connection
 def show_barrier(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show who is there."""
+    """Show a barrier and the parties that have arrived."""
     with connection.client() as client:
         connection.output.record(_told(client.barrier(name, 1, namespace=namespace).info()))
 
@@ -66,15 +68,14 @@ def show_barrier(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def release_barrier(connection: CliConnection, name: str, broken: bool, why: str, namespace: str) -> None:
-    """Let those who wait go on without the others."""
+    """Release the waiting parties before all have arrived."""
     with connection.client() as client:
         client.barrier(name, 1, namespace=namespace).release("broken" if broken else "passed", why)
 
 
-# --- latches ----------------------------------------------------------------------------------------------------------
 @click.group()
 def latches() -> None:
-    """Latches: count one down, wait until it opens, list them, show one, release or reset one."""
+    """Wait for events with a countdown latch."""
 
 
 @latches.command("count-down")
@@ -84,10 +85,13 @@ def latches() -> None:
 @NAMESPACE
 @with_connection
 def count_down(connection: CliConnection, name: str, count: int, party: str, namespace: str) -> None:
-    """One less to wait for. COUNT: how many have to count down in all."""
+    """Count a latch down by one.
+
+    COUNT is the total number of parties that must count down.
+    """
     with connection.client() as client:
-        told = client.latch(name, count, namespace=namespace).count_down(party)
-    connection.output.record(msgspec.to_builtins(told))
+        info = client.latch(name, count, namespace=namespace).count_down(party)
+    connection.output.record(msgspec.to_builtins(info))
 
 
 @latches.command("wait")
@@ -97,7 +101,10 @@ def count_down(connection: CliConnection, name: str, count: int, party: str, nam
 @NAMESPACE
 @with_connection
 def wait_for_latch(connection: CliConnection, name: str, count: int, within: float, namespace: str) -> None:
-    """Go on when COUNT have counted down; exit code 4 if they have not in time."""
+    """Wait until COUNT parties have counted down.
+
+    Exits with code 4 if the wait times out.
+    """
     with connection.client() as client:
         latch = client.latch(name, count, namespace=namespace)
         if not latch.wait(within):
@@ -112,10 +119,10 @@ def wait_for_latch(connection: CliConnection, name: str, count: int, within: flo
 @NAMESPACE
 @with_connection
 def list_latches(connection: CliConnection, prefix: str, namespace: str) -> None:
-    """List the latches there are."""
+    """List latches."""
     with connection.client() as client:
         found = client.barriers(prefix, kind="latch", namespace=namespace)
-        connection.output.rows(COLUMNS, [msgspec.to_builtins(one) for one in found])
+        connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in found])
 
 
 @latches.command("show")
@@ -123,7 +130,7 @@ def list_latches(connection: CliConnection, prefix: str, namespace: str) -> None
 @NAMESPACE
 @with_connection
 def show_latch(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show how far it is, and who has counted."""
+    """Show a latch and the parties that have counted down."""
     with connection.client() as client:
         connection.output.record(_told(client.latch(name, 1, namespace=namespace).info()))
 
@@ -135,14 +142,17 @@ def show_latch(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def release_latch(connection: CliConnection, name: str, broken: bool, why: str, namespace: str) -> None:
-    """Open it for those who wait; one that is open is forgotten, and its name can be used again."""
+    """Open a latch early.
+
+    If the latch is already open, this deletes it so that its name can be reused.
+    """
     with connection.client() as client:
         client.latch(name, 1, namespace=namespace).release("broken" if broken else "passed", why)
 
 
 def _told(found: msgspec.Struct) -> dict[str, Any]:
-    told: dict[str, Any] = msgspec.to_builtins(found)
-    return told
+    info: dict[str, Any] = msgspec.to_builtins(found)
+    return info
 
 
 COMMANDS = {"barriers": barriers, "latches": latches}

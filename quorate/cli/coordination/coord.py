@@ -1,4 +1,4 @@
-"""`quorate locks`, `semaphores`, `elections`: who holds what, who waits, and how to take it away."""
+"""The `quorate coord` command, which groups the coordination primitives."""
 
 from __future__ import annotations  # the client is imported when a command connects, so that `--help` costs nothing
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from quorate.client.sync import Client
 
 Find = Callable[["Client", str, str], "Lock[Any]"]
-"""(client, name, namespace)."""
+"""Looks up a primitive from a client, a name and a namespace."""
 COLUMNS = ("name", "holder", "fence", "since", "waiting")
 NAMESPACE = click.option("--namespace", default="default", show_default=True)
 
@@ -36,7 +36,7 @@ def _holder_commands(kind: LockKind, what: str, find: Find) -> click.Group:
     def list_all(connection: CliConnection, prefix: str, namespace: str) -> None:
         """List those in use, by name."""
         with connection.client() as client:
-            rows = [_row(one) for one in client.locks(prefix, kind=kind, namespace=namespace)]
+            rows = [_row(info) for info in client.locks(prefix, kind=kind, namespace=namespace)]
         connection.output.rows(COLUMNS, rows)
 
     @group.command()
@@ -64,10 +64,10 @@ def _holder_commands(kind: LockKind, what: str, find: Find) -> click.Group:
     return group
 
 
-def _row(told: PrimitiveInfo) -> dict[str, Any]:
-    """The first holder in the columns, all of them in JSON."""
-    row: dict[str, Any] = msgspec.to_builtins(told)
-    holder = told.holders[0] if told.holders else None
+def _row(info: PrimitiveInfo) -> dict[str, Any]:
+    """Build a table row that shows the first holder. The JSON output includes all holders."""
+    row: dict[str, Any] = msgspec.to_builtins(info)
+    holder = info.holders[0] if info.holders else None
     if holder is not None:
         row |= {
             "holder": holder.program or holder.owner or holder.session,

@@ -1,7 +1,4 @@
-"""`quorate lock NAME -- COMMAND`, `quorate elect NAME -- COMMAND`: a command that runs only while something is held.
-
-Law: the exit code is the command's own; `quorate/supervise/DESIGN.md` has what else there is.
-"""
+"""The `quorate lock` command."""
 
 from __future__ import annotations  # the client is imported when a command connects, so that `--help` costs nothing
 
@@ -30,7 +27,7 @@ TTL_S = 10.0
 
 
 class SupervisedGrant:
-    """A grant as supervisors want it."""
+    """Adapts a grant to the interface that `quorate.supervise` expects."""
 
     def __init__(self, grant: Grant) -> None:
         self._grant = grant
@@ -46,7 +43,7 @@ class SupervisedGrant:
         return self._grant.has_ended
 
     def release(self) -> None:
-        # What no peer hears ends with the session; and that it was lost, the command's end has told already.
+        # If the release fails, the grant expires with its session. A lost grant has already been reported.
         with contextlib.suppress(QuorateError):
             self._grant.release()
 
@@ -87,17 +84,19 @@ def lock(
     namespace: str,
     wait: float | None,
 ) -> int:
-    """Run a command while holding a lock: quorate lock NAME -- COMMAND.
+    """Run a command while holding a distributed lock.
 
-    The command finds its fence in QUORATE_FENCE. The exit code is its own; 75 if the lock was lost and the command
-    stopped, 126 or 127 if it could not be started.
+    COMMAND receives the fencing token in QUORATE_FENCE. The exit code is that of COMMAND, 75 if it was stopped because
+    the lock was lost, or 126 or 127 if it could not start.
+
+    To inspect or force-release locks, use `quorate coord lock`.
     """
-    stopping = stop_policy(ttl, grace)
+    policy = stop_policy(ttl, grace)
     try:
         with connection.client() as client:
-            wanted = client.lock(name, ttl=ttl, wait=wait, namespace=namespace)
+            primitive = client.lock(name, ttl=ttl, wait=wait, namespace=namespace)
             return report_exit(
-                run_once(lambda: SupervisedGrant(wanted.acquire()), command, stopping, {"QUORATE_LOCK": name}, warn)
+                run_once(lambda: SupervisedGrant(primitive.acquire()), command, policy, {"QUORATE_LOCK": name}, warn)
             )
     except Interrupted as interrupted:
         return interrupted.exit_code
@@ -120,22 +119,22 @@ def elect(
     namespace: str,
     value: str | None,
 ) -> int:
-    """Run a command while elected: quorate elect NAME -- COMMAND.
+    """Run a command while leading an election.
 
-    Who loses the election stops the command, stands again, and starts it again when elected. It ends when the command
-    ends by itself, with its exit code; 126 or 127 if it could not be started. The fence is in QUORATE_FENCE.
+    If leadership is lost, COMMAND is stopped and is restarted after the next win. It receives the fencing token in
+    QUORATE_FENCE. The exit code is that of COMMAND, or 126 or 127 if it could not start.
     """
     from quorate.client.standby import retry_during_outage
 
-    stopping = stop_policy(ttl, grace)
+    policy = stop_policy(ttl, grace)
     try:
         with connection.client() as client:
-            wanted = client.election(name, value, ttl=ttl, namespace=namespace)
-            # A wrong address is told at once; an outage later on is what a candidate is there to outlast.
-            wanted.info()
-            campaign = partial(retry_during_outage, wanted.campaign, warn)
+            primitive = client.election(name, value, ttl=ttl, namespace=namespace)
+            # Fail immediately on a wrong address. After this check, connection errors are retried.
+            primitive.info()
+            campaign = partial(retry_during_outage, primitive.campaign, warn)
             return report_exit(
-                run_standby(lambda: SupervisedGrant(campaign()), command, stopping, {"QUORATE_ELECTION": name}, warn)
+                run_standby(lambda: SupervisedGrant(campaign()), command, policy, {"QUORATE_ELECTION": name}, warn)
             )
     except Interrupted as interrupted:
         return interrupted.exit_code
@@ -150,16 +149,16 @@ def stop_policy(ttl_s: float, grace_s: float | None) -> StopPolicy:
         raise click.BadParameter(str(error), param_hint="--grace") from error
 
 
-def report_exit(ending: CommandOutcome) -> int:
-    if isinstance(ending, CommandStopped):
-        warn(f"the command was stopped: {ending.reason}")
-    if isinstance(ending, CommandNotStarted):
-        warn(f"the command could not be started: {ending.reason}")
-    return ending.exit_code
+def report_exit(outcome: CommandOutcome) -> int:
+    if isinstance(outcome, CommandStopped):
+        warn(f"the command was stopped: {outcome.reason}")
+    if isinstance(outcome, CommandNotStarted):
+        warn(f"the command could not be started: {outcome.reason}")
+    return outcome.exit_code
 
 
-def warn(sentence: str) -> None:
-    click.echo(f"quorate: {sentence}", err=True)
+def warn(message: str) -> None:
+    click.echo(f"quorate: {message}", err=True)
 
 
 COMMANDS = {"lock": lock, "elect": elect}

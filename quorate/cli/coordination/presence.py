@@ -1,4 +1,4 @@
-"""`quorate memberships` and `quorate limit`: who is there, and how fast all may go together."""
+"""The `quorate coord presence` commands, which track the live processes of an application."""
 
 import click
 import msgspec
@@ -21,7 +21,10 @@ COLUMNS = ("owner", "value", "since", "fence")
 
 @click.group()
 def memberships() -> None:
-    """Who is there: show, watch, join."""
+    """Track which of your processes are alive.
+
+    These commands use the same membership groups as `Client.membership` in Python.
+    """
 
 
 @memberships.command()
@@ -29,7 +32,7 @@ def memberships() -> None:
 @namespace_option
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show the members, those who have been there longest first."""
+    """List the members of a membership group, oldest first."""
     with connection.client() as client:
         found = client.membership(name, namespace=namespace).members()
     connection.output.rows(COLUMNS, [msgspec.to_builtins(member) for member in found])
@@ -40,10 +43,12 @@ def show(connection: CliConnection, name: str, namespace: str) -> None:
 @namespace_option
 @with_connection
 def watch(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show the members now and after each change, one JSON array a line, until Ctrl-C."""
+    """Print the members as a JSON line after every change."""
     with connection.client() as client:
         for members in client.membership(name, namespace=namespace).observe():
-            click.echo(msgspec.json.encode([{"member": one.owner, "value": one.value} for one in members]).decode())
+            click.echo(
+                msgspec.json.encode([{"member": member.owner, "value": member.value} for member in members]).decode()
+            )
 
 
 @memberships.command()
@@ -65,17 +70,19 @@ def join(
     grace: float | None,
     namespace: str,
 ) -> int:
-    """Be a member as long as a command runs: quorate memberships join NAME -- COMMAND.
+    """Stay in a membership group while a command runs.
 
-    Its exit code is the command's; 75 if the cluster counts it as gone, and the command was stopped.
+    The exit code is that of COMMAND, or 75 if it was stopped because the session expired.
     """
-    stopping = stop_policy(ttl, grace)
+    policy = stop_policy(ttl, grace)
     try:
         with connection.client() as client:
-            said = None if value is None else value_of(value)
-            wanted = client.membership(name, said, member=member, ttl=ttl, namespace=namespace)
+            metadata = None if value is None else value_of(value)
+            membership = client.membership(name, metadata, member=member, ttl=ttl, namespace=namespace)
             return report_exit(
-                run_once(lambda: SupervisedGrant(wanted.join()), command, stopping, {"QUORATE_MEMBERSHIP": name}, warn)
+                run_once(
+                    lambda: SupervisedGrant(membership.join()), command, policy, {"QUORATE_MEMBERSHIP": name}, warn
+                )
             )
     except Interrupted as interrupted:
         return interrupted.exit_code
@@ -100,9 +107,10 @@ def limit(
     wait: float,
     namespace: str,
 ) -> None:
-    """End when it may be done: RATE times in --per seconds, whoever asks for NAME.
+    """Wait for a permit from a rate limiter.
 
-    In a script: quorate limit gateway 5 && curl ...; exit code 4 if it would take longer than --wait.
+    The limiter NAME allows RATE permits every --per seconds across the cluster. Exits with code 4 if the wait would
+    exceed --wait-timeout.
     """
     with connection.client() as client:
         client.limiter(name, rate, per=per, burst=burst or 0, namespace=namespace).acquire(count, wait=wait)

@@ -1,7 +1,4 @@
-"""`quorate standby GROUP TASK -- COMMAND`: of all candidates one runs the command, the others take over by themselves.
-
-Law: what is to be run stands behind `--`, and nothing before it is ever taken for a part of it.
-"""
+"""The `quorate standby` command."""
 
 from __future__ import annotations  # the client is imported when a command connects, so that `--help` costs nothing
 
@@ -28,7 +25,7 @@ COLUMNS = ("candidate", "state", "fence", "since")
 
 
 class TrailingCommand(click.Command):
-    """Click would forget where `--` was."""
+    """Treats exactly the arguments after `--` as the child command. Click itself discards the position of `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         at = args.index("--") if "--" in args else len(args)
@@ -71,30 +68,32 @@ def standby(
     namespace: str,
     status: bool,
 ) -> int:
-    """Run a command on one of many machines: quorate standby GROUP TASK -- COMMAND.
+    """Run a command on one of several hosts, with failover.
 
-    Start it on as many as you like. One runs the command; when it ends or dies, or is not heard of for too long,
-    another goes on. Who loses the token stops the command and waits for it again. Ends when the command ends by
-    itself, with its exit code; 126 or 127 if it could not be started. The fence is in QUORATE_FENCE.
+    Start this on every host with the same GROUP and TASK. One instance runs COMMAND. If it exits or stops sending
+    heartbeats, another instance takes over. An instance that loses its lease stops COMMAND and becomes a standby again.
+
+    COMMAND receives the fencing token in QUORATE_FENCE. The exit code is that of COMMAND, or 126 or 127 if it could not
+    start.
     """
-    said = {
+    overrides = {
         "group_id": group,
         "task_id": task,
         "heartbeat_frequency": heartbeat_frequency,
         "liveness_check_interval": liveness_check_interval,
     }
-    known = _load_settings(settings, {name: value for name, value in said.items() if value is not None})
+    resolved = _load_settings(settings, {name: value for name, value in overrides.items() if value is not None})
     command = click.get_current_context().meta[COMMAND]
     if status:
-        return _show_status(connection, known, namespace)
+        return _show_status(connection, resolved, namespace)
     if not command:
         raise click.UsageError("What is to be run? Say it behind `--`: quorate standby GROUP TASK -- COMMAND")
-    return _stand_by(connection, known, command, grace, namespace)
+    return _stand_by(connection, resolved, command, grace, namespace)
 
 
-def _load_settings(file: Path | None, said: dict[str, Any]) -> StandbySettings:
+def _load_settings(file: Path | None, overrides: dict[str, Any]) -> StandbySettings:
     try:
-        return parse_settings(said) if file is None else read_settings(file, said)
+        return parse_settings(overrides) if file is None else read_settings(file, overrides)
     except StandbySettingsError as error:
         raise click.UsageError(str(error)) from error
 
@@ -110,10 +109,10 @@ def _stand_by(
     from quorate.client.standby import retry_during_outage
 
     try:
-        stopping = settings.stop_policy(grace_s)
+        policy = settings.stop_policy(grace_s)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--grace") from error
-    names = {"QUORATE_GROUP": settings.group_id, "QUORATE_TASK": settings.task_id}
+    environment = {"QUORATE_GROUP": settings.group_id, "QUORATE_TASK": settings.task_id}
     try:
         with connection.client() as client:
             election = client.election(
@@ -123,10 +122,10 @@ def _stand_by(
                 heartbeat=settings.heartbeat_frequency,
                 namespace=namespace,
             )
-            # A wrong address is told at once; an outage later on is what a candidate is there to outlast.
+            # Fail immediately on a wrong address. After this check, connection errors are retried.
             election.info()
             campaign = partial(retry_during_outage, election.campaign, warn)
-            return report_exit(run_standby(lambda: SupervisedGrant(campaign()), command, stopping, names, warn))
+            return report_exit(run_standby(lambda: SupervisedGrant(campaign()), command, policy, environment, warn))
     except Interrupted as interrupted:
         return interrupted.exit_code
 
@@ -147,7 +146,7 @@ def _show_status(connection: CliConnection, settings: StandbySettings, namespace
 
 
 def _candidates(info: PrimitiveInfo) -> Iterator[dict[str, Any]]:
-    """In the order in which they are to bear the token."""
+    """Yield the active instance, then the standbys in takeover order."""
     for state, parties in (("active", info.holders), ("waiting", info.line)):
         for party in parties:
             since = msgspec.to_builtins(party.since)

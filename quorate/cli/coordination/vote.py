@@ -1,4 +1,4 @@
-"""`quorate votes`: put something to the vote, cast, hear the result."""
+"""The `quorate coord vote` commands."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ NAMESPACE = click.option("--namespace", default="default", show_default=True)
 
 @click.group()
 def votes() -> None:
-    """Votes: propose, cast, wait for the result, list, show, close."""
+    """Let processes vote on a proposal."""
 
 
 @votes.command()
@@ -39,12 +39,15 @@ def propose(
     namespace: str,
     **how: Any,
 ) -> None:
-    """Put VALUE to the vote. A value that is JSON is that JSON, anything else is a text."""
-    weighed = {voter.partition("=")[0]: _weight(voter) for voter in voters}
+    """Start a vote on VALUE.
+
+    VALUE is parsed as JSON if possible and is otherwise a string.
+    """
+    weights = {voter.partition("=")[0]: _weight(voter) for voter in voters}
     with connection.client() as client:
         vote = client.vote(name, namespace=namespace)
-        told = vote.propose(value_of(value), weighed, timeout=within, **how)
-    _show(connection, told)
+        info = vote.propose(value_of(value), weights, timeout=within, **how)
+    _show(connection, info)
 
 
 def _weight(voter: str) -> int:
@@ -65,7 +68,7 @@ def _weight(voter: str) -> int:
 @NAMESPACE
 @with_connection
 def cast(connection: CliConnection, name: str, voter: str, choice: Any, namespace: str) -> None:
-    """Vote, as VOTER, for or against it."""
+    """Cast a ballot as VOTER."""
     with connection.client() as client:
         _show(connection, client.vote(name, namespace=namespace).cast(voter, choice))
 
@@ -75,7 +78,7 @@ def cast(connection: CliConnection, name: str, voter: str, choice: Any, namespac
 @NAMESPACE
 @with_connection
 def wait(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show the result as soon as there is one."""
+    """Wait for a vote's result."""
     with connection.client() as client:
         _show(connection, client.vote(name, namespace=namespace).result())
 
@@ -85,7 +88,7 @@ def wait(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show who has voted how, and the result."""
+    """Show a vote's ballots and result."""
     with connection.client() as client:
         _show(connection, client.vote(name, namespace=namespace).info())
 
@@ -95,7 +98,7 @@ def show(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def close(connection: CliConnection, name: str, namespace: str) -> None:
-    """Decide now by what was cast."""
+    """End a vote now and count the ballots cast so far."""
     with connection.client() as client:
         _show(connection, client.vote(name, namespace=namespace).close())
 
@@ -105,9 +108,11 @@ def close(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
-    """List those that are open, or remembered."""
+    """List open and recently decided votes."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [msgspec.to_builtins(one) for one in client.votes(prefix, namespace=namespace)])
+        connection.output.rows(
+            COLUMNS, [msgspec.to_builtins(info) for info in client.votes(prefix, namespace=namespace)]
+        )
 
 
 def _show(connection: CliConnection, vote: "VoteInfo") -> None:

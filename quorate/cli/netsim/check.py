@@ -1,8 +1,4 @@
-"""`quorate netsim check`: is a recorded history linearizable?
-
-Law: 0 it is, 7 it is not (and the shortest part that shows it is printed), 6 the budget ran out before anybody could
-say; 1 the file is no such history, and the line and field that are wrong are named.
-"""
+"""The `quorate netsim check` command."""
 
 from __future__ import annotations  # the checker is imported when it is asked for, so that `--help` costs nothing
 
@@ -68,12 +64,12 @@ def check(file: BinaryIO, model: str, budget_s: float, output: str | None) -> in
 
     try:
         operations = read_history(file, MODELS[model])
-    except MalformedHistoryError as wrong:
+    except MalformedHistoryError as error:
         raise CommandError(
-            f"{getattr(file, 'name', 'standard input')}, line {wrong.position}, {wrong.field}: {wrong.text}.",
+            f"{getattr(file, 'name', 'standard input')}, line {error.position}, {error.field}: {error.text}.",
             "Nothing was checked; `quorate netsim check --help` shows what a history looks like.",
             ExitCode.REJECTED,
-        ) from wrong
+        ) from error
     if not operations:
         name = getattr(file, "name", "standard input")
         raise CommandError(f"{name}: there is no operation in it.", "Nothing was checked.", ExitCode.REJECTED)
@@ -85,9 +81,9 @@ def check(file: BinaryIO, model: str, budget_s: float, output: str | None) -> in
 def _print(verdict: LinearizabilityVerdict, operations: Sequence[HistoryOperation], output: Output) -> None:
     from quorate.netsim.linearizability.report import format_verdict, verdict_to_json
 
-    answers = {operation.call: operation.ret for operation in operations}
+    returns = {operation.call: operation.ret for operation in operations}
     if output.is_json:
-        output.document(verdict_to_json(verdict, answers))
+        output.document(verdict_to_json(verdict, returns))
         return
-    for line in format_verdict(verdict, answers):
+    for line in format_verdict(verdict, returns):
         click.echo("".join(char if char.isprintable() else " " for char in line))

@@ -1,8 +1,4 @@
-"""`quorate netsim live`: chaos on real processes, or a drill of a running cluster whose file allows it.
-
-Law: 0 every promise was kept, 7 one was broken, 1 usage or a cluster that may not be drilled (and then nothing was done
-to it). What goes on is told on stderr, the verdict on stdout.
-"""
+"""The `quorate netsim live` command. It prints progress to stderr and the verdict to stdout."""
 
 from __future__ import annotations  # the parts are imported when a run begins, so that `--help` costs nothing
 
@@ -79,7 +75,7 @@ ALLOWED, RESTARTED = "drills.allowed", "drills.restarted"
     help="Drill the running cluster of this file; start no peers.",
 )
 @OUTPUT
-def live(  # noqa: PLR0917  # click passes them by name
+def live(  # noqa: PLR0917  # Click passes options by name.
     peers: int | None,
     seconds: float,
     faults: str | None,
@@ -93,20 +89,20 @@ def live(  # noqa: PLR0917  # click passes them by name
     cluster: Path | None,
     output: str | None,
 ) -> int:
-    """Break real processes on this machine and check every promise afterwards.
+    """Inject faults into real processes and check the guarantees.
 
-    Peers run on loopback, behind a proxy for each link between two of them. They are killed, frozen, cut off, slowed
-    and robbed of their disks; clients submit, look and cancel meanwhile. Then all heals, and what clients were told is
-    held against what handlers did and what every peer tells. The seed repeats the schedule, not the run: time is real.
+    Peers run on this host with a proxy on every link. While clients submit, read and cancel tasks, peers are killed,
+    frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared with the
+    handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
 
-    With --work orders the network alone is struck: some peers are cut off from the majority, again and again. Customers
-    order on both sides meanwhile, and islands carry out what may be carried out there. Then a book has to balance that
-    stands outside the cluster: each order in it once, whatever was done twice undone, and every conflict on record.
+    With --workload orders, the only faults are repeated partitions, and both sides accept orders. An external ledger
+    must then contain each order once, with all duplicate work compensated and all conflicts recorded.
 
-    With --cluster a running cluster is drilled, if its file says `drills: {allowed: true}`: tasks of the namespace
-    `drill`, and one peer of this machine at a time frozen, or killed where the file says `restarted: true` too.
+    With --cluster, the command runs a drill against an existing cluster whose file sets `drills: {allowed: true}`. It
+    submits tasks to the namespace `drill` and freezes one local peer at a time. If the file also sets `restarted:
+    true`, it kills peers too.
 
-    Exit codes: 0 every promise was kept, 7 one was broken, 1 usage or refused.
+    Exits with code 7 if a guarantee was violated.
     """
     if keep is not None and keep.exists():
         raise click.BadParameter(f"{str(keep)!r} exists; name a folder that does not", param_hint="--keep")
@@ -134,22 +130,19 @@ def _log(line: str) -> None:
     click.echo(line, err=True)
 
 
-def _parse_faults(asked: str | None, possible: tuple[str, ...], why_not: str) -> tuple[str, ...]:
-    """Raises click.BadParameter naming what is not among the possible."""
-    if asked is None:
+def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str) -> tuple[str, ...]:
+    """Parse --faults, and raise `click.BadParameter` for a fault that is not in `possible`."""
+    if requested is None:
         return possible
-    names = tuple(dict.fromkeys(name.strip() for name in asked.split(",") if name.strip()))
+    names = tuple(dict.fromkeys(name.strip() for name in requested.split(",") if name.strip()))
     for name in names:
         if name not in possible:
             raise click.BadParameter(
-                f"{name!r}: {why_not}; expected some of {','.join(possible)}", param_hint="--faults"
+                f"{name!r}: {problem}; expected some of {','.join(possible)}", param_hint="--faults"
             )
     if not names:
         raise click.BadParameter(f"got none; expected some of {','.join(possible)}", param_hint="--faults")
     return names
-
-
-# --- peers of its own -------------------------------------------------------------------------------------------------
 
 
 def _run_chaos(settings: LiveRunSettings, faults: str | None, cut: float | None) -> LiveRunResult:
@@ -176,7 +169,7 @@ def _run_orders(settings: LiveRunSettings, faults: str | None, cut: float | None
 
 @contextlib.contextmanager
 def _translate_errors(seed: int) -> Iterator[None]:
-    """Why there is no verdict, in words."""
+    """Convert errors that prevent a verdict into command errors."""
     from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
     from quorate.netsim.live.cluster.managed import PeerExitedError
     from quorate.netsim.live.network.namespaces import NamespacesUnavailableError
@@ -187,11 +180,8 @@ def _translate_errors(seed: int) -> Iterator[None]:
         raise CommandError(f"{missing}.", "Without --means it works for everybody.", ExitCode.REJECTED) from missing
     except PeerExitedError as ended:
         raise CommandError(str(ended), "Mend that and repeat; every process is gone.", ExitCode.REJECTED) from ended
-    except EvidenceUnavailableError as silent:
-        raise CommandError(str(silent), _seed_hint(seed), ExitCode.FAILED) from silent
-
-
-# --- drills -----------------------------------------------------------------------------------------------------------
+    except EvidenceUnavailableError as error:
+        raise CommandError(str(error), _seed_hint(seed), ExitCode.FAILED) from error
 
 
 def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: float) -> LiveRunResult:
@@ -215,25 +205,25 @@ def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: 
         return drill.drill(settings, _log)
     except drill.DrillPreconditionError as refused:
         raise CommandError(f"{refused}.", "Nothing was done to the cluster.", ExitCode.REJECTED) from refused
-    except EvidenceUnavailableError as silent:
-        raise CommandError(str(silent), "`quorate doctor` looks at the peers.", ExitCode.FAILED) from silent
+    except EvidenceUnavailableError as error:
+        raise CommandError(str(error), "`quorate doctor` looks at the peers.", ExitCode.FAILED) from error
 
 
 def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tuple[str, ...]:
     if not config.drills.allowed:
-        happened = f"The cluster {config.cluster} may not be drilled: {file} does not say `{ALLOWED}: true`."
-        to_do = "If it may, add `drills: {allowed: true}` to that file; nothing was done to the cluster."
-        raise CommandError(happened, to_do, ExitCode.REJECTED)
+        message = f"The cluster {config.cluster} may not be drilled: {file} does not say `{ALLOWED}: true`."
+        hint = "If it may, add `drills: {allowed: true}` to that file; nothing was done to the cluster."
+        raise CommandError(message, hint, ExitCode.REJECTED)
     if faults is not None and "kill" in faults.split(",") and not config.drills.restarted:
-        happened = f"Peers of {config.cluster} may not be killed: {file} does not say `{RESTARTED}: true`."
-        to_do = "Say so if something starts peers again that ended; nothing was done to the cluster."
-        raise CommandError(happened, to_do, ExitCode.REJECTED)
+        message = f"Peers of {config.cluster} may not be killed: {file} does not say `{RESTARTED}: true`."
+        hint = "Say so if something starts peers again that ended; nothing was done to the cluster."
+        raise CommandError(message, hint, ExitCode.REJECTED)
     possible = ("freeze", "kill") if config.drills.restarted else ("freeze",)
     return _parse_faults(faults, possible, "cannot be done to a running cluster from outside")
 
 
 def _credentials(config: ClusterConfig) -> PeerCredentials:
-    """As whom the drill speaks: the admin certificate beside those of the peers, and the token of the environment."""
+    """Return the drill's credentials: the cluster's admin certificate and the bearer token, if they exist."""
     import ssl
 
     from quorate.netsim.live.cluster.http_client import PeerCredentials
@@ -248,9 +238,6 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
     if admin.cert.is_file() and admin.key.is_file():
         context.load_cert_chain(admin.cert, admin.key)
     return PeerCredentials(context, headers)
-
-
-# --- telling ----------------------------------------------------------------------------------------------------------
 
 
 def _write_html(file: Path, outcome: LiveRunResult) -> None:
@@ -305,7 +292,7 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     if outcome.account:
         click.echo()
         output.rows(("account", "count", "money"), [_format_account_row(row) for row in outcome.account])
-    requests = ", ".join(f"{count:,} {what}" for what, count in outcome.requests.items())
+    requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
     attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
     click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
     click.echo(f"Means: {outcome.means}.")
@@ -318,10 +305,10 @@ def _format_account_row(row: SummaryRow) -> dict[str, str]:
     return {"account": row.what, "count": f"{row.count:,}", "money": money}
 
 
-def _format_verdict(looked_at: int | None, breaches: list[str]) -> str:
-    if breaches:
+def _format_verdict(checked: int | None, violations: list[str]) -> str:
+    if violations:
         return "BROKEN"
-    return "kept" if looked_at else "nothing to look at"
+    return "kept" if checked else "nothing to look at"
 
 
 def _seed_hint(seed: int) -> str:

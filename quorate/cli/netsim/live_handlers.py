@@ -1,7 +1,7 @@
-"""The application that peers serve during live chaos: its handlers say what really ran.
+"""Handlers for `quorate netsim live`, which record every execution outside the cluster.
 
-Law: a line is with the kernel before an attempt does anything else, appended in one write to a file of this process
-alone; so what was run is known whatever happens to the process next, and whatever the cluster says.
+Invariant: an attempt first appends a line to a per-process file, in a single write. The record therefore survives a
+kill and does not depend on what the cluster reports.
 """
 
 import errno
@@ -21,7 +21,7 @@ _append_lock = threading.Lock()
 
 
 def _append(line: bytes) -> None:
-    """Raises OSError where the disk is full, and then nothing was appended."""
+    """Append a line. If the disk is full, leave the file unchanged and raise `OSError`."""
     with _append_lock:
         file = _open_log()
         before = os.fstat(file).st_size
@@ -39,7 +39,7 @@ def _open_log() -> int:
 
 @quorate.task("chaos.record")
 def record(seconds: float, failures: int) -> dict[str, str | int]:
-    """Writes down that it runs, takes its time, fails in its first attempts, and gives the name of this very run."""
+    """Log the attempt, sleep, fail the first `failures` attempts, and return a unique execution ID."""
     context = quorate.current()
     run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
     effect = {

@@ -1,7 +1,7 @@
-"""The application that peers serve when `quorate netsim live --work orders` cuts them off: it takes money.
+"""Order-processing handlers for `quorate netsim live --workload orders`.
 
-Law: each handler guards its line of the book as `docs/guide/fences.md` and `docs/guide/islands.md` tell users to. With
-a fence, by the fence; on an island, which has none, by the order's number, or the line is one that can be undone.
+Each handler protects its ledger entry as the documentation recommends. It normally checks the fencing token. In a
+minority partition there is no token, so the write is either idempotent by order number or can be compensated.
 """
 
 import contextlib
@@ -26,51 +26,53 @@ _RECORD_RUN = "INSERT INTO runs (run, order_key, peer, fence, stale) VALUES (:ru
 
 @contextlib.contextmanager
 def _transaction() -> Iterator[sqlite3.Connection]:
-    """All of it, or nothing where an error comes out."""
-    book = ledger.connect(Path(os.environ["QUORATE_LIVE_EFFECTS"]) / ledger.FILE)
+    database = ledger.connect(Path(os.environ["QUORATE_LIVE_EFFECTS"]) / ledger.FILE)
     try:
-        book.execute("BEGIN IMMEDIATE")
-        yield book
-        book.execute("COMMIT")
+        database.execute("BEGIN IMMEDIATE")
+        yield database
+        database.execute("COMMIT")
     finally:
-        book.close()  # which takes back what was not committed
+        database.close()  # Closing rolls back an uncommitted transaction.
 
 
 def _simulate_work(seconds: float) -> str:
-    """The name of this run, when its work is done. A later attempt is quick, so that it may overtake the first."""
+    """Sleep and return a unique execution ID. Retries are faster, so they can overtake the first attempt."""
     context = quorate.current()
     context.sleep(seconds if context.attempt == 1 else seconds / 10)
     return f"{os.environ['QUORATE_LIVE_PEER']}-{os.getpid()}-{next(_calls)}"
 
 
 def _write_entry(statement: str, name: str, run: str, order: str, cents: int) -> dict[str, str]:
-    """The line of that name is there. Gives this run, and the one whose line it is. Raises Stale."""
+    """Write a ledger entry, and return the IDs of this execution and of the one that owns the entry.
+
+    An execution with a stale fencing token is recorded, and the error is re-raised.
+    """
     context = quorate.current()
     line = {"name": name, "run": run, "order": order, "cents": cents, "fence": context.fence, "stale": 0}
     line["peer"] = os.environ["QUORATE_LIVE_PEER"]
     try:
-        with _transaction() as book:
+        with _transaction() as database:
             if context.fence is not None:
-                sql.check_fence(book, context.task, context.fence)
-            book.execute(statement, line)
-            book.execute(_RECORD_RUN, line)
-            ((first,),) = book.execute("SELECT run FROM lines WHERE name = :name", line)
+                sql.check_fence(database, context.task, context.fence)
+            database.execute(statement, line)
+            database.execute(_RECORD_RUN, line)
+            ((first,),) = database.execute("SELECT run FROM lines WHERE name = :name", line)
     except FenceRejectedError:
-        with _transaction() as book:
-            book.execute(_RECORD_RUN, {**line, "stale": 1})
+        with _transaction() as database:
+            database.execute(_RECORD_RUN, {**line, "stale": 1})
         raise
     return {"run": run, "line": first}
 
 
 @quorate.task(CHARGE, idempotent=True)
 def charge(order: str, cents: int, seconds: float) -> dict[str, str]:
-    """Charged by its number, so once, whoever comes first."""
+    """Charge an order once, using its number as the idempotency key."""
     return _write_entry(_INSERT_ONCE, order, _simulate_work(seconds), order, cents)
 
 
 @quorate.task(PACK)
 def pack(order: str, cents: int, seconds: float) -> dict[str, str]:
-    """Each packing makes a parcel. With a fence a later attempt takes over the parcel of the earlier one."""
+    """Create a parcel. With a fencing token, a later attempt takes over the earlier attempt's parcel."""
     context, run = quorate.current(), _simulate_work(seconds)
     if context.fence is None:
         return _write_entry(_INSERT, run, run, order, cents)
@@ -79,6 +81,6 @@ def pack(order: str, cents: int, seconds: float) -> dict[str, str]:
 
 @quorate.task(UNPACK, idempotent=True)
 def unpack(run: str) -> None:
-    """Of a parcel that was taken over since, nothing is left to undo."""
-    with _transaction() as book:
-        book.execute("UPDATE lines SET undone = 1 WHERE run = ?", (run,))
+    """Compensate `pack`. This has no effect if a later attempt has taken over the parcel."""
+    with _transaction() as database:
+        database.execute("UPDATE lines SET undone = 1 WHERE run = ?", (run,))

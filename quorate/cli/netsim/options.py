@@ -1,7 +1,4 @@
-"""Options that several commands of `quorate netsim` have, and what they mean.
-
-Law: importing this costs no simulator; names are checked when a command runs.
-"""
+"""Options shared by the `quorate netsim` commands. Importing this module does not load the simulator."""
 
 import os
 from pathlib import Path
@@ -15,7 +12,7 @@ FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 class OutFile(click.Path):
-    """A file to be written when all is over, in a folder that is looked for before anything begins."""
+    """An output path whose directory is checked up front, so that a long run does not fail at the end."""
 
     def __init__(self) -> None:
         super().__init__(dir_okay=False, writable=True, path_type=Path)
@@ -50,13 +47,13 @@ PROFILE = click.option(
 
 
 def resolve_output(form: str | None) -> Output:
-    """As asked here, or before the command."""
+    """Return the output format from the command's option, or else from the root command's."""
     root = click.get_current_context().find_root().params
     return Output(form or root.get("output") or TABLE)
 
 
 def validate_profiles(profiles: tuple[str, ...]) -> tuple[str, ...]:
-    """The same, if all are profiles; else click.BadParameter."""
+    """Return the names unchanged, or raise `click.BadParameter` for an unknown profile."""
     from quorate.netsim.runner.campaign import profile_names
 
     for name in profiles:

@@ -1,7 +1,4 @@
-"""How a campaign is getting on: a bar on a terminal, elsewhere a line now and then.
-
-Law: it is told on stderr, so that the tables can be kept; a broken promise is told as soon as it is known.
-"""
+"""Show simulation progress on stderr: a bar on a terminal, and periodic lines otherwise."""
 
 import sys
 import time
@@ -18,21 +15,21 @@ NO_VIOLATIONS = "no promise broken"
 
 
 def with_progress(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
-    """The same verdicts, of `total` runs."""
+    """Yield the results unchanged while showing progress. Violations are printed immediately."""
     return (_with_bar if sys.stderr.isatty() else _with_lines)(verdicts, total)
 
 
 def _with_lines(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
-    began = told_at = time.monotonic()
-    bad = 0
+    began = printed_at = time.monotonic()
+    failed = 0
     for number, verdict in enumerate(verdicts, 1):
         if verdict.failed:
-            bad += 1
+            failed += 1
             click.echo(_describe_violation(verdict), err=True)
         now = time.monotonic()
-        if now - told_at >= LINE_INTERVAL_S:
-            told_at = now
-            so_far = f"{bad} bad" if bad else NO_VIOLATIONS
+        if now - printed_at >= LINE_INTERVAL_S:
+            printed_at = now
+            so_far = f"{failed} bad" if failed else NO_VIOLATIONS
             click.echo(f"{number:,} of {total:,} runs in {now - began:.0f} s, {so_far}", err=True)
         yield verdict
 
@@ -42,14 +39,14 @@ def _with_bar(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResul
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    bad = 0
+    failed = 0
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
         task = bar.add_task(NO_VIOLATIONS, total=total)
         for verdict in verdicts:
             if verdict.failed:
-                bad += 1
+                failed += 1
                 bar.console.print(_describe_violation(verdict), markup=False, highlight=False)
-            so_far = f"[red]{bad} bad[/red]" if bad else NO_VIOLATIONS
+            so_far = f"[red]{failed} bad[/red]" if failed else NO_VIOLATIONS
             bar.update(task, advance=1, description=f"{so_far}, {verdict.profile}")
             yield verdict
 

@@ -1,7 +1,4 @@
-"""`quorate netsim run`: many seeds, on several processes.
-
-Law: a bad run is made smaller, told in words and kept as a file that repeats it.
-"""
+"""The `quorate netsim run` command."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -22,7 +19,7 @@ if TYPE_CHECKING:
 
 SEEDS = 20
 MAX_SHRUNK_RUNS = 3
-"""Of many bad runs, so many are made smaller; the others are named."""
+"""Only this many failing runs are shrunk. The others are listed by name."""
 
 
 @click.command()
@@ -39,7 +36,7 @@ MAX_SHRUNK_RUNS = 3
 @click.option("--all", "everything", is_flag=True, help="List also the faults and fault points that were not met.")
 @click.option("--html", type=OUT, help="Draw the first bad run, or the first of all, as a page.")
 @OUTPUT
-def run(  # noqa: PLR0917 - click passes each option by its name
+def run(  # noqa: PLR0917  # Click passes options by name.
     seeds: int | None,
     first: int | None,
     profiles: tuple[str, ...],
@@ -50,48 +47,43 @@ def run(  # noqa: PLR0917 - click passes each option by its name
     html: Path | None,
     output: str | None,
 ) -> None:
-    """Play many seeds; exit code 7 if a promise was broken.
+    """Simulate many seeds and check the invariants.
 
-    A run is half a minute in the life of a cluster, played in about a second; its profile says what kind of faults
-    are likely. A bad run is made smaller, told in words and written as a scenario file that repeats it.
+    Each run simulates about 30 seconds of cluster time in about one second. Its profile determines which faults are
+    likely. A failing run is shrunk, printed and saved as a scenario file that reproduces it.
 
-    Four tables tell what was played, which faults struck, which fault points (places in the code where dying has
-    consequences) were reached, and how often each check looked. What was not met is counted in a line, and listed with
-    --all.
-
-    \b
-    quorate netsim run --profile power --seeds 5
-    quorate netsim run --scenario mine.yaml --seeds 50
+    The output shows the runs per profile, the injected faults, the failpoints reached (places in the code where a crash
+    can be injected) and how often each invariant was checked. Exits with code 7 if an invariant was violated.
     """
     from quorate.netsim.runner import campaign
 
-    asked = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
-    if not asked:
+    planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
+    if not planned:
         raise CommandError("There is nothing to play.", "Name a profile or a scenario.", ExitCode.REJECTED)
-    tally, bad = campaign.empty_stats(), []
+    tally, failed = campaign.empty_stats(), []
     deadline = None if seconds is None else time.monotonic() + seconds
     try:
-        for verdict in with_progress(campaign.run(_until_deadline(asked, deadline), jobs), len(asked)):
+        for verdict in with_progress(campaign.run(_until_deadline(planned, deadline), jobs), len(planned)):
             tally.add(verdict)
             if verdict.failed:
-                bad.append(verdict)
+                failed.append(verdict)
     except KeyboardInterrupt:
-        click.echo(f"\n{_partial_summary(tally, bad, len(asked))}", err=True)
+        click.echo(f"\n{_partial_summary(tally, failed, len(planned))}", err=True)
         raise
-    findings = shrink_failures(asked, bad)
+    findings = shrink_failures(planned, failed)
     if html is not None:
-        _write_html(html, findings[0].run.scenario if findings else asked[0].build_scenario())
-    told = resolve_output(output)
-    if told.is_json:
-        told.document(_as_document(tally, bad, findings))
+        _write_html(html, findings[0].run.scenario if findings else planned[0].build_scenario())
+    printer = resolve_output(output)
+    if printer.is_json:
+        printer.document(_as_document(tally, failed, findings))
     else:
         (print_tally if everything else print_covered)(tally)
         for finding in findings:
             print_finding(finding)
-        if not bad:
+        if not failed:
             click.echo(f"\n{_summary(tally)}")
-    if bad:
-        raise violation_error(tally, bad, findings)
+    if failed:
+        raise violation_error(tally, failed, findings)
 
 
 def _build_jobs(
@@ -123,12 +115,12 @@ def _until_deadline(jobs: "list[CampaignJob]", deadline: float | None) -> "Itera
         yield job
 
 
-def shrink_failures(jobs: "list[CampaignJob]", bad: "list[JobResult]") -> "list[MinimizedFailure]":
+def shrink_failures(jobs: "list[CampaignJob]", failed: "list[JobResult]") -> "list[MinimizedFailure]":
     from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
 
     scenarios = {(job.profile, job.seed): job for job in jobs}
     findings = []
-    for verdict in bad[:MAX_SHRUNK_RUNS]:
+    for verdict in failed[:MAX_SHRUNK_RUNS]:
         name = f"{verdict.profile}-{verdict.seed}"
         click.echo(f"Making {name} smaller, which broke {verdict.check} ...", err=True)
         scenario = scenarios[verdict.profile, verdict.seed].build_scenario()
@@ -145,11 +137,8 @@ def _write_html(path: Path, scenario: "Scenario") -> None:
     write_html(path, record_run(scenario, messages=True))
 
 
-# --- what is printed --------------------------------------------------------------------------------------------------
-
-
 def print_covered(tally: "CampaignStats") -> None:
-    """Tables by profile, fault, point and check, for people, of what has happened."""
+    """Print the result tables without the faults and failpoints that never occurred."""
     never = len(tally.coverage_gaps())
     _print_tables(tally, lambda counts: {name: count for name, count in counts.items() if count})
     if never:
@@ -157,20 +146,20 @@ def print_covered(tally: "CampaignStats") -> None:
 
 
 def print_tally(tally: "CampaignStats") -> None:
-    """The same, with a row for what has not happened."""
+    """Print the result tables, including the faults and failpoints that never occurred."""
     _print_tables(tally, dict)
 
 
 def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
     table = Output(TABLE)
     table.rows(("profile", "seeds", "bad", "first_bad", "virtual_s", "speed"), _profile_rows(tally))
-    for title, counts, words in (
+    for title, counts, columns in (
         ("fault", chosen(tally.faults), ("struck", "times")),
         ("point", chosen(tally.points), ("fault point", "reached")),
     ):
         click.echo()
-        told = [{words[0]: name, words[1]: count or "never"} for name, count in sorted(counts.items())]
-        table.rows(words, told or [{words[0]: f"no {title}", words[1]: ""}])
+        rows = [{columns[0]: name, columns[1]: count or "never"} for name, count in sorted(counts.items())]
+        table.rows(columns, rows or [{columns[0]: f"no {title}", columns[1]: ""}])
     click.echo()
     names = sorted({*tally.checks, *tally.violations})
     checks = [
@@ -181,16 +170,16 @@ def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], 
 
 
 def _summary(tally: "CampaignStats") -> str:
-    """That all went well; what went wrong is told as the error."""
+    """Summarize a set of runs without violations."""
     runs = sum(row.seeds for row in tally.profiles.values())
     virtual_s = sum(row.virtual_s for row in tally.profiles.values())
     return f"No promise was broken: {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
 
 
-def _partial_summary(tally: "CampaignStats", bad: "list[JobResult]", asked: int) -> str:
+def _partial_summary(tally: "CampaignStats", failed: "list[JobResult]", planned: int) -> str:
     runs = sum(row.seeds for row in tally.profiles.values())
-    names = ", ".join(f"{verdict.profile}-{verdict.seed} ({verdict.check})" for verdict in bad)
-    return f"After {runs:,} of {asked:,} runs: " + (f"broken in {names}." if bad else "no promise was broken.")
+    names = ", ".join(f"{verdict.profile}-{verdict.seed} ({verdict.check})" for verdict in failed)
+    return f"After {runs:,} of {planned:,} runs: " + (f"broken in {names}." if failed else "no promise was broken.")
 
 
 def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
@@ -214,26 +203,30 @@ def print_finding(finding: "MinimizedFailure") -> None:
     click.echo(f"Written to {finding.file}; to see it again: quorate netsim replay {finding.file}")
 
 
-def _as_document(tally: "CampaignStats", bad: "list[JobResult]", findings: "list[MinimizedFailure]") -> dict[str, Any]:
+def _as_document(
+    tally: "CampaignStats", failed: "list[JobResult]", findings: "list[MinimizedFailure]"
+) -> dict[str, Any]:
     return {
         "bad": [
             {name: getattr(verdict, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
-            for verdict in bad
+            for verdict in failed
         ],
         "files": [str(finding.file) for finding in findings],
         "tally": tally,
     }
 
 
-def violation_error(tally: "CampaignStats", bad: "list[JobResult]", findings: "list[MinimizedFailure]") -> CommandError:
+def violation_error(
+    tally: "CampaignStats", failed: "list[JobResult]", findings: "list[MinimizedFailure]"
+) -> CommandError:
     from quorate.netsim.runner.campaign import last_line
 
     runs = sum(row.seeds for row in tally.profiles.values())
-    first = bad[0]
+    first = failed[0]
     which = f"the first, {first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
-    again = findings[0].file if findings else f"{first.seed} --profile {first.profile}"
+    replay_args = findings[0].file if findings else f"{first.seed} --profile {first.profile}"
     return CommandError(
-        f"{len(bad)} of {runs} runs broke a promise; {which}",
-        f"To see it again: quorate netsim replay {again}",
+        f"{len(failed)} of {runs} runs broke a promise; {which}",
+        f"To see it again: quorate netsim replay {replay_args}",
         ExitCode.FAILED,
     )

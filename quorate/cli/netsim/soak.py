@@ -1,7 +1,4 @@
-"""`quorate netsim soak`: every scenario file and new seeds of every profile, for a while.
-
-Law: it goes on where the last soak stopped, and what never happened in all seeds of a commit is told as a failure.
-"""
+"""The `quorate netsim soak` command."""
 
 import time
 from collections.abc import Iterator
@@ -59,44 +56,44 @@ def soak(
     jobs: int,
     output: str | None,
 ) -> None:
-    """Play new seeds for a while, from where the last soak stopped; exit code 7 at the first broken promise.
+    """Simulate new seeds, continuing from the previous soak test.
 
-    Without --profile each scenario file is played first, under a new seed.
+    Without --profile, every scenario file first runs with a new seed.
 
-    Exit code 7 also if an earlier soak of this commit broke one, or if some kind of fault or some fault point was met
-    in no seed of it: a simulator that never does what it says it does proves nothing.
+    Exits with code 7 at the first invariant violation, if an earlier soak test of this commit found one, or if some
+    fault or failpoint has never occurred for this commit.
     """
     from quorate.netsim.runner import soak as runner_soak
     from quorate.netsim.runner.revision import code_revision
 
     names = validate_profiles(profiles)
-    place = table or runner_soak.TABLE
-    of = commit or code_revision()
+    path = table or runner_soak.TABLE
+    commit_id = commit or code_revision()
     until = time.monotonic() + seconds
-    bad = None
-    verdicts = runner_soak.soak(place, of, jobs, lambda: time.monotonic() < until, names, goal=seeds)
+    failed = None
+    verdicts = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds)
     for number, (verdict, tally) in enumerate(verdicts, 1):
-        bad = verdict if verdict.failed else None
+        failed = verdict if verdict.failed else None
         if number % PROGRESS_INTERVAL == 0:
             click.echo(f"{number:,} seeds played. {_describe_remaining(tally, names, seeds, jobs)}", err=True)
-    if bad is None:
-        _check_crash_states(place, of, crash_states)
-    soaked = runner_soak.load(place)
-    told = resolve_output(output)
-    if told.is_json:
-        told.document(soaked)
+    if failed is None:
+        _check_crash_states(path, commit_id, crash_states)
+    results = runner_soak.load(path)
+    printer = resolve_output(output)
+    if printer.is_json:
+        printer.document(results)
     else:
-        print_tally(soaked.commits[of])
+        print_tally(results.commits[commit_id])
         click.echo()
-        told.rows(COLUMNS, _rows(soaked))
+        printer.rows(COLUMNS, _rows(results))
         click.echo()
-        counts = soaked.crashes.get(of, {})
-        told.rows(("crash states", "number"), ({"crash states": n, "number": c} for n, c in counts.items()))
-        click.echo(f"\n{_describe_remaining(soaked.commits[of], names, seeds, jobs)}")
-    if bad is not None:
-        raise _violation_error(bad)
-    _require_no_violations(soaked.commits[of], of)
-    _require_full_coverage(soaked.commits[of], of)
+        counts = results.crashes.get(commit_id, {})
+        printer.rows(("crash states", "number"), ({"crash states": n, "number": c} for n, c in counts.items()))
+        click.echo(f"\n{_describe_remaining(results.commits[commit_id], names, seeds, jobs)}")
+    if failed is not None:
+        raise _violation_error(failed)
+    _require_no_violations(results.commits[commit_id], commit_id)
+    _require_full_coverage(results.commits[commit_id], commit_id)
 
 
 def _describe_remaining(tally: "CampaignStats", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
@@ -110,20 +107,20 @@ def _describe_remaining(tally: "CampaignStats", profiles: tuple[str, ...], goal:
     return f"{left:,} more make {goal:,} of each profile: about {left * each_s / jobs / 3600:,.1f} hours at this pace."
 
 
-def _check_crash_states(place: Path, commit: str, states: int) -> None:
+def _check_crash_states(path: Path, commit: str, states: int) -> None:
     from quorate.netsim.runner.soak import soak_crash_states
     from quorate.netsim.scenario.violation import Violation
 
     try:
-        for done in soak_crash_states(place, commit, states):
+        for done in soak_crash_states(path, commit, states):
             click.echo(f"{done} of {states} crash states", err=True)
-    except Violation as broken:
-        happened = f"A folder as a crash or damage left it broke a promise: {broken}"
-        raise CommandError(happened, "The text names what repeats it.", ExitCode.FAILED) from broken
+    except Violation as violation:
+        message = f"A folder as a crash or damage left it broke a promise: {violation}"
+        raise CommandError(message, "The text names what repeats it.", ExitCode.FAILED) from violation
 
 
-def _rows(soaked: "SoakTable") -> Iterator[dict[str, object]]:
-    for commit, tally in soaked.commits.items():
+def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
+    for commit, tally in results.commits.items():
         for profile, row in tally.profiles.items():
             yield {
                 "commit": commit,
@@ -143,18 +140,18 @@ def _violation_error(verdict: "JobResult") -> CommandError:
     for finding in findings:
         print_finding(finding)
     file = findings[0].file if findings else f"{verdict.seed} --profile {verdict.profile}"
-    happened = f"{verdict.profile}-{verdict.seed} broke a promise: {verdict.check}: {last_line(verdict.text)}"
-    return CommandError(happened, f"To see it again: quorate netsim replay {file}", ExitCode.FAILED)
+    message = f"{verdict.profile}-{verdict.seed} broke a promise: {verdict.check}: {last_line(verdict.text)}"
+    return CommandError(message, f"To see it again: quorate netsim replay {file}", ExitCode.FAILED)
 
 
 def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
-    """A soak goes on behind a bad seed, which makes the commit no better."""
+    """Fail if an earlier soak test of this commit found a violation, even if all later seeds passed."""
     from quorate.netsim.runner.failures import FAILURES_DIR
 
-    bad = [f"{profile}-{row.first_bad}" for profile, row in tally.profiles.items() if row.bad]
-    if bad:
+    failed = [f"{profile}-{row.first_bad}" for profile, row in tally.profiles.items() if row.bad]
+    if failed:
         raise CommandError(
-            f"In an earlier soak of {commit} a promise was broken: {', '.join(bad)}.",
+            f"In an earlier soak of {commit} a promise was broken: {', '.join(failed)}.",
             f"It left what repeats that in {FAILURES_DIR}/. The commit that mends it begins a new count.",
             ExitCode.FAILED,
         )

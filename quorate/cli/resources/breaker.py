@@ -1,4 +1,4 @@
-"""`quorate breakers`: which handlers and peers are kept from failing further."""
+"""The `quorate breaker` commands."""
 
 import click
 import msgspec
@@ -10,13 +10,13 @@ COLUMNS = ("kind", "name", "state", "since", "failed", "succeeded", "probes", "h
 
 @click.group()
 def breakers() -> None:
-    """Circuit breakers: list them, close one."""
+    """Inspect and reset circuit breakers."""
 
 
 @breakers.command("list")
 @with_connection
 def list_breakers(connection: CliConnection) -> None:
-    """List the breakers with a failure in their window, and those that are not closed."""
+    """List breakers that have tripped or have recent failures."""
     with connection.client() as client:
         found = [msgspec.to_builtins(breaker) for breaker in client.breakers()]
     connection.output.rows(COLUMNS, found)
@@ -27,7 +27,7 @@ def list_breakers(connection: CliConnection) -> None:
 @click.argument("name")
 @with_connection
 def reset(connection: CliConnection, kind: str, name: str) -> None:
-    """Close the breaker of a handler or a peer now, with a clean slate."""
+    """Close a handler's or peer's breaker and clear its counts."""
     with connection.client() as client:
         client.reset_breaker(kind, name)
     connection.output.record({"kind": kind, "name": name, "state": "closed"})

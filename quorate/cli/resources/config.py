@@ -1,4 +1,4 @@
-"""`quorate configs`: named configurations."""
+"""The `quorate config` commands."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ def _told(config: ConfigInfo) -> dict[str, Any]:
 
 @click.group()
 def configs() -> None:
-    """Named configurations: put, show, list, delete."""
+    """Manage task configs (named sets of task defaults)."""
 
 
 @configs.command()
@@ -44,7 +44,10 @@ def configs() -> None:
 @click.option("--inactive", is_flag=True, help="What names it is refused.")
 @with_connection
 def put(connection: CliConnection, name: str, timeout_: float | None, inactive: bool, **fields: Any) -> None:
-    """Make a configuration, or replace all that it says; what is submitted afterwards follows it."""
+    """Create or replace a task config.
+
+    The change applies to tasks that are submitted afterwards.
+    """
     fields |= {"timeout": timeout_, "active": False if inactive else None}
     given: Any = {field: value for field, value in fields.items() if value is not None}
     with connection.client() as client:
@@ -55,7 +58,7 @@ def put(connection: CliConnection, name: str, timeout_: float | None, inactive: 
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
-    """Show a configuration."""
+    """Show a task config."""
     with connection.client() as client:
         connection.output.record(_told(client.configs.get(name)))
 
@@ -63,7 +66,7 @@ def show(connection: CliConnection, name: str) -> None:
 @configs.command("list")
 @with_connection
 def list_configs(connection: CliConnection) -> None:
-    """List configurations by name."""
+    """List task configs."""
     with connection.client() as client:
         connection.output.rows(COLUMNS, [_told(config) for config in client.configs.list()])
 
@@ -72,7 +75,10 @@ def list_configs(connection: CliConnection) -> None:
 @click.argument("name")
 @with_connection
 def delete(connection: CliConnection, name: str) -> None:
-    """Delete a configuration; what was submitted with it goes on."""
+    """Delete a task config.
+
+    Tasks that were already submitted with it are not affected.
+    """
     with connection.client() as client:
         client.configs.delete(name)
     connection.output.record({"name": name, "deleted": True})

@@ -1,4 +1,4 @@
-"""`quorate values`: what tasks and programs keep beside each other, by key."""
+"""The `quorate kv` commands."""
 
 from typing import Any
 
@@ -20,7 +20,7 @@ EXPECT = click.option(
 
 @click.group()
 def values() -> None:
-    """Kept values: get, put, count, older, watch, delete, list."""
+    """Read and write the key-value store."""
 
 
 @values.command()
@@ -28,7 +28,7 @@ def values() -> None:
 @NAMESPACE
 @with_connection
 def get(connection: CliConnection, key: str, namespace: str) -> None:
-    """Show a value with its version."""
+    """Show a key's value and version."""
     with connection.client() as client:
         connection.output.record(_told(client.kv.get(key, namespace=namespace)))
 
@@ -50,7 +50,10 @@ def get(connection: CliConnection, key: str, namespace: str) -> None:
 def put(
     connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, older: int, namespace: str
 ) -> None:
-    """Keep VALUE under KEY. A value that is JSON is that JSON, anything else is a text."""
+    """Store VALUE under KEY.
+
+    VALUE is parsed as JSON if possible and is otherwise a string.
+    """
     with connection.client() as client:
         version = client.kv.put(key, value_of(value), expect=expect, ttl=ttl, keep_versions=older, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "version": version})
@@ -62,7 +65,10 @@ def put(
 @NAMESPACE
 @with_connection
 def count(connection: CliConnection, key: str, delta: int, namespace: str) -> None:
-    """Add DELTA to the number under KEY (put -- before a negative one)."""
+    """Atomically add DELTA to a counter.
+
+    DELTA defaults to 1. Put -- before a negative value.
+    """
     with connection.client() as client:
         number = client.kv.increment(key, delta, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "value": number})
@@ -73,9 +79,12 @@ def count(connection: CliConnection, key: str, delta: int, namespace: str) -> No
 @NAMESPACE
 @with_connection
 def older(connection: CliConnection, key: str, namespace: str) -> None:
-    """Show what was kept under KEY before, the latest first, as far as it was put with --older."""
+    """List a key's previous versions, newest first.
+
+    Previous versions exist only if the key was written with --keep-versions.
+    """
     with connection.client() as client:
-        found = [_told(one) for one in client.kv.previous_versions(key, namespace=namespace)]
+        found = [_told(entry) for entry in client.kv.previous_versions(key, namespace=namespace)]
     connection.output.rows(("version", "value", "at"), found)
 
 
@@ -84,7 +93,7 @@ def older(connection: CliConnection, key: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def watch(connection: CliConnection, key: str, namespace: str) -> None:
-    """Show each change of KEY from now on, one JSON object a line, until Ctrl-C."""
+    """Print each change to a key as a JSON line."""
     with connection.client() as client:
         for event in client.events(primitive="value", name=key, namespace=namespace):
             click.echo(msgspec.json.encode(event.data).decode())
@@ -96,7 +105,7 @@ def watch(connection: CliConnection, key: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def delete(connection: CliConnection, key: str, expect: int | None, namespace: str) -> None:
-    """Keep nothing under KEY any more, whether or not something was."""
+    """Delete a key, if it exists."""
     with connection.client() as client:
         client.kv.delete(key, expect=expect, namespace=namespace)
     connection.output.record({"namespace": namespace, "key": key, "deleted": True})
@@ -108,11 +117,11 @@ def delete(connection: CliConnection, key: str, expect: int | None, namespace: s
 @NAMESPACE
 @with_connection
 def list_values(connection: CliConnection, prefix: str, limit: int, namespace: str) -> None:
-    """List values whose keys begin with PREFIX, in order."""
+    """List the entries whose keys start with PREFIX."""
     from itertools import islice
 
     with connection.client() as client:
-        found = [_told(one) for one in islice(client.kv.list(prefix, namespace=namespace), limit)]
+        found = [_told(entry) for entry in islice(client.kv.list(prefix, namespace=namespace), limit)]
     connection.output.rows(COLUMNS, found)
 
 

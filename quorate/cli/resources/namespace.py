@@ -1,4 +1,4 @@
-"""`quorate namespaces`, `quorate pause`, `quorate resume`, `quorate pauses`."""
+"""The `quorate namespace` commands."""
 
 from typing import Any, get_args
 
@@ -15,22 +15,22 @@ KINDS = get_args(PauseKind)
 
 @click.group()
 def namespaces() -> None:
-    """Tenants: list, show, set, reset."""
+    """Manage the quotas and weights of namespaces (tenants)."""
 
 
 @namespaces.command("list")
 @with_connection
 def list_namespaces(connection: CliConnection) -> None:
-    """Namespaces with settings or live tasks, by name."""
+    """List namespaces that have settings or unfinished tasks."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [msgspec.to_builtins(one) for one in client.namespaces.list()])
+        connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in client.namespaces.list()])
 
 
 @namespaces.command()
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
-    """Settings of a namespace, and what it uses."""
+    """Show a namespace's settings and current usage."""
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.namespaces.get(name)))
 
@@ -59,8 +59,8 @@ def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[st
 @click.option("--retries", type=click.IntRange(0, 1_000), help="For tasks whose handler declares no rule.")
 @with_connection
 def set_namespace(connection: CliConnection, name: str, retries: int | None, **settings: Any) -> None:
-    """Give a namespace all its settings, in place of those it had."""
-    given: NamespaceSettings = {**settings, "retry": None if retries is None else {"max": retries}}  # type: ignore[typeddict-item]  # click names them
+    """Replace all settings of a namespace."""
+    given: NamespaceSettings = {**settings, "retry": None if retries is None else {"max": retries}}  # type: ignore[typeddict-item]  # The option names match the keys.
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.namespaces.set(name, **given)))
 
@@ -69,7 +69,10 @@ def set_namespace(connection: CliConnection, name: str, retries: int | None, **s
 @click.argument("name")
 @with_connection
 def reset(connection: CliConnection, name: str) -> None:
-    """Take a namespace's settings away, whether or not it had any: weight 1 and no limits. Its tasks stay."""
+    """Reset a namespace to weight 1 and no limits.
+
+    Its tasks are not affected.
+    """
     with connection.client() as client:
         client.namespaces.reset(name)
     connection.output.record({"name": name, "reset": True})
@@ -81,7 +84,10 @@ def reset(connection: CliConnection, name: str) -> None:
 @click.option("--why", default="", help="Shown with the pause.")
 @with_connection
 def pause(connection: CliConnection, kind: PauseKind, name: str, why: str) -> None:
-    """Start nothing more of KIND NAME; what runs goes on. A queue is named namespace/queue, the cluster not at all."""
+    """Stop starting tasks in all or part of the cluster.
+
+    Running tasks continue. Name a queue as NAMESPACE/QUEUE, and omit NAME to pause the whole cluster.
+    """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.pause(kind, name, reason=why)))
 
@@ -91,7 +97,7 @@ def pause(connection: CliConnection, kind: PauseKind, name: str, why: str) -> No
 @click.argument("name", default="")
 @with_connection
 def resume(connection: CliConnection, kind: PauseKind, name: str) -> None:
-    """End a pause, whether or not it is there."""
+    """Remove a pause, if it exists."""
     with connection.client() as client:
         client.resume(kind, name)
     connection.output.record({"kind": kind, "name": name, "paused": False})
@@ -100,9 +106,9 @@ def resume(connection: CliConnection, kind: PauseKind, name: str) -> None:
 @click.command()
 @with_connection
 def pauses(connection: CliConnection) -> None:
-    """What is paused, since when and why."""
+    """List active pauses and their reasons."""
     with connection.client() as client:
-        connection.output.rows(PAUSE_COLUMNS, [msgspec.to_builtins(one) for one in client.pauses()])
+        connection.output.rows(PAUSE_COLUMNS, [msgspec.to_builtins(info) for info in client.pauses()])
 
 
 COMMANDS = {"namespaces": namespaces, "pause": pause, "resume": resume, "pauses": pauses}

@@ -1,4 +1,4 @@
-"""`quorate rollouts`: something new for a share of the tasks first."""
+"""The `quorate rollout` commands."""
 
 from typing import Any, Literal
 
@@ -12,13 +12,13 @@ COLUMNS = ("name", "kind", "state", "percent", "value", "succeeded", "failed", "
 
 
 def _variant_rows(rollout: RolloutInfo) -> list[dict[str, Any]]:
-    """A row for the old and one for the new."""
-    about = {"name": rollout.name, "kind": rollout.kind, "state": rollout.state, "percent": rollout.percent}
-    return [about | msgspec.to_builtins(arm) for arm in rollout.compared]
+    """Return one table row for the old variant and one for the new."""
+    common = {"name": rollout.name, "kind": rollout.kind, "state": rollout.state, "percent": rollout.percent}
+    return [common | msgspec.to_builtins(variant) for variant in rollout.compared]
 
 
 def _show(connection: CliConnection, rollout: RolloutInfo) -> None:
-    """What has become of it. A rollout may begin before the first peer has the new version, so that is no error."""
+    """Print a rollout. A missing version is only a warning, because a rollout can start before the deployment."""
     connection.output.rows(COLUMNS, _variant_rows(rollout))
     for version in rollout.lacking:
         click.echo(
@@ -28,7 +28,7 @@ def _show(connection: CliConnection, rollout: RolloutInfo) -> None:
 
 @click.group()
 def rollouts() -> None:
-    """Canaries: a new version of a handler, a strategy, a policy or a flag for some tasks first."""
+    """Manage canary rollouts of handlers, plugins and flags."""
 
 
 @rollouts.command()
@@ -62,7 +62,10 @@ def start(
     failures: int | None,
     window: float | None,
 ) -> None:
-    """Give version NEW of handler NAME to some of its tasks, or to more of them."""
+    """Start a rollout, or change its percentage.
+
+    By default, NAME is a handler and NEW is its new version.
+    """
     fields = RolloutFields(kind=kind, percent=percent, namespaces=namespaces, peers=peers)
     if old is not None:
         fields["old"] = old
@@ -83,7 +86,7 @@ def start(
 @click.option("--why", default="", help="Kept with the rollout.")
 @with_connection
 def promote(connection: CliConnection, name: str, why: str) -> None:
-    """Give the new to everybody."""
+    """Use the new version for all tasks."""
     with connection.client() as client:
         _show(connection, client.rollouts.promote(name, why))
 
@@ -93,7 +96,7 @@ def promote(connection: CliConnection, name: str, why: str) -> None:
 @click.option("--why", default="", help="Kept with the rollout.")
 @with_connection
 def rollback(connection: CliConnection, name: str, why: str) -> None:
-    """Give the old to everybody, at once."""
+    """Return all tasks to the old version immediately."""
     with connection.client() as client:
         _show(connection, client.rollouts.roll_back(name, why))
 
@@ -102,7 +105,7 @@ def rollback(connection: CliConnection, name: str, why: str) -> None:
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
-    """Show all of a rollout, with who did what when."""
+    """Show a rollout and its history."""
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.rollouts.get(name)))
 
@@ -110,16 +113,16 @@ def show(connection: CliConnection, name: str) -> None:
 @rollouts.command("list")
 @with_connection
 def list_rollouts(connection: CliConnection) -> None:
-    """List rollouts: how the old and the new compare."""
+    """List rollouts and compare their old and new versions."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [row for each in client.rollouts.list() for row in _variant_rows(each)])
+        connection.output.rows(COLUMNS, [row for info in client.rollouts.list() for row in _variant_rows(info)])
 
 
 @rollouts.command()
 @click.argument("name")
 @with_connection
 def delete(connection: CliConnection, name: str) -> None:
-    """Forget a rollout: each peer goes by what it has."""
+    """Delete a rollout, so that each peer uses its default."""
     with connection.client() as client:
         client.rollouts.delete(name)
     connection.output.record({"name": name, "deleted": True})

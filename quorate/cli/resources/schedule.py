@@ -1,4 +1,4 @@
-"""`quorate schedule`: recurring tasks."""
+"""The `quorate schedule` commands."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ NAMESPACE = click.option("--namespace", default="default", show_default=True)
 
 @click.group()
 def schedule() -> None:
-    """Recurring tasks: set, list, show, next, pause, resume, trigger, remove."""
+    """Manage cron and interval schedules."""
 
 
 @schedule.command("set")
@@ -58,29 +58,30 @@ def set_schedule(
     retries: int | None,
     **fields: Any,
 ) -> None:
-    """Make or change the recurring task NAME: by RULE, a task for HANDLER.
+    """Create or replace a schedule.
 
-    RULE is one word to the shell: '30 2 * * mon-fri', '@daily', 'every 15m'.
+    RULE is a quoted cron expression or interval, such as '30 2 * * mon-fri', '@daily' or 'every 15m'. Each occurrence
+    submits a task for HANDLER.
     """
     fields |= {"timeout": timeout_, "retry": None if retries is None else {"max": retries}}
     given = {field: value for field, value in fields.items() if value is not None}
-    how: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
+    settings: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
     task = {"handler": handler, "args": arguments.parse_args(args), **given}
     with connection.client() as client:
-        connection.output.record(_told(client.schedules.set(name, rule, task, namespace=namespace, **how)))
+        connection.output.record(_told(client.schedules.set(name, rule, task, namespace=namespace, **settings)))
 
 
 SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after")
-"""Options that speak of the schedule; the others speak of each task."""
+"""Options that apply to the schedule. All other options apply to its tasks."""
 
 
 @schedule.command("list")
 @click.option("--namespace", help="Of one namespace; of all if not given.")
 @with_connection
 def list_schedules(connection: CliConnection, namespace: str | None) -> None:
-    """List recurring tasks by name."""
+    """List schedules."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [_told(one) for one in client.schedules.list(namespace)])
+        connection.output.rows(COLUMNS, [_told(info) for info in client.schedules.list(namespace)])
 
 
 @schedule.command()
@@ -88,7 +89,7 @@ def list_schedules(connection: CliConnection, namespace: str | None) -> None:
 @NAMESPACE
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show a recurring task with its counters."""
+    """Show a schedule and its counters."""
     with connection.client() as client:
         connection.output.record(_told(client.schedules.get(name, namespace=namespace)))
 
@@ -99,10 +100,13 @@ def show(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def next_occurrences(connection: CliConnection, name: str, count: int, namespace: str) -> None:
-    """Show the coming occasions, local and UTC, and what changes of the clocks do to them."""
+    """List a schedule's next occurrences.
+
+    Times are shown in the schedule's time zone and in UTC, with notes on daylight-saving changes.
+    """
     with connection.client() as client:
         found = client.schedules.next(name, count, namespace=namespace)
-    connection.output.rows(("local", "at", "note"), [_told(one) for one in found])
+    connection.output.rows(("local", "at", "note"), [_told(info) for info in found])
 
 
 @schedule.command()
@@ -110,7 +114,7 @@ def next_occurrences(connection: CliConnection, name: str, count: int, namespace
 @NAMESPACE
 @with_connection
 def pause(connection: CliConnection, name: str, namespace: str) -> None:
-    """No further occasions until it is resumed."""
+    """Pause a schedule."""
     with connection.client() as client:
         connection.output.record(_told(client.schedules.pause(name, namespace=namespace)))
 
@@ -120,7 +124,10 @@ def pause(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def resume(connection: CliConnection, name: str, namespace: str) -> None:
-    """Go on with the next occasion from now; those of the pause are not caught up."""
+    """Resume a paused schedule.
+
+    Occurrences during the pause are skipped.
+    """
     with connection.client() as client:
         connection.output.record(_told(client.schedules.resume(name, namespace=namespace)))
 
@@ -132,13 +139,16 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def trigger(connection: CliConnection, name: str, force: bool, key: str, namespace: str) -> None:
-    """Make one task now, beside the occasions, and print its id; nothing if it waits for an earlier one."""
+    """Run a schedule once now and print the task ID.
+
+    Nothing is printed if the run is queued behind an earlier one.
+    """
     with connection.client() as client:
-        made = client.schedules.trigger(name, force=force, key=key, namespace=namespace)
+        handle = client.schedules.trigger(name, force=force, key=key, namespace=namespace)
     if connection.output.is_json:
-        connection.output.record({"task": None if made is None else made.id})
-    elif made is not None:
-        click.echo(made.id)
+        connection.output.record({"task": None if handle is None else handle.id})
+    elif handle is not None:
+        click.echo(handle.id)
 
 
 @schedule.command()
@@ -146,14 +156,17 @@ def trigger(connection: CliConnection, name: str, force: bool, key: str, namespa
 @NAMESPACE
 @with_connection
 def remove(connection: CliConnection, name: str, namespace: str) -> None:
-    """Remove a recurring task, whether or not it was there; its live tasks go on."""
+    """Delete a schedule, if it exists.
+
+    Tasks that it has already created are not affected.
+    """
     with connection.client() as client:
         client.schedules.remove(name, namespace=namespace)
     connection.output.record({"namespace": namespace, "name": name, "removed": True})
 
 
-def _told(one: Any) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.to_builtins(one)
+def _told(info: Any) -> dict[str, Any]:
+    fields: dict[str, Any] = msgspec.to_builtins(info)
     return fields
 
 

@@ -1,8 +1,4 @@
-"""`quorate bulk`: one action on everything that a filter matches.
-
-Law: it says how many it will be and wants to hear that number, unless told before; what was not done is listed, and the
-exit code says so.
-"""
+"""The `quorate task bulk` commands, which act on all tasks that match a filter."""
 
 from collections.abc import Callable
 from typing import Any
@@ -31,17 +27,21 @@ SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
 
 @click.group()
 def bulk() -> None:
-    """Cancel, retry, reprioritize or forget everything that a filter matches."""
+    """Change all tasks that match a filter.
+
+    Each command asks you to confirm the number of matching tasks, unless you pass --yes. It lists the tasks that it
+    could not change, and then exits with a non-zero code.
+    """
 
 
 def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
-    """The filter as the client takes it."""
-    said = {name: value for name, value in options.items() if value}
-    if "ids" in said:
-        said["ids"] = list(said["ids"])
-    if said.pop("everything", False):
-        said["all"] = True
-    return said
+    """Convert command-line options to the client's filter arguments."""
+    selection = {name: value for name, value in options.items() if value}
+    if "ids" in selection:
+        selection["ids"] = list(selection["ids"])
+    if selection.pop("everything", False):
+        selection["all"] = True
+    return selection
 
 
 def _execute(
@@ -52,34 +52,34 @@ def _execute(
     options: dict[str, Any],
 ) -> None:
     dry_run, yes = options.pop("dry_run"), options.pop("yes")
-    what = _build_filter(options)
-    told = preview(action, **what)
+    selection = _build_filter(options)
+    matches = preview(action, **selection)
     if dry_run:
-        _print_preview(connection, told)
+        _print_preview(connection, matches)
         return
-    _confirm(action, told, yes)
-    report = act(**what)
+    _confirm(action, matches, yes)
+    report = act(**selection)
     _print_report(connection, report)
 
 
-def _print_preview(connection: CliConnection, told: BulkPreview) -> None:
+def _print_preview(connection: CliConnection, matches: BulkPreview) -> None:
     if connection.output.is_json:
-        connection.output.document(msgspec.to_builtins(told))
+        connection.output.document(msgspec.to_builtins(matches))
         return
-    click.echo(f"{told.matched}{' and more' if told.more else ''} tasks match")
-    if told.sample:
-        connection.output.rows(SAMPLE_COLUMNS, told.sample)
+    click.echo(f"{matches.matched}{' and more' if matches.more else ''} tasks match")
+    if matches.sample:
+        connection.output.rows(SAMPLE_COLUMNS, matches.sample)
 
 
-def _confirm(action: BulkAction, told: BulkPreview, yes: int | None) -> None:
+def _confirm(action: BulkAction, matches: BulkPreview, yes: int | None) -> None:
     if yes is not None:
-        if told.matched > yes:
+        if matches.matched > yes:
             raise CommandError(
-                f"{told.matched} tasks match, and {yes} were confirmed.", "Nothing was done.", ExitCode.REJECTED
+                f"{matches.matched} tasks match, and {yes} were confirmed.", "Nothing was done.", ExitCode.REJECTED
             )
         return
-    if told.matched and click.prompt(f"{action} {told.matched} tasks? Type the number to go on", err=True) != str(
-        told.matched
+    if matches.matched and click.prompt(f"{action} {matches.matched} tasks? Type the number to go on", err=True) != str(
+        matches.matched
     ):
         raise CommandError("Not confirmed.", "Nothing was done.", ExitCode.REJECTED)
 
@@ -104,17 +104,17 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
 @with_options(_SELECTION)
 @with_connection
 def cancel(connection: CliConnection, why: str, **options: Any) -> None:
-    """Cancel what lives."""
+    """Cancel matching tasks that have not finished."""
     with connection.client() as client:
         act = client.bulk
-        _execute(connection, "cancel", lambda **what: act.cancel(why, **what), act.preview, options)
+        _execute(connection, "cancel", lambda **selection: act.cancel(why, **selection), act.preview, options)
 
 
 @bulk.command()
 @with_options(_SELECTION)
 @with_connection
 def retry(connection: CliConnection, **options: Any) -> None:
-    """Give what has failed a fresh round of attempts, the oldest first."""
+    """Retry matching failed tasks, oldest first."""
     with connection.client() as client:
         act = client.bulk
         _execute(connection, "retry", act.retry, act.preview, options)
@@ -125,17 +125,23 @@ def retry(connection: CliConnection, **options: Any) -> None:
 @with_options(_SELECTION)
 @with_connection
 def priority(connection: CliConnection, priority: int, **options: Any) -> None:
-    """Give what lives another PRIORITY, -100 to 100."""
+    """Set the priority of matching unfinished tasks.
+
+    PRIORITY ranges from -100 to 100. Put -- before a negative value.
+    """
     with connection.client() as client:
         act = client.bulk
-        _execute(connection, "priority", lambda **what: act.priority(priority, **what), act.preview, options)
+        _execute(connection, "priority", lambda **selection: act.priority(priority, **selection), act.preview, options)
 
 
 @bulk.command()
 @with_options(_SELECTION)
 @with_connection
 def forget(connection: CliConnection, **options: Any) -> None:
-    """Remove what has ended from history, on every peer; its keys are free again."""
+    """Delete matching finished tasks from history.
+
+    The tasks are deleted on every peer, and their idempotency keys can be used again.
+    """
     with connection.client() as client:
         act = client.bulk
         _execute(connection, "forget", act.purge, act.preview, options)

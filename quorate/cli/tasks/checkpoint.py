@@ -1,4 +1,4 @@
-"""`quorate checkpoints` and `quorate restore`: how far a task has come, and where it goes on."""
+"""The `quorate task checkpoint` commands."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "ch
 @click.argument("task", metavar="ID")
 @with_connection
 def checkpoints(connection: CliConnection, task: str) -> None:
-    """List what the task ID has saved of its progress, newest first."""
+    """List a task's checkpoints, newest first."""
     with connection.client() as client:
         _print(connection, client.checkpoints(task))
 
@@ -27,13 +27,16 @@ def checkpoints(connection: CliConnection, task: str) -> None:
 @click.argument("checkpoint", type=click.IntRange(1), metavar="N")
 @with_connection
 def restore(connection: CliConnection, task: str, checkpoint: int) -> None:
-    """Let the next attempt of the task ID begin from checkpoint N (a failed task: then `quorate retry ID`)."""
+    """Make a task's next attempt resume from checkpoint N.
+
+    If the task has failed, run `quorate task retry ID` afterwards.
+    """
     with connection.client() as client:
         _print(connection, client.restore(task, checkpoint))
 
 
-def _print(connection: CliConnection, told: "list[CheckpointInfo]") -> None:
-    rows: list[dict[str, Any]] = msgspec.to_builtins(told)
+def _print(connection: CliConnection, saved: "list[CheckpointInfo]") -> None:
+    rows: list[dict[str, Any]] = msgspec.to_builtins(saved)
     connection.output.rows(COLUMNS, rows)
 
 

@@ -1,4 +1,4 @@
-"""`quorate events`: the timeline of a task, and the stream of all that happens."""
+"""The `quorate events` command."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from quorate.client.sync import Client
 
 MAX_EVENT_NUMBER = 999_999_999
-"""Behind every event of a log entry."""
+"""An event number that sorts after every event of a log entry."""
 
 
 @click.command()
@@ -26,7 +26,7 @@ MAX_EVENT_NUMBER = 999_999_999
 @with_options(STREAM_FILTERS)
 @with_connection
 def events(connection: CliConnection, task: str | None, follow: bool, after: str, **filters: Any) -> None:
-    """The timeline of the task ID, or with -f alone the stream of all that happens."""
+    """Show a task's timeline, or stream all cluster events."""
     if task is None and not follow:
         raise click.UsageError("Name a task for its timeline, or say -f to follow everything.")
     if task is not None and (after or any(filters.values())):
@@ -36,19 +36,19 @@ def events(connection: CliConnection, task: str | None, follow: bool, after: str
             for event in client.events(after, **filters):
                 _print(connection, {"id": event.id, "event": event.kind, **event.data})
         else:
-            for moment in _task_events(client, task, follow=follow):
-                _print(connection, moment)
+            for entry in _task_events(client, task, follow=follow):
+                _print(connection, entry)
 
 
 def _task_events(client: "Client", task: str, *, follow: bool) -> Iterator[dict[str, Any]]:
     index = client.cluster()["commit_index"] if follow else 0
     seen = set()
-    for moment in client.timeline(task):
-        seen.add((moment["kind"], moment["at"], moment.get("attempt")))
-        yield moment
+    for entry in client.timeline(task):
+        seen.add((entry["kind"], entry["at"], entry.get("attempt")))
+        yield entry
     if not follow or client.task(task).has_ended:
         return
-    # From before the timeline was read: what it showed already is left out.
+    # The stream starts before the timeline was read, so skip the events that were already printed.
     for event in client.events(f"{index}.{MAX_EVENT_NUMBER}"):
         data = event.data
         if data.get("task") == task and (data["kind"], data["at"], data.get("attempt")) not in seen:

@@ -1,4 +1,4 @@
-"""`quorate groups`: tasks that belong together."""
+"""The `quorate group` commands."""
 
 from itertools import islice
 from typing import Any, BinaryIO
@@ -24,7 +24,7 @@ def told(group: GroupInfo) -> dict[str, Any]:
 
 @click.group()
 def groups() -> None:
-    """Groups of tasks: submit, list, show, graph, cancel, close, retry, resolve."""
+    """Run and manage task groups, pipelines and sagas."""
 
 
 @groups.command()
@@ -34,27 +34,30 @@ def groups() -> None:
 @WAIT_TIMEOUT
 @with_connection
 def submit(connection: CliConnection, source: BinaryIO, key: str | None, wait: bool, within: float | None) -> None:
-    """Submit the group that FILE describes, as JSON of the HTTP interface; `-`: standard input."""
+    """Submit a group from a JSON file.
+
+    FILE has the format of the `POST /v1/groups` request body. Use - for standard input.
+    """
     try:
-        asked = msgspec.json.decode(source.read(), type=dict[str, Any])
+        request = msgspec.json.decode(source.read(), type=dict[str, Any])
     except msgspec.DecodeError as error:
         raise click.UsageError(f"{source.name} is not a JSON object: {error}") from None
     if key:
-        asked["key"] = key
+        request["key"] = key
     with connection.client() as client:
-        handle = client.groups.submit(asked)
+        handle = client.groups.submit(request)
         if not wait:
             connection.output.record(told(handle.info()))
             return
         try:
             ended = handle.wait(within)
-        except TimeoutError as late:
-            to_do = f"It goes on; `quorate groups show {handle.id}` says how far it is."
-            raise CommandError(f"{late}.", to_do, ExitCode.FAILED) from None
+        except TimeoutError as timeout:
+            hint = f"It goes on; `quorate groups show {handle.id}` says how far it is."
+            raise CommandError(f"{timeout}.", hint, ExitCode.FAILED) from None
     connection.output.record(told(ended))
     if ended.verdict != "done":
-        to_do = f"`quorate groups show {ended.id} --tasks` shows its members."
-        raise CommandError(f"Group {ended.id} was not done: {ended.cause or ended.phase}.", to_do, ExitCode.FAILED)
+        hint = f"`quorate groups show {ended.id} --tasks` shows its members."
+        raise CommandError(f"Group {ended.id} was not done: {ended.cause or ended.phase}.", hint, ExitCode.FAILED)
 
 
 @groups.command("list")
@@ -73,7 +76,7 @@ def list_groups(connection: CliConnection, namespace: str, limit: int) -> None:
 @click.option("--tasks", "with_members", is_flag=True, help="Its members instead, one a line.")
 @with_connection
 def show(connection: CliConnection, group: str, with_members: bool) -> None:
-    """Show how far a group is, and how well."""
+    """Show a group's progress and health."""
     with connection.client() as client:
         if with_members:
             members: list[dict[str, Any]] = msgspec.to_builtins(client.groups.handle(group).members())
@@ -86,7 +89,7 @@ def show(connection: CliConnection, group: str, with_members: bool) -> None:
 @GROUP
 @with_connection
 def graph(connection: CliConnection, group: str) -> None:
-    """Draw who waits for whom, as a Mermaid diagram."""
+    """Print a group's dependency graph as a Mermaid diagram."""
     with connection.client() as client:
         click.echo(client.groups.handle(group).graph(), nl=False)
 
@@ -96,7 +99,10 @@ def graph(connection: CliConnection, group: str) -> None:
 @click.option("--reason", default="", help="Shown with the group.")
 @with_connection
 def cancel(connection: CliConnection, group: str, reason: str) -> None:
-    """Cancel what lives of a group; of a saga, undo what was done."""
+    """Cancel a group's unfinished tasks.
+
+    A saga also compensates its completed steps.
+    """
     with connection.client() as client:
         connection.output.record(told(client.groups.handle(group).cancel(reason)))
 
@@ -105,7 +111,7 @@ def cancel(connection: CliConnection, group: str, reason: str) -> None:
 @GROUP
 @with_connection
 def close(connection: CliConnection, group: str) -> None:
-    """Let an open group end with its last member."""
+    """Stop accepting new tasks, so that an open group can finish."""
     with connection.client() as client:
         connection.output.record(told(client.groups.handle(group).close()))
 
@@ -114,7 +120,10 @@ def close(connection: CliConnection, group: str) -> None:
 @GROUP
 @with_connection
 def retry(connection: CliConnection, group: str) -> None:
-    """Give what failed or was cancelled a fresh round; of a parked saga, the compensation."""
+    """Retry a group's failed and cancelled tasks.
+
+    If a saga has stopped at a failed compensation, this retries the compensation.
+    """
     with connection.client() as client:
         connection.output.record(told(client.groups.handle(group).retry()))
 
@@ -123,7 +132,10 @@ def retry(connection: CliConnection, group: str) -> None:
 @GROUP
 @with_connection
 def resolve(connection: CliConnection, group: str) -> None:
-    """Say that you have undone the step a saga is parked on: it goes on with the next."""
+    """Mark a saga's failed compensation as done manually.
+
+    The saga continues with the next compensation.
+    """
     with connection.client() as client:
         connection.output.record(told(client.groups.handle(group).resolve()))
 

@@ -1,8 +1,4 @@
-"""Where tasks run: `quorate placement`, and what `quorate submit` takes about it.
-
-Law: constraints are words like `region=eu-west`, `capability=disk`, `zone!=c`, `disk_gb>=100`; `|` stands between
-alternatives, and a name that is none of region, peer, capability is a label's.
-"""
+"""The `quorate task placement` command, and parsers for the placement options of `quorate submit`."""
 
 from typing import Any
 
@@ -16,43 +12,46 @@ SUMMARY = ("id", "state", "reason", "strategy", "requires", "where", "prefer", "
 
 
 def parse_amounts(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    asked: dict[str, str] = {}
+    amounts: dict[str, str] = {}
     for word in given:
         name, equals, amount = word.partition("=")
         if not equals or not amount:
             raise click.BadParameter(f"got {word!r}, expected NAME=AMOUNT, e.g. cpu=2")
-        if name in asked:
+        if name in amounts:
             raise click.BadParameter(f"{name} stands twice")
-        asked[name] = amount
-    return asked
+        amounts[name] = amount
+    return amounts
 
 
 def parse_constraint_options(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
     try:
-        form = parse_expressions(given)
-        parse_constraints(form)
-    except InvalidConstraintError as wrong:
-        raise click.BadParameter(str(wrong)) from None
-    return form
+        document = parse_expressions(given)
+        parse_constraints(document)
+    except InvalidConstraintError as error:
+        raise click.BadParameter(str(error)) from None
+    return document
 
 
 @click.command()
 @click.argument("task", metavar="ID")
 @with_connection
 def placement(connection: CliConnection, task: str) -> None:
-    """Say which peers should run a task, best first, or what each of them lacks.
+    """Rank the peers that could run a task.
 
-    SCORE, and its parts: from 0 to 1. OBSTACLE: what keeps a peer from taking it now.
+    The score and its components range from 0 to 1. For a peer that cannot run the task now, the table shows the reason
+    and what is missing.
     """
     with connection.client() as client:
-        told = client.placement(task)
+        report = client.placement(task)
     if connection.output.is_json:
-        connection.output.record(told)
+        connection.output.record(report)
         return
-    connection.output.record({name: told[name] for name in (*SUMMARY, "expected_start", "expected_run_s")})
-    suitable = [one | one["parts"] for one in told["recommended"]]
-    lacking = [one | {"obstacle": "unsuitable"} for one in told["unsuitable"]]
-    connection.output.rows(COLUMNS, [one | {"missing": "; ".join(one["missing"])} for one in [*suitable, *lacking]])
+    connection.output.record({name: report[name] for name in (*SUMMARY, "expected_start", "expected_run_s")})
+    suitable = [peer | peer["parts"] for peer in report["recommended"]]
+    unsuitable = [peer | {"obstacle": "unsuitable"} for peer in report["unsuitable"]]
+    connection.output.rows(
+        COLUMNS, [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
+    )
 
 
 COMMANDS = {"placement": placement}

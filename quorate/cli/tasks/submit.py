@@ -1,4 +1,4 @@
-"""`quorate submit`: one task, or a file of them."""
+"""The `quorate submit` command."""
 
 from typing import Any, BinaryIO
 
@@ -98,13 +98,13 @@ def submit(
     timeout_: float | None,
     **fields: Any,
 ) -> None:
-    """Submit a task for HANDLER with arguments, and print its id.
+    """Submit a task and print its ID.
 
-    Values are JSON where they can be (cents=999), else texts (order=o-1); instead of NAME=VALUE words, one JSON object
-    or array. With --file, many tasks as objects of the HTTP interface.
+    Pass the handler's arguments as NAME=VALUE pairs, or as one JSON object or array. A value is parsed as JSON if
+    possible (cents=999) and is otherwise a string (order=o-1). Use --file to submit many tasks.
 
-    What is not given here is as @quorate.task declares it for the handler (retry, timeout, queue, priority), then as
-    the namespace and the cluster file say.
+    Omitted options default to the handler's @quorate.task settings, then to those of the namespace and the cluster
+    file.
     """
     rule = {"max": fields.pop("retries"), "preset": fields.pop("retry_preset"), "on": fields.pop("retry_on")}
     fields |= {"timeout": timeout_, "retry": {name: value for name, value in rule.items() if value is not None}}
@@ -112,7 +112,7 @@ def submit(
     if source is not None:
         if handler or given:
             raise click.UsageError("With --file the lines say everything; leave out HANDLER and options of the task.")
-        _submit_file(connection, source, wait=wait, within_s=within)
+        _submit_file(connection, source, wait=wait, timeout_s=within)
         return
     if not handler:
         raise click.UsageError("Name a HANDLER, or give tasks with --file.")
@@ -122,8 +122,8 @@ def submit(
         try:
             handle = client.submit_task(task)
         except OutcomeUnknownError as error:
-            to_do = f"Repeat the command with --key {given['key']}: it is done at most once."
-            raise CommandError(str(error), to_do, ExitCode.UNKNOWN) from error
+            hint = f"Repeat the command with --key {given['key']}: it is done at most once."
+            raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
         if wait:
             print_results(connection, wait_for_tasks([handle], within))
         elif connection.output.is_json:
@@ -132,14 +132,14 @@ def submit(
             click.echo(handle.id)
 
 
-def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, within_s: float | None) -> None:
+def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, timeout_s: float | None) -> None:
     tasks = [_parse_task(number, line) for number, line in enumerate(source, 1) if line.strip()]
     if not tasks:
         return
     with connection.client() as client:
         handles = client.submit_stream(tasks)
         if wait:
-            print_results(connection, wait_for_tasks(handles, within_s))
+            print_results(connection, wait_for_tasks(handles, timeout_s))
             return
     for handle in handles:
         if connection.output.is_json:

@@ -1,4 +1,4 @@
-"""Commands about one task, and the list of them."""
+"""The `quorate task` commands."""
 
 from typing import Any
 
@@ -42,7 +42,7 @@ def get(connection: CliConnection, task: str, consistency: Any) -> None:
 @CONSISTENCY
 @with_connection
 def list_tasks(connection: CliConnection, limit: int, **filters: Any) -> None:
-    """List tasks, live ones and history, newest first."""
+    """List unfinished and finished tasks, newest first."""
     from itertools import islice
 
     with connection.client() as client:
@@ -55,7 +55,10 @@ def list_tasks(connection: CliConnection, limit: int, **filters: Any) -> None:
 @click.option("--reason", default="", help="Shown with the task.")
 @with_connection
 def cancel(connection: CliConnection, task: str, reason: str) -> None:
-    """Cancel a task, in whatever state; a running handler is told."""
+    """Cancel a task.
+
+    If the task is running, its handler receives a cancellation signal.
+    """
     with connection.client() as client:
         connection.output.record(told(client.cancel(task, reason)))
 
@@ -65,7 +68,7 @@ def cancel(connection: CliConnection, task: str, reason: str) -> None:
 @click.option("--not-before", metavar="TIME", help="Another earliest time, e.g. 2026-11-20T18:00:00Z.")
 @with_connection
 def ready(connection: CliConnection, task: str, not_before: str | None) -> None:
-    """Let a held task go, perhaps later."""
+    """Release a held task so that it can run."""
     with connection.client() as client:
         connection.output.record(told(client.ready(task, not_before)))
 
@@ -74,7 +77,7 @@ def ready(connection: CliConnection, task: str, not_before: str | None) -> None:
 @click.argument("task", metavar="ID")
 @with_connection
 def retry(connection: CliConnection, task: str) -> None:
-    """Give a failed task a fresh round of attempts."""
+    """Retry a failed task, and reset its retry count."""
     with connection.client() as client:
         connection.output.record(told(client.retry(task)))
 
@@ -83,21 +86,21 @@ def retry(connection: CliConnection, task: str) -> None:
 @click.argument("task", metavar="ID")
 @with_connection
 def why(connection: CliConnection, task: str) -> None:
-    """Say why a task is where it is."""
+    """Explain why a task is in its current state."""
     with connection.client() as client:
-        told = client.why(task)
+        explanation = client.why(task)
     if connection.output.is_json:
-        connection.output.document(told)
+        connection.output.document(explanation)
         return
-    reason = f" ({told['reason']})" if told.get("reason") else ""
-    click.echo(f"{told['id']}  {told['state']}{reason}")
-    click.echo(format_value(told["why"]))
-    if told.get("expected_start"):
-        click.echo(f"Expected start: {told['expected_start']}")
-    if told.get("waits_for"):
-        connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), told["waits_for"])
-    if told.get("peers"):
-        connection.output.rows(("peer", "obstacle", "missing"), told["peers"])
+    reason = f" ({explanation['reason']})" if explanation.get("reason") else ""
+    click.echo(f"{explanation['id']}  {explanation['state']}{reason}")
+    click.echo(format_value(explanation["why"]))
+    if explanation.get("expected_start"):
+        click.echo(f"Expected start: {explanation['expected_start']}")
+    if explanation.get("waits_for"):
+        connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"])
+    if explanation.get("peers"):
+        connection.output.rows(("peer", "obstacle", "missing"), explanation["peers"])
 
 
 COMMANDS = {"get": get, "list": list_tasks, "cancel": cancel, "ready": ready, "retry": retry, "why": why}

@@ -1,4 +1,4 @@
-"""Waiting for tasks, with a bar for many, and the verdict."""
+"""The `quorate task wait` command, and the helpers that it shares with `quorate submit --wait`."""
 
 import sys
 import time
@@ -33,7 +33,10 @@ WAIT_TIMEOUT = click.option(
 @WAIT_TIMEOUT
 @with_connection
 def wait(connection: CliConnection, tasks: tuple[str, ...], within: float | None) -> None:
-    """Wait until tasks have ended. `-` reads ids from standard input. Exit code 7 if one did not succeed."""
+    """Wait for tasks to finish.
+
+    Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
+    """
     from quorate.client.handle import Handle
 
     ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
@@ -42,24 +45,28 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], within: float | None
     print_results(connection, ended)
 
 
-def wait_for_tasks(handles: Sequence["Handle[Any]"], within_s: float | None) -> list[TaskInfo]:
-    """The ended tasks, in order. Raises Ended when the time is over."""
-    left = {handle.id for handle in handles}
-    until = None if within_s is None else time.monotonic() + within_s
+def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
+    """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
+    pending = {handle.id for handle in handles}
+    until = None if timeout_s is None else time.monotonic() + timeout_s
     with _progress(len(handles)) as progress:
         try:
             for handle in as_completed(handles, None if until is None else max(0.0, until - time.monotonic())):
-                left.discard(handle.id)
+                pending.discard(handle.id)
                 progress.one_ended(succeeded=handle.info().state is State.SUCCEEDED)
         except TimeoutError:
-            what = f"Task {next(iter(left))} has" if len(left) == 1 else f"{len(left)} of {len(handles)} tasks have"
-            to_do = "They go on; `quorate why ID` says what one waits for."
-            raise CommandError(f"{what} not ended within {within_s:g} s.", to_do, ExitCode.FAILED) from None
+            message = (
+                f"Task {next(iter(pending))} has"
+                if len(pending) == 1
+                else f"{len(pending)} of {len(handles)} tasks have"
+            )
+            hint = "They go on; `quorate why ID` says what one waits for."
+            raise CommandError(f"{message} not ended within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
     return [handle.info() for handle in handles]
 
 
 def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
-    """Raises TaskFailed, TaskCancelled or Ended if not all succeeded."""
+    """Print finished tasks, then raise an error if any of them did not succeed."""
     shown = [told(task) for task in ended]
     if len(shown) == 1:
         connection.output.record(shown[0])
@@ -69,8 +76,8 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
     if len(failures) == 1:
         raise failures[0]
     if failures:
-        what = f"{len(failures)} of {len(ended)} tasks did not succeed."
-        raise CommandError(what, "`quorate get ID` shows what became of one.", ExitCode.FAILED)
+        message = f"{len(failures)} of {len(ended)} tasks did not succeed."
+        raise CommandError(message, "`quorate get ID` shows what became of one.", ExitCode.FAILED)
 
 
 class _Progress(Protocol):
@@ -79,7 +86,7 @@ class _Progress(Protocol):
 
 class _NoProgress:
     def one_ended(self, *, succeeded: bool) -> None:
-        """Nobody watches, or there is nothing to watch."""
+        """Do nothing, because there is no terminal or only one task."""
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""The example of the guide's page about barriers, latches, votes and rings, on a real peer."""
+"""Run the barriers example on a real peer."""
 
 from pathlib import Path
 
@@ -7,11 +7,11 @@ from examples.guide import barriers
 from tests.live.processes import LiveCluster
 
 
-def test_the_barriers_example_does_what_the_page_says(tmp_path: Path) -> None:
+def test_barriers_example(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", barriers.HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        told = barriers.run(client)
-    assert told == {
+        results = barriers.run(client)
+    assert results == {
         "steps": ["load"] * 3 + ["sum"] * 3,
         "ready": True,
         "loaded": True,

@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about operations in bulk and about why, on a real peer."""
+"""Run the bulk and task explanation examples on a real peer."""
 
 from collections.abc import Iterator
 
@@ -16,7 +16,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_the_bulk_example_does_what_the_page_says(client: quorate.Client) -> None:
+def test_bulk_example(client: quorate.Client) -> None:
     assert bulk.run(client) == {
         "matched": 5,
         "reprioritized": 3,
@@ -27,7 +27,7 @@ def test_the_bulk_example_does_what_the_page_says(client: quorate.Client) -> Non
     }
 
 
-def test_the_why_example_does_what_the_page_says(client: quorate.Client) -> None:
+def test_why_example_explains_waiting_tasks(client: quorate.Client) -> None:
     held, blocked, ready = why.run(client)
     assert held.startswith("held (None): It was submitted")
     assert "It waits for 1 of the 1 tasks it comes after (1 held)" in blocked

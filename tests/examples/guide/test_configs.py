@@ -1,4 +1,4 @@
-"""The example of the guide's page about named configurations, on a real peer, and its commands."""
+"""Run the task config example and commands on a real peer."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_a_configuration_affects_what_is_submitted_afterwards(client: quorate.Client) -> None:
+def test_config_change_applies_to_later_submissions(client: quorate.Client) -> None:
     assert configs.run(client) == {
         "timeouts": (600, 900, 5),
         "retries": 3,
@@ -27,12 +27,12 @@ def test_a_configuration_affects_what_is_submitted_afterwards(client: quorate.Cl
     }
 
 
-def test_the_commands_of_the_page_do_what_they_say(
+def test_config_commands(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
-    wanted = ("--max-parallel", "4", "--attempt-timeout", "600", "--retries", "3", "--failure-tolerance", "20")
-    assert main(["configs", "put", "nightly", *wanted]) == 0
+    options = ("--max-parallel", "4", "--attempt-timeout", "600", "--retries", "3", "--failure-tolerance", "20")
+    assert main(["configs", "put", "nightly", *options]) == 0
     capsys.readouterr()
     assert main(["submit", "guide.total", "day=monday", "--config", "nightly", "--wait"]) == 0
     assert "nightly@" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about failing and circuit breakers, on a real peer."""
+"""Run the failure handling and circuit breaker examples on a real peer."""
 
 from collections.abc import Iterator
 
@@ -19,12 +19,12 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_what_fails_is_retried_handled_or_looked_at_later(client: quorate.Client) -> None:
+def test_failures_example_retries_handles_and_snoozes(client: quorate.Client) -> None:
     paid, error, handled, seen = failures.run(client)
     assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
     assert (error["type"], error["message"], error["code"]) == ("Fail", "o-1 has no address", "ADDRESS")
     assert handled == "told the customer of o-1: o-1 has no address (ADDRESS)"
 
 
-def test_an_open_breaker_keeps_a_task_until_a_probe_succeeds(client: quorate.Client) -> None:
+def test_open_breaker_holds_task_until_probe_succeeds(client: quorate.Client) -> None:
     assert breakers.run(client) == ["open", "circuit_open", "o-3 is paid"]

@@ -1,4 +1,4 @@
-"""The example of the guide's page about locks, on a real peer."""
+"""Run the locks example on a real peer."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from examples.guide import locks
 from tests.live.processes import LiveCluster
 
 
-def test_the_example_does_what_the_page_says(tmp_path: Path) -> None:
+def test_locks_example(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", locks.HANDLERS) as peer, quorate.Client([peer.url]) as client:
         assert locks.run(client, tmp_path / "ledger.db") == {

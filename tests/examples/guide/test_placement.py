@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about placement and plug-ins, on three real peers."""
+"""Run the placement and plugin examples on three real peers."""
 
 import json
 from collections.abc import Iterator
@@ -25,8 +25,8 @@ PEER_SETTINGS = {
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     cluster = LiveCluster(tmp_path_factory.mktemp("placement"))
     text = cluster.file.read_text()
-    for peer, said in PEER_SETTINGS.items():
-        text = text.replace(f"data: data/{peer}}}", f"data: data/{peer}, {said}}}")
+    for peer, settings in PEER_SETTINGS.items():
+        text = text.replace(f"data: data/{peer}}}", f"data: data/{peer}, {settings}}}")
     cluster.file.write_text(text)
     cluster.start(*PEER_SETTINGS)
     try:
@@ -42,7 +42,7 @@ def client(cluster: LiveCluster) -> Iterator[quorate.Client]:
         yield client
 
 
-def test_the_placement_example_does_what_the_page_says(client: quorate.Client) -> None:
+def test_placement_example(client: quorate.Client) -> None:
     assert example.run(client) == {
         "regions": ["eu-west"],
         "licences held by": ["a"],
@@ -60,19 +60,19 @@ def run(cluster: LiveCluster, *words: str) -> int:
     return main([words[0], "--endpoints", f"127.0.0.1:{cluster.http_port['b']}", *words[1:]])
 
 
-def test_the_commands_of_the_page_place_a_task(cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    asked = ("submit", "builtin.echo", "--where", "region=eu-west", "--requires", "licences=1", "--requires", "cpu=2")
-    assert run(cluster, *asked, "--wait", "-o", "json") == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["peer"], told["requires"], told["where"]) == ("a", {"cpu": 2, "licences": 1}, {"region": "eu-west"})
-    assert run(cluster, "placement", told["id"], "-o", "json") == 0
+def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    args = ("submit", "builtin.echo", "--where", "region=eu-west", "--requires", "licences=1", "--requires", "cpu=2")
+    assert run(cluster, *args, "--wait", "-o", "json") == 0
+    task = json.loads(capsys.readouterr().out)
+    assert (task["peer"], task["requires"], task["where"]) == ("a", {"cpu": 2, "licences": 1}, {"region": "eu-west"})
+    assert run(cluster, "placement", task["id"], "-o", "json") == 0
     placement = json.loads(capsys.readouterr().out)
-    assert [one["peer"] for one in placement["recommended"]] == ["a"]
-    assert {one["peer"]: one["missing"] for one in placement["unsuitable"]} == {
+    assert [peer["peer"] for peer in placement["recommended"]] == ["a"]
+    assert {peer["peer"]: peer["missing"] for peer in placement["unsuitable"]} == {
         "b": ["licences 1: it has 0"],
         "c": ["region = eu-west", "licences 1: it has 0"],
     }
-    assert run(cluster, "placement", told["id"]) == 0
+    assert run(cluster, "placement", task["id"]) == 0
     assert "licences 1: it has 0" in capsys.readouterr().out
 
 
@@ -86,15 +86,15 @@ def test_the_commands_of_the_page_place_a_task(cluster: LiveCluster, capsys: pyt
         (("--strategy", "nobody-has-it"), "no peer has the placement strategy 'nobody-has-it'"),
     ],
 )
-def test_what_means_nothing_is_refused_with_exit_code_1(
+def test_invalid_placement_option_exits_1(
     cluster: LiveCluster, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], said: str
 ) -> None:
     assert run(cluster, "submit", "builtin.echo", *words) == 1
     assert said in capsys.readouterr().err
 
 
-def test_the_strategy_of_the_plugin_page_prefers_peers_that_hold_the_queues_data() -> None:
-    wanted = PlacementRequest(TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 1, "h", "default", "video", 0, {}, (), (), "")
+def test_plugin_example_prefers_peers_with_warm_cache() -> None:
+    request = PlacementRequest(TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), 1, "h", "default", "video", 0, {}, (), (), "")
     labels = {"a": {}, "b": {"cache": "audio,video"}, "c": {"cache": "audio"}}
     peers = [Candidate(peer, "", (), labels[peer], {}, {}, 0, 4, 0, PeerLoad()) for peer in "abc"]
-    assert PlacementPolicy(plugins={"warm-cache": warm_cache}).rank("warm-cache", wanted, peers) == ("b", "a", "c")
+    assert PlacementPolicy(plugins={"warm-cache": warm_cache}).rank("warm-cache", request, peers) == ("b", "a", "c")

@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about order and namespaces, on a real peer."""
+"""Run the priority and namespace example on a real peer."""
 
 from collections.abc import Iterator
 
@@ -17,15 +17,15 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_the_order_example_does_what_the_pages_say(client: quorate.Client) -> None:
-    told = priorities.run(client)
-    assert told["order"] == ["paused", "needed", "urgent", "plain"]
-    assert told["one at a time"]
-    assert "namespace 'guest' has 2 live tasks of 2 it may have" in told["quota"]
-    assert told["live"] == 2
+def test_priorities_example(client: quorate.Client) -> None:
+    results = priorities.run(client)
+    assert results["order"] == ["paused", "needed", "urgent", "plain"]
+    assert results["one at a time"]
+    assert "namespace 'guest' has 2 live tasks of 2 it may have" in results["quota"]
+    assert results["live"] == 2
 
 
-def test_the_commands_of_the_pages_do_what_they_say(
+def test_namespace_and_pause_commands(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

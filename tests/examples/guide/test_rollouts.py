@@ -1,4 +1,4 @@
-"""The example of the guide's page about rollouts, on a real peer, and its commands."""
+"""Run the rollout example and commands on a real peer."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_a_new_version_is_tried_promoted_and_a_broken_one_taken_back_by_itself(client: quorate.Client) -> None:
+def test_good_version_is_promoted_and_broken_version_is_rolled_back(client: quorate.Client) -> None:
     seen = rollouts.run(client)
     assert seen["before"] == {"exact": 40}
     canary = seen["canary"]
@@ -30,7 +30,7 @@ def test_a_new_version_is_tried_promoted_and_a_broken_one_taken_back_by_itself(c
     assert seen["flag"] == {"rounded up": 40}
 
 
-def test_the_commands_of_the_page_do_what_they_say(
+def test_rollout_commands(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about recurring tasks, deadlines and islands, on real peers, and their commands."""
+"""Run the schedule, deadline and partition examples and commands on a real peer."""
 
 import json
 import shlex
@@ -23,15 +23,15 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_a_nightly_report_comes_every_night_and_whenever_it_is_triggered(client: quorate.Client) -> None:
-    told = schedules.run(client)
-    assert told["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
-    assert len(told["odd nights"]) == 2
-    assert told["triggered"] == "the report of Berlin"
-    assert (told["fired"], told["paused"], told["left"]) == (True, (True, None), ["nightly"])
+def test_schedules_example(client: quorate.Client) -> None:
+    results = schedules.run(client)
+    assert results["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
+    assert len(results["odd nights"]) == 2
+    assert results["triggered"] == "the report of Berlin"
+    assert (results["fired"], results["paused"], results["left"]) == (True, (True, None), ["nightly"])
 
 
-def test_a_deadline_cancels_or_raises_and_a_total_timeout_gives_up(client: quorate.Client) -> None:
+def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
         "at its deadline": ("TaskCancelled", "deadline"),
         "in total": ("TaskFailed", "TotalTimeout"),
@@ -39,7 +39,7 @@ def test_a_deadline_cancels_or_raises_and_a_total_timeout_gives_up(client: quora
     }
 
 
-def test_what_may_run_on_islands_says_so_and_bears_to_run_twice_or_is_refused(client: quorate.Client) -> None:
+def test_islands_example_accepts_only_tasks_safe_to_run_twice(client: quorate.Client) -> None:
     assert islands.run(client) == {
         "counted": ("taken", "finish", "run", "keep_latest"),
         "booked": ("taken", "stop", "run", "compensate"),
@@ -52,11 +52,11 @@ def test_what_may_run_on_islands_says_so_and_bears_to_run_twice_or_is_refused(cl
 def run(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Callable[..., Any]:
-    """A command of the guide; what it printed, as JSON."""
+    """Return a function that runs a command and parses its JSON output."""
     monkeypatch.setenv("QUORATE_ENDPOINTS", ",".join(client.endpoints))
 
-    def run(*words: str) -> Any:
-        code = main([*words, "-o", "json"])
+    def run(*args: str) -> Any:
+        code = main([*args, "-o", "json"])
         out, err = capsys.readouterr()
         assert code == 0, err
         return json.loads(out)
@@ -64,40 +64,40 @@ def run(
     return run
 
 
-def test_the_commands_of_the_guide_do_what_they_say(run: Callable[..., Any]) -> None:
-    words = ("weekly", "0 6 * * mon", "guide.report", "shop=Rome", "--zone", "Europe/Rome", "--overlap", "queue")
-    assert run("schedule", "set", *words)["args"] == {"shop": "Rome"}
-    coming = run("schedule", "next", "weekly", "-n", "3")
-    assert ["T06:00:00" in one["local"] for one in coming] == [True] * 3
+def test_schedule_commands(run: Callable[..., Any]) -> None:
+    args = ("weekly", "0 6 * * mon", "guide.report", "shop=Rome", "--zone", "Europe/Rome", "--overlap", "queue")
+    assert run("schedule", "set", *args)["args"] == {"shop": "Rome"}
+    upcoming = run("schedule", "next", "weekly", "-n", "3")
+    assert ["T06:00:00" in item["local"] for item in upcoming] == [True] * 3
     assert run("schedule", "pause", "weekly")["paused"] is True
     assert run("schedule", "resume", "weekly")["paused"] is False
     assert run("schedule", "trigger", "weekly", "--force")["task"]
-    assert "weekly" in [one["name"] for one in run("schedule", "list")]
+    assert "weekly" in [item["name"] for item in run("schedule", "list")]
     assert run("schedule", "show", "weekly")["triggered"] == 1
     assert run("schedule", "remove", "weekly")["removed"] is True
 
 
-def test_the_commands_of_the_page_about_islands_run_as_they_stand_there(run: Callable[..., Any]) -> None:
+def test_documented_island_commands_run(run: Callable[..., Any]) -> None:
     page = Path(__file__).parents[3] / "docs" / "guide" / "islands.md"
     commands = [shlex.split(line) for line in page.read_text("utf-8").splitlines() if line.startswith("quorate ")]
     states = [run(*command[1:])["state"] for command in commands]
     assert states[:2] == ["taken", "taken"]
 
 
-async def test_the_asyncio_twin_has_the_same_calls(client: quorate.Client) -> None:
-    async with quorate.AsyncClient(list(client.endpoints)) as twin:
-        made = await twin.schedules.set("twin", "@daily", schedules.report.request("Oslo"))
-        assert (made.name, made.args) == ("twin", {"shop": "Oslo"})
-        assert len(await twin.schedules.next("twin", 2)) == 2
-        assert (await twin.schedules.pause("twin")).paused
-        assert not (await twin.schedules.resume("twin")).paused
+async def test_async_client_supports_schedules(client: quorate.Client) -> None:
+    async with quorate.AsyncClient(list(client.endpoints)) as async_client:
+        created = await async_client.schedules.set("twin", "@daily", schedules.report.request("Oslo"))
+        assert (created.name, created.args) == ("twin", {"shop": "Oslo"})
+        assert len(await async_client.schedules.next("twin", 2)) == 2
+        assert (await async_client.schedules.pause("twin")).paused
+        assert not (await async_client.schedules.resume("twin")).paused
         key = "once"
-        first = await twin.schedules.trigger("twin", key=key, force=True)
-        again = await twin.schedules.trigger("twin", key=key, force=True)
+        first = await async_client.schedules.trigger("twin", key=key, force=True)
+        again = await async_client.schedules.trigger("twin", key=key, force=True)
         assert first is not None
         assert again is not None
         assert first.id == again.id
-        assert "twin" in [one.name for one in await twin.schedules.list("default")]
-        await twin.schedules.remove("twin")
+        assert "twin" in [item.name for item in await async_client.schedules.list("default")]
+        await async_client.schedules.remove("twin")
         with pytest.raises(quorate.NotFoundError):
-            await twin.schedules.get("twin")
+            await async_client.schedules.get("twin")

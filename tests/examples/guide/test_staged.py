@@ -1,4 +1,4 @@
-"""The examples of the guide's pages about staged effects, checkpoints and principals, on real peers."""
+"""Run the staged effect, checkpoint and permission examples on a real peer."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +21,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_deposits_made_at_once_are_all_counted_and_a_failed_one_leaves_nothing(client: quorate.Client) -> None:
+def test_concurrent_deposits_commit_and_failed_deposit_has_no_effect(client: quorate.Client) -> None:
     assert staged.run(client) == {
         "balance": 10,
         "written by one of them": True,
@@ -30,7 +30,7 @@ def test_deposits_made_at_once_are_all_counted_and_a_failed_one_leaves_nothing(c
     }
 
 
-def test_an_import_goes_on_where_it_was_and_where_it_was_sent(client: quorate.Client) -> None:
+def test_import_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client) -> None:
     assert checkpoints.run(client) == {
         "went on": {"begun_at": 6, "sum": 45},
         "saved": [6, 5, 4],
@@ -38,18 +38,20 @@ def test_an_import_goes_on_where_it_was_and_where_it_was_sent(client: quorate.Cl
     }
 
 
-def test_principals_do_what_they_may(tmp_path: Path) -> None:
+def test_permissions_are_enforced(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     shop, reader = (tokens.create(tmp_path / "tokens.yaml", name) for name in ("shop", "reader"))
-    rights = "tokens:\n  file: tokens.yaml\nprincipals:\n  shop:\n    namespaces: [shop]\n  reader:\n    may: [read]\n"
-    cluster.file.write_text(cluster.file.read_text() + rights)
+    permissions = (
+        "tokens:\n  file: tokens.yaml\nprincipals:\n  shop:\n    namespaces: [shop]\n  reader:\n    may: [read]\n"
+    )
+    cluster.file.write_text(cluster.file.read_text() + permissions)
     with (
         quorate.Peer(cluster.file, "a", principals.HANDLERS) as peer,
         quorate.Client([peer.url], token=shop) as first,
         quorate.Client([peer.url], token=reader) as second,
     ):
-        told = principals.run(first, second)
-    assert told == [
+        results = principals.run(first, second)
+    assert results == [
         "kept",
         "namespace: principal 'shop' may not submit in namespace 'default', only in shop",
         "403 namespace: principal 'shop' may not submit in namespace 'default', only in shop",

@@ -1,4 +1,4 @@
-"""The pages about warm standbys and fences: their programs on a real peer, and the settings they show."""
+"""Run the standby and fencing examples on a real peer, and check their documented snippets."""
 
 import re
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_the_second_candidate_goes_on_where_the_first_ended(client: quorate.Client, tmp_path: Path) -> None:
+def test_standby_takes_over_when_active_instance_stops(client: quorate.Client, tmp_path: Path) -> None:
     assert standby.run(client, tmp_path) == {
         "the second wrote while the first did": False,
         "both wrote": True,
@@ -30,7 +30,7 @@ def test_the_second_candidate_goes_on_where_the_first_ended(client: quorate.Clie
     }
 
 
-def test_each_resource_takes_only_what_its_present_holder_sends(client: quorate.Client, tmp_path: Path) -> None:
+def test_resources_accept_only_current_fencing_token(client: quorate.Client, tmp_path: Path) -> None:
     assert fences.run(client, tmp_path) == {
         "database": [True, False, False],
         "file": [True, False, False],
@@ -38,7 +38,7 @@ def test_each_resource_takes_only_what_its_present_holder_sends(client: quorate.
     }
 
 
-def test_the_settings_on_the_page_are_settings(tmp_path: Path) -> None:
+def test_documented_standby_settings_are_valid(tmp_path: Path) -> None:
     shown = re.findall(r"```(toml|yaml)\n(.*?)```", (PAGES / "standby.md").read_text("utf-8"), re.DOTALL)
     assert {kind for kind, _ in shown} == {"toml", "yaml"}
     read = []
@@ -48,6 +48,6 @@ def test_the_settings_on_the_page_are_settings(tmp_path: Path) -> None:
     assert read[0] == read[1]
 
 
-def test_the_sql_on_the_page_is_what_the_guard_says() -> None:
+def test_documented_sql_matches_implementation() -> None:
     (shown,) = re.findall(r"```sql\n(CREATE TABLE.*?)```", (PAGES / "fences.md").read_text("utf-8"), re.DOTALL)
     assert "".join(shown.split()) == "".join(f"{sql.TABLE};{sql.UPSERT_FENCE};".split())

@@ -1,4 +1,4 @@
-"""The example of the guide's page about tooz, on a real peer."""
+"""Run the tooz example on a real peer."""
 
 from pathlib import Path
 
@@ -7,11 +7,11 @@ from examples.guide import tooz_driver
 from tests.live.processes import LiveCluster
 
 
-def test_the_tooz_example_does_what_the_page_says(tmp_path: Path) -> None:
+def test_tooz_example(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer:
-        told = tooz_driver.run(peer.url.replace("http://", "quorate://"))
-    assert told == {
+        results = tooz_driver.run(peer.url.replace("http://", "quorate://"))
+    assert results == {
         "members": {b"host-1": {"zone": "a"}, b"host-2": {"zone": "b"}},
         "leader": b"host-1",
         "the other got the lock": False,

@@ -1,4 +1,4 @@
-"""Changes to books, for tests that plant errors in them; and which checks see one."""
+"""Helpers that inject errors into the demo's records, for testing the audit."""
 
 import msgspec
 
@@ -16,8 +16,8 @@ def charge_of(books: Books, number: str) -> LedgerLine:
     return next(line for line in books.ledger if line.order == number)
 
 
-def find_transfer(books: Books, order: Order, way: TransferKind) -> LedgerLine:
-    return next(line for line in books.ledger if (line.order, line.motion) == (order.number, way))
+def find_transfer(books: Books, order: Order, kind: TransferKind) -> LedgerLine:
+    return next(line for line in books.ledger if (line.order, line.motion) == (order.number, kind))
 
 
 def without_line(books: Books, gone: LedgerLine) -> Books:
@@ -29,12 +29,12 @@ def with_line(books: Books, line: LedgerLine) -> Books:
 
 
 def without_movement(books: Books, order: Order, step: Step) -> Books:
-    kept = tuple(one for one in books.movements if (one.number, one.step) != (order.number, step))
+    kept = tuple(record for record in books.movements if (record.number, record.step) != (order.number, step))
     return msgspec.structs.replace(books, movements=kept)
 
 
 def without_parcel(books: Books, order: Order, step: Step) -> Books:
-    kept = tuple(one for one in books.parcels if (one.number, one.step) != (order.number, step))
+    kept = tuple(record for record in books.parcels if (record.number, record.step) != (order.number, step))
     return msgspec.structs.replace(books, parcels=kept)
 
 

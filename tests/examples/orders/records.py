@@ -1,4 +1,4 @@
-"""Books that balance, as the demo's processes would have written them; tests plant one error each."""
+"""A consistent set of demo records, into which tests inject one error at a time."""
 
 from examples.orders.checks.books import Books, Interruption, Outage, ReportTask, SagaRecord, TaskRecord
 from examples.orders.checks.effects import TRANSFERS
@@ -22,7 +22,7 @@ WRITE_OFF = Order("1005", "2011-01-04T09:04", None, "Japan", 5, 0, Kind.WRITE_OF
 SOLD_OUT = Order("1006", "2011-01-04T09:05", "12002", "Japan", 7, 7_000)
 NO_ADDRESS = Order("1007", "2011-01-04T09:06", "12003", "France", 6, 6_000)
 NOT_SIGNED = Order("1008", "2011-01-04T09:07", "12004", "France", 9, 900_000)
-# Sales that are made at the same moment, so that all robots are at work.
+# Simultaneous sales that occupy all robots of one warehouse.
 CROWD = tuple(Order(str(2001 + n), "2011-01-04T09:08", "12005", "Belgium", 1, 100) for n in range(ROBOTS))
 ORDERS = (SALE, VIP_SALE, GIFT, CANCELLATION, WRITE_OFF, SOLD_OUT, NO_ADDRESS, NOT_SIGNED, *CROWD)
 OBSTACLES = {
@@ -43,7 +43,7 @@ def saga_id(number: str) -> str:
 
 
 class _Writer:
-    """Everybody's records of one order after the other."""
+    """Builds the records that each service would write for an order."""
 
     def __init__(self) -> None:
         self.ledger: list[LedgerLine] = []
@@ -54,40 +54,42 @@ class _Writer:
         self.ended: list[AttemptEnd] = []
         self._fence = 0
 
-    def write(self, order: Order, course: Expectation) -> None:
-        told: dict[Step, str] = {}
+    def write(self, order: Order, expectation: Expectation) -> None:
+        record_ids: dict[Step, str] = {}
         before, at_ms = "", 0
-        for step in (*course.done, *filter(None, [course.fails]), *course.compensations):
+        for step in (*expectation.done, *filter(None, [expectation.fails]), *expectation.compensations):
             undoes = {Step.VOID: Step.PAY, Step.PUT_BACK: Step.RESERVE, Step.RECALL: Step.SHIP}.get(step)
-            because = before if undoes is None else told[undoes]
-            failed = step is course.fails
+            because = before if undoes is None else record_ids[undoes]
+            failed = step is expectation.fails
             ready_ms, at_ms, self._fence = at_ms, at_ms + STEP_MS, self._fence + 1
-            before = told[step] = "" if failed else self._record(order, course, step, because, at_ms)
+            before = record_ids[step] = "" if failed else self._record(order, expectation, step, because, at_ms)
             self._task(order, step, "failed" if failed else "succeeded", ready_ms, at_ms, before)
-        for step in course.skipped:
+        for step in expectation.skipped:
             self.tasks.append(TaskRecord(f"id-{order.number}-{step}", step, order.number, "failed", 0, 0, 0, 0, ""))
 
-    def _record(self, order: Order, course: Expectation, step: Step, because: str, at_ms: int) -> str:
+    def _record(self, order: Order, expectation: Expectation, step: Step, because: str, at_ms: int) -> str:
         number, fence, at_ns = order.number, self._fence, at_ms * 1_000_000
         if step in TRANSFERS:
-            told, cents = f"receipt-{fence}", order.amount_cents
+            record_id, cents = f"receipt-{fence}", order.amount_cents
             line = LedgerLine(
-                at_ns, TRANSFERS[step], number, number, cents, because, LedgerOutcome.MOVED, Fault.NONE, told
+                at_ns, TRANSFERS[step], number, number, cents, because, LedgerOutcome.MOVED, Fault.NONE, record_id
             )
             self.ledger.append(line)
-        elif step in goods_moved(order, course):
-            told, change = f"movement-{fence}", goods_moved(order, course)[step]
-            self.movements.append(Movement(told, number, step, order.country, change, because, fence, at_ns))
+        elif step in goods_moved(order, expectation):
+            record_id, change = f"movement-{fence}", goods_moved(order, expectation)[step]
+            self.movements.append(Movement(record_id, number, step, order.country, change, because, fence, at_ns))
         else:
-            told = f"parcel-{fence}"
-            self.parcels.append(Parcel(told, number, step, order.country, because, fence, at_ns))
-        return told
+            record_id = f"parcel-{fence}"
+            self.parcels.append(Parcel(record_id, number, step, order.country, because, fence, at_ns))
+        return record_id
 
-    def _task(self, order: Order, step: Step, state: str, ready_ms: int, at_ms: int, told: str) -> None:
+    def _task(self, order: Order, step: Step, state: str, ready_ms: int, at_ms: int, record_id: str) -> None:
         number, fence, at_ns = order.number, self._fence, at_ms * 1_000_000
         wait_ms = VIP_WAIT_MS if order.vip else OTHER_WAIT_MS
         group = saga_id(number) if is_saga(order) else ""
-        self.tasks.append(TaskRecord(f"id-{number}-{step}", step, number, state, 0, at_ms, 1, fence, told, group=group))
+        self.tasks.append(
+            TaskRecord(f"id-{number}-{step}", step, number, state, 0, at_ms, 1, fence, record_id, group=group)
+        )
         self.begun.append(AttemptStart(at_ns, ready_ms + wait_ms, "a", PID, step, number, 1, fence))
         error = "SoldOut" if state == "failed" else ""
         self.ended.append(AttemptEnd(at_ns + RUN_MS * 1_000_000, step, number, fence, error))
@@ -98,27 +100,25 @@ def _sales(ledger: list[LedgerLine]) -> Sales:
 
 
 def balanced_books() -> Books:
-    """Every order done once, or undone once, each step a second after the one before; the sale was submitted twice,
-    and the gateway was down for two seconds.
-    """
+    """Return records that pass every check. They include a duplicate submission and a gateway outage."""
     writer = _Writer()
     closing = dict(OPENING)
     for order in ORDERS:
-        course = expectation_of(order, OBSTACLES.get(order.number, Obstacle.NONE))
-        writer.write(order, course)
-        closing[order.country] += stock_change(order) if course.fails is None else 0
-    turned_away = LedgerLine(
+        expectation = expectation_of(order, OBSTACLES.get(order.number, Obstacle.NONE))
+        writer.write(order, expectation)
+        closing[order.country] += stock_change(order) if expectation.fails is None else 0
+    rejected = LedgerLine(
         OUTAGE.began_ns + 1, TransferKind.CHARGE, "2001", "2001", 100, "", LedgerOutcome.REFUSED, Fault.OUTAGE, ""
     )
     acknowledged = [(SAGA, order.number, saga_id(order.number)) for order in ORDERS if is_saga(order)]
     acknowledged += [(str(task.step), task.number, task.id) for task in writer.tasks if not task.group and task.attempt]
-    acknowledged += [told for told in acknowledged if told[1] == SALE.number]
+    acknowledged += [entry for entry in acknowledged if entry[1] == SALE.number]
     tasks = tuple(writer.tasks)
     return Books(
         orders=ORDERS,
         obstacles=OBSTACLES,
         acknowledged=tuple(acknowledged),
-        ledger=(*writer.ledger, turned_away),
+        ledger=(*writer.ledger, rejected),
         opening_stock=OPENING,
         closing_stock=closing,
         movements=tuple(writer.movements),

@@ -1,4 +1,4 @@
-"""The demo's own client: what was not surely refused is asked again, of the next peer, unchanged."""
+"""Tests for failover in the demo's HTTP client."""
 
 import json
 import time
@@ -20,7 +20,7 @@ Answer = Callable[[int, list[dict[str, object]]], web.Response]
 
 
 class FakePeer:
-    """Answers NDJSON submissions as it is told to, the n-th from 1, and remembers what it was asked."""
+    """Records NDJSON submissions and responds through a callback, which receives the request number."""
 
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
@@ -64,15 +64,15 @@ async def serve(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Serve]:
     clients: list[ClusterApi] = []
 
     async def start(*fakes: FakePeer) -> ClusterApi:
-        places = []
+        members = []
         for number, fake in enumerate(fakes):
             app = web.Application()
             app.router.add_post("/v1/tasks", fake.serve)
             server = TestServer(app)
             await server.start_server()
             servers.append(server)
-            places.append(DemoPeer("abc"[number], "", f"127.0.0.1:{server.port}", Path()))
-        clients.append(ClusterApi(tuple(places)))
+            members.append(DemoPeer("abc"[number], "", f"127.0.0.1:{server.port}", Path()))
+        clients.append(ClusterApi(tuple(members)))
         return clients[-1]
 
     yield start
@@ -86,22 +86,21 @@ IDS = [f"id-{SALE.number}:{step}" for step in ("pay", "reserve", "ship")]
 
 
 @pytest.mark.parametrize("first_answer", [no_quorum, came_too_slowly, last_line_too_many])
-async def test_the_next_peer_is_asked_the_same(serve: Serve, first_answer: Answer) -> None:
-    tired, well = FakePeer(first_answer), FakePeer(accepted)
-    peers = await serve(tired, well)
+async def test_retry_sends_identical_request_to_next_peer(serve: Serve, first_answer: Answer) -> None:
+    failing, healthy = FakePeer(first_answer), FakePeer(accepted)
+    peers = await serve(failing, healthy)
     assert await peers.submit(tasks_of(SALE), first="a") == IDS
-    assert tired.bodies == well.bodies
+    assert failing.bodies == healthy.bodies
 
 
-async def test_a_peer_asked_later_is_asked_again(serve: Serve) -> None:
-    """All peers may be without a quorum for a moment."""
+async def test_same_peer_is_retried_until_quorum_returns(serve: Serve) -> None:
     peer = FakePeer(lambda n, tasks: accepted(n, tasks) if n == 3 else no_quorum(n, tasks))
     peers = await serve(peer)
     assert await peers.submit(tasks_of(SALE), first="a") == IDS
     assert len(peer.bodies) == 3
 
 
-async def test_what_is_refused_for_good_ends_the_demo(serve: Serve) -> None:
+async def test_definite_rejection_is_not_retried(serve: Serve) -> None:
     refusing, untouched = FakePeer(first_line_refused), FakePeer(accepted)
     peers = await serve(refusing, untouched)
     with pytest.raises(DemoError, match="key_reused"):
@@ -109,8 +108,7 @@ async def test_what_is_refused_for_good_ends_the_demo(serve: Serve) -> None:
     assert untouched.bodies == []
 
 
-async def test_only_a_write_that_began_later_shows_that_the_cluster_leads(serve: Serve) -> None:
-    """An answer that was still on its way when the leader died shows nothing."""
+async def test_failover_time_ignores_writes_started_before_fault(serve: Serve) -> None:
     writer = Probe(await serve(FakePeer(accepted)))
     died_s = time.monotonic()
     writer.acknowledgements.append(Acknowledgement(died_s - 1.0, died_s + 0.5))

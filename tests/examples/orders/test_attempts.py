@@ -1,4 +1,4 @@
-"""What a killed or frozen process was doing is its begun lines without an end."""
+"""Tests for the demo's attempt log."""
 
 import os
 from pathlib import Path
@@ -9,7 +9,7 @@ from examples.orders.order import Step
 from examples.orders.shop.attempts import AttemptLog, AttemptReader
 
 
-def test_attempts_are_running_between_their_two_lines(tmp_path: Path) -> None:
+def test_attempt_is_running_between_start_and_end_records(tmp_path: Path) -> None:
     log, reader = AttemptLog(tmp_path, "a"), AttemptReader(tmp_path)
     with log.attempt(Step.PAY, "1", 1, 5):
         reader.follow()
@@ -28,8 +28,7 @@ def test_a_failed_attempt_is_not_done(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_torn_line_waits_for_its_end(tmp_path: Path) -> None:
-    """It may still be being written; if its writer was killed, it never was a line."""
+def test_incomplete_line_is_ignored_until_complete(tmp_path: Path) -> None:
     log, reader = AttemptLog(tmp_path, "a"), AttemptReader(tmp_path)
     with log.attempt(Step.PAY, "1", 1, 5):
         pass

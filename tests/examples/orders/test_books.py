@@ -1,4 +1,4 @@
-"""Each error a cluster could make, planted in books that balance, is seen by exactly the checks that should see it."""
+"""Test that the demo's audit detects lost, duplicated and reordered work."""
 
 from collections.abc import Callable
 
@@ -19,10 +19,7 @@ from tests.examples.orders.records import (
 )
 
 
-def test_books_that_balance_pass_every_check() -> None:
-    """Also with a repeated submission, a gift that nobody pays, a cancellation, a write-off, sales that were undone at
-    each step, and a gateway that was down.
-    """
+def test_consistent_records_pass_every_check() -> None:
     assert failed_checks(balanced_books()) == set()
 
 
@@ -88,7 +85,7 @@ def repeat_made_a_second_task(books: Books) -> Books:
 
 def never_acknowledged(books: Books) -> Books:
     return msgspec.structs.replace(
-        books, acknowledged=tuple(told for told in books.acknowledged if told[1] != GIFT.number)
+        books, acknowledged=tuple(entry for entry in books.acknowledged if entry[1] != GIFT.number)
     )
 
 
@@ -181,8 +178,8 @@ def nothing_logged(books: Books) -> Books:
 
 def vips_waited(books: Books) -> Books:
     begun = tuple(
-        msgspec.structs.replace(one, wall_ms=one.wall_ms + 100) if one.number == VIP_SALE.number else one
-        for one in books.begun
+        msgspec.structs.replace(record, wall_ms=record.wall_ms + 100) if record.number == VIP_SALE.number else record
+        for record in books.begun
     )
     return msgspec.structs.replace(books, begun=begun)
 
@@ -229,33 +226,30 @@ def no_vips(books: Books) -> Books:
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
-def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
-    """...by the checks that should see it, and by no other."""
+def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
     assert failed_checks(plant(balanced_books())) == seen_by
 
 
-def test_a_finding_names_the_order() -> None:
-    """Whoever reads the report can look for it in the records."""
-    finding = next(one for one in check(charged_twice(balanced_books())) if one.name == "money moved once")
+def test_failed_check_names_the_order() -> None:
+    finding = next(record for record in check(charged_twice(balanced_books())) if record.name == "money moved once")
     assert finding.detail == f"{SALE.number}: 2 times charge"
 
 
-def test_the_wait_ends_when_the_handler_first_ran() -> None:
-    """A step that was cut short and ran again long after did not wait all that time."""
+def test_wait_time_ends_at_first_attempt() -> None:
     books = balanced_books()
     again = tuple(
-        msgspec.structs.replace(one, attempt=2, fence=one.fence + 100, wall_ms=one.wall_ms + 60_000)
-        for one in books.begun
-        if one.number == VIP_SALE.number
+        msgspec.structs.replace(record, attempt=2, fence=record.fence + 100, wall_ms=record.wall_ms + 60_000)
+        for record in books.begun
+        if record.number == VIP_SALE.number
     )
     counted = tuple(
         msgspec.structs.replace(task, attempt=2, fence=task.fence + 100) if task.number == VIP_SALE.number else task
         for task in books.tasks
     )
     ended = tuple(
-        msgspec.structs.replace(one, fence=one.fence + 100, at_ns=one.at_ns)
-        for one in books.ended
-        if one.number == VIP_SALE.number
+        msgspec.structs.replace(record, fence=record.fence + 100, at_ns=record.at_ns)
+        for record in books.ended
+        if record.number == VIP_SALE.number
     )
     twice = msgspec.structs.replace(books, begun=(*again, *books.begun), ended=(*ended, *books.ended))
     assert failed_checks(with_tasks_on_all_peers(twice, *counted)) == set()

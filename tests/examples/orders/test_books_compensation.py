@@ -1,4 +1,4 @@
-"""Each error in undoing, planted in books that balance, is seen by exactly the checks that should see it."""
+"""Test that the demo's audit detects errors in saga compensation."""
 
 from collections.abc import Callable
 
@@ -28,7 +28,6 @@ from tests.examples.orders.records import (
 
 
 def never_refunded(books: Books) -> Books:
-    """Paid, and cannot be sent."""
     return without_line(books, find_transfer(books, SOLD_OUT, TransferKind.REFUND))
 
 
@@ -55,7 +54,7 @@ def goods_never_back(books: Books) -> Books:
 
 
 def goods_back_twice(books: Books) -> Books:
-    again = next(one for one in books.movements if one.step is Step.PUT_BACK)
+    again = next(record for record in books.movements if record.step is Step.PUT_BACK)
     return msgspec.structs.replace(books, movements=(*books.movements, again))
 
 
@@ -64,14 +63,13 @@ def parcel_never_recalled(books: Books) -> Books:
 
 
 def sent_though_sold_out(books: Books) -> Books:
-    parcel = next(one for one in books.parcels if one.number == GIFT.number)
+    parcel = next(record for record in books.parcels if record.number == GIFT.number)
     return msgspec.structs.replace(
         books, parcels=(*books.parcels, msgspec.structs.replace(parcel, number=SOLD_OUT.number))
     )
 
 
 def refunded_before_the_goods_were_back(books: Books) -> Books:
-    """What is undone is undone in reverse order."""
     line = find_transfer(books, NO_ADDRESS, TransferKind.REFUND)
     return with_line(without_line(books, line), msgspec.structs.replace(line, at_ns=1))
 
@@ -82,20 +80,20 @@ def refund_of_another_charge(books: Books) -> Books:
 
 
 def nothing_undone(books: Books) -> Books:
-    """Books in which no saga was ever undone prove nothing about undoing."""
+    """Remove all compensated orders, which leaves no evidence that compensation works."""
     kept = tuple(order for order in books.orders if order.number not in books.obstacles)
     numbers = {order.number for order in kept}
     belongs = {
         "orders": kept,
-        "acknowledged": tuple(told for told in books.acknowledged if told[1] in numbers),
+        "acknowledged": tuple(entry for entry in books.acknowledged if entry[1] in numbers),
         "ledger": tuple(line for line in books.ledger if line.order in numbers),
-        "movements": tuple(one for one in books.movements if one.number in numbers),
-        "parcels": tuple(one for one in books.parcels if one.number in numbers),
+        "movements": tuple(record for record in books.movements if record.number in numbers),
+        "parcels": tuple(record for record in books.parcels if record.number in numbers),
         "answers": {
             peer: tuple(task for task in tasks if task.number in numbers) for peer, tasks in books.answers.items()
         },
         "sagas": tuple(saga for saga in books.sagas if saga.number in numbers),
-        "begun": tuple(one for one in books.begun if one.number in numbers),
+        "begun": tuple(record for record in books.begun if record.number in numbers),
     }
     left = msgspec.structs.replace(books, obstacles={}, **belongs)
     sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}
@@ -107,7 +105,9 @@ def nothing_undone(books: Books) -> Books:
 
 
 def with_saga(books: Books, number: str, outcome: str) -> Books:
-    sagas = tuple(SagaRecord(one.id, number, outcome) if one.number == number else one for one in books.sagas)
+    sagas = tuple(
+        SagaRecord(record.id, number, outcome) if record.number == number else record for record in books.sagas
+    )
     return msgspec.structs.replace(books, sagas=sagas)
 
 
@@ -169,6 +169,5 @@ def hopeless_step_succeeded(books: Books) -> Books:
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
-def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
-    """...by the checks that should see it, and by no other."""
+def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
     assert failed_checks(plant(balanced_books())) == seen_by

@@ -1,4 +1,4 @@
-"""Each error about robots, the outage, the reports and the sums of the day, planted in books that balance, is seen."""
+"""Test that the demo's audit detects errors in throttling, circuit breaking, schedules and sales totals."""
 
 from collections.abc import Callable
 
@@ -19,28 +19,32 @@ from tests.examples.orders.records import (
 
 
 def one_robot_too_many(books: Books) -> Books:
-    """While all of a warehouse were at work."""
-    first = next(one for one in books.begun if (one.number, one.step) == (CROWD[0].number, Step.RESERVE))
+    """Add an attempt while all robots of a warehouse are busy."""
+    first = next(record for record in books.begun if (record.number, record.step) == (CROWD[0].number, Step.RESERVE))
     again = msgspec.structs.replace(first, at_ns=first.at_ns + 1, attempt=0, fence=0)
-    end = next(one for one in books.ended if one.fence == first.fence)
+    end = next(record for record in books.ended if record.fence == first.fence)
     ended = (*books.ended, msgspec.structs.replace(end, fence=0))
     return msgspec.structs.replace(books, begun=(again, *books.begun), ended=ended)
 
 
 def robot_never_released(books: Books) -> Books:
-    kept = tuple(one for one in books.ended if (one.number, one.step) != (SALE.number, Step.RESERVE))
+    kept = tuple(record for record in books.ended if (record.number, record.step) != (SALE.number, Step.RESERVE))
     return msgspec.structs.replace(books, ended=kept)
 
 
 def robots_idle(books: Books) -> Books:
-    """Where there was always one free, nobody was held back."""
+    """Shift one order in time, so that the throttle's limit is never reached."""
     begun = tuple(
-        msgspec.structs.replace(one, at_ns=one.at_ns - 900_000_000) if one.number == CROWD[0].number else one
-        for one in books.begun
+        msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
+        if record.number == CROWD[0].number
+        else record
+        for record in books.begun
     )
     ended = tuple(
-        msgspec.structs.replace(one, at_ns=one.at_ns - 900_000_000) if one.number == CROWD[0].number else one
-        for one in books.ended
+        msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
+        if record.number == CROWD[0].number
+        else record
+        for record in books.ended
     )
     return msgspec.structs.replace(books, begun=begun, ended=ended)
 
@@ -159,14 +163,12 @@ def no_sum(books: Books) -> Books:
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
-def test_a_planted_error_is_seen(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
-    """...by the checks that should see it, and by no other."""
+def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books], Books], seen_by: set[str]) -> None:
     assert failed_checks(plant(balanced_books())) == seen_by
 
 
-def test_who_is_frozen_lets_go_of_its_robot_at_that_moment() -> None:
-    """And whoever gets the order then is not one too many."""
+def test_frozen_attempt_stops_counting_against_throttle() -> None:
     books = robot_never_released(balanced_books())
-    frozen = next(one for one in books.begun if (one.number, one.step) == (SALE.number, Step.RESERVE))
+    frozen = next(record for record in books.begun if (record.number, record.step) == (SALE.number, Step.RESERVE))
     stopped = Interruption(PID, frozen.at_ns + 1)
     assert failed_checks(msgspec.structs.replace(books, interruptions=(stopped,))) == set()

@@ -1,4 +1,4 @@
-"""The whole demo with few orders: real peers, a real kill and a real freeze."""
+"""Run the whole demo with a small number of orders, real peers, a kill and a freeze."""
 
 import os
 import re
@@ -21,22 +21,21 @@ def demo_command(orders: int) -> list[str]:
     return [sys.executable, "-m", "examples.orders", "--orders", str(orders)]
 
 
-def environment(folder: Path) -> dict[str, str]:
-    return {**os.environ, "COLUMNS": "200", "TMPDIR": str(folder)}
+def environment(directory: Path) -> dict[str, str]:
+    return {**os.environ, "COLUMNS": "200", "TMPDIR": str(directory)}
 
 
-def expect_gone(told: str) -> None:
-    pids = re.findall(r"\(process (\d+)\)", told)
+def expect_gone(output: str) -> None:
+    pids = re.findall(r"\(process (\d+)\)", output)
     assert len(pids) == PEERS
     for pid in pids:
         assert not (Path("/proc") / pid).exists(), f"process {pid} outlived the demo"
 
 
-# Slow: the frozen peer stays frozen for longer than its session lasts.
+# This test is slow because the freeze must outlast the session TTL.
 @pytest.mark.slow
 @pytest.mark.timeout(200)
-def test_the_books_balance_though_the_leader_is_killed_and_another_peer_is_frozen(tmp_path: Path) -> None:
-    """...and everything that the demo started is gone afterwards, also what it wrote."""
+def test_demo_passes_audit_and_cleans_up(tmp_path: Path) -> None:
     demo = subprocess.run(
         demo_command(ORDERS),
         cwd=ROOT,
@@ -58,8 +57,7 @@ def test_the_books_balance_though_the_leader_is_killed_and_another_peer_is_froze
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_demo_that_is_stopped_takes_its_processes_with_it(tmp_path: Path, number: signal.Signals) -> None:
-    """By Ctrl-C or by a supervisor; it says so without a traceback."""
+def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Signals) -> None:
     with subprocess.Popen(
         demo_command(ORDERS),
         cwd=ROOT,
@@ -68,18 +66,18 @@ def test_a_demo_that_is_stopped_takes_its_processes_with_it(tmp_path: Path, numb
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        # A test run in the background may ignore Ctrl-C, and children would inherit that.
+        # A background test run may ignore SIGINT, and child processes would inherit that.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),  # noqa: PLW1509 -- no threads
     ) as demo:
         assert demo.stdout is not None
-        told = ""
-        while "submitted" not in told.partition("peer c")[2]:
+        output = ""
+        while "submitted" not in output.partition("peer c")[2]:
             line = demo.stdout.readline()
-            assert line, told
-            told += line
+            assert line, output
+            output += line
         demo.send_signal(number)
-        told += demo.stdout.read()
+        output += demo.stdout.read()
     assert demo.returncode == STOPPED
-    assert "Stopped before the end" in told
-    assert "Traceback" not in told
-    expect_gone(told)
+    assert "Stopped before the end" in output
+    assert "Traceback" not in output
+    expect_gone(output)

@@ -1,4 +1,4 @@
-"""What becomes of an order follows from the order and the seed, and every obstacle comes about."""
+"""Tests for the demo's planned order failures and expected steps."""
 
 from collections import Counter
 
@@ -14,12 +14,12 @@ def obstacles_for(seed: int) -> dict[str, Obstacle]:
     return obstacles(seed, DAY)
 
 
-def test_the_same_seed_puts_the_same_in_the_way() -> None:
+def test_obstacles_are_determined_by_seed() -> None:
     assert obstacles_for(1) == obstacles_for(1)
     assert obstacles_for(1) != obstacles_for(2)
 
 
-def test_every_obstacle_comes_about_in_its_share_and_only_for_sales() -> None:
+def test_obstacles_affect_only_sales_at_expected_rates() -> None:
     by_number = {order.number: order for order in DAY}
     found = obstacles_for(1)
     counts = Counter(found.values())
@@ -30,7 +30,7 @@ def test_every_obstacle_comes_about_in_its_share_and_only_for_sales() -> None:
     assert counts[Obstacle.NOT_SIGNED] > 10
 
 
-def test_even_the_smallest_demo_has_something_to_undo() -> None:
+def test_smallest_demo_includes_every_obstacle() -> None:
     few = list(generate(300, seed=2011))
     assert len({obstacle_of(2011, order) for order in few}) == len(Obstacle)
 
@@ -46,17 +46,17 @@ def cases() -> list[tuple[Order, Obstacle]]:
     ]
 
 
-def test_what_was_done_is_undone_in_reverse_order() -> None:
+def test_compensations_run_in_reverse_order() -> None:
     undone = [expectation_of(order, obstacle).compensations for order, obstacle in cases()]
     assert undone == [(), (Step.VOID,), (Step.PUT_BACK, Step.VOID), (Step.RECALL, Step.PUT_BACK, Step.VOID), (), ()]
 
 
-def test_an_order_ends_with_its_last_deed_or_with_the_refusal() -> None:
+def test_order_ends_with_last_effect_or_failing_step() -> None:
     last = [expectation_of(order, obstacle).last for order, obstacle in cases()]
     assert last == [Step.SHIP, Step.VOID, Step.VOID, Step.VOID, Step.RESERVE, Step.REFUND]
 
 
-def test_what_comes_after_the_step_that_fails_never_begins() -> None:
+def test_steps_after_failure_never_start() -> None:
     states = allowed_states(expectation_of(SOLD_OUT, Obstacle.SOLD_OUT))
     assert states[Step.SHIP] == NEVER_STARTED
     assert states[Step.RESERVE] == {"failed"}

@@ -1,4 +1,4 @@
-"""Generated orders are the same everywhere, and shaped like the real ones."""
+"""Tests for the demo's order generator."""
 
 import pytest
 
@@ -17,17 +17,17 @@ def share(orders: list[Order], count: int) -> float:
     return count / len(orders)
 
 
-def test_a_seed_gives_the_same_bytes_and_another_seed_others() -> None:
+def test_output_is_determined_by_seed() -> None:
     first, again, other = (b"".join(write_ndjson(generate(200, seed))) for seed in (1, 1, 2))
     assert first == again
     assert first != other
 
 
-def test_as_many_different_orders_as_asked_for(submissions: list[Order]) -> None:
+def test_generates_requested_number_of_distinct_orders(submissions: list[Order]) -> None:
     assert len({order.number for order in submissions}) == COUNT
 
 
-def test_a_repeat_is_the_same_order_unchanged_and_later(submissions: list[Order]) -> None:
+def test_duplicates_are_identical_to_original(submissions: list[Order]) -> None:
     by_number: dict[str, list[Order]] = {}
     for order in submissions:
         by_number.setdefault(order.number, []).append(order)
@@ -36,8 +36,7 @@ def test_a_repeat_is_the_same_order_unchanged_and_later(submissions: list[Order]
     assert all(first == second for first, second in repeated)
 
 
-def test_every_kind_of_order_is_among_them(submissions: list[Order]) -> None:
-    """In about the shares of the real shop."""
+def test_distribution_matches_real_data(submissions: list[Order]) -> None:
     assert 0.12 < share(submissions, sum(order.kind is Kind.CANCELLATION for order in submissions)) < 0.18
     assert 0.03 < share(submissions, sum(order.kind is Kind.WRITE_OFF for order in submissions)) < 0.07
     free = sum(order.kind is Kind.SALE and order.amount_cents == 0 for order in submissions)
@@ -48,7 +47,7 @@ def test_every_kind_of_order_is_among_them(submissions: list[Order]) -> None:
     assert len({order.country for order in submissions}) > 10
 
 
-def test_orders_survive_their_file(submissions: list[Order]) -> None:
+def test_orders_round_trip_through_ndjson(submissions: list[Order]) -> None:
     lines = b"".join(write_ndjson(submissions)).splitlines()
     assert list(read_ndjson(lines)) == submissions
 
@@ -70,6 +69,6 @@ def test_orders_survive_their_file(submissions: list[Order]) -> None:
         ),
     ],
 )
-def test_a_line_that_is_no_order_is_named(line: bytes, named: str) -> None:
+def test_invalid_order_error_names_line_and_field(line: bytes, named: str) -> None:
     with pytest.raises(ValueError, match=f"line 2 .*{named}"):
         list(read_ndjson([b"", line]))

@@ -1,4 +1,4 @@
-"""The gateway as a process: with its key check the money balances whatever goes wrong, without it the books fail."""
+"""Show with a real gateway process that idempotency keys prevent double charges."""
 
 import http.client
 from concurrent.futures import ThreadPoolExecutor
@@ -38,10 +38,10 @@ def answers(port: int) -> bool:
         connection.close()
 
 
-def books_after_paying(folder: Path, *, key_check: bool) -> tuple[CheckResult, Books]:
+def books_after_paying(directory: Path, *, key_check: bool) -> tuple[CheckResult, Books]:
     (port,) = free_ports(1)
-    ledger = folder / "ledger.ndjson"
-    with Processes(folder / "logs") as processes:
+    ledger = directory / "ledger.ndjson"
+    with Processes(directory / "logs") as processes:
         processes.start("gateway", gateway_command(port, ledger, seed=5, key_check=key_check), {})
         eventually(lambda: answers(port), within_s=20, what="the gateway answers")
         with ThreadPoolExecutor(32) as pool:
@@ -51,14 +51,12 @@ def books_after_paying(folder: Path, *, key_check: bool) -> tuple[CheckResult, B
 
 
 def test_with_the_key_check_every_order_is_charged_once(tmp_path: Path) -> None:
-    """Though answers were lost and callers asked again."""
     finding, books = books_after_paying(tmp_path, key_check=True)
     assert finding.ok, finding.detail
     assert sum(line.outcome is LedgerOutcome.REPEATED for line in books.ledger) > 0
 
 
-def test_without_the_key_check_the_books_fail(tmp_path: Path) -> None:
-    """So the check can fail, and it is the key that keeps it from failing."""
+def test_audit_detects_double_charges_without_key_check(tmp_path: Path) -> None:
     finding, _ = books_after_paying(tmp_path, key_check=False)
     assert not finding.ok
     assert "times charge" in finding.detail

@@ -1,4 +1,4 @@
-"""A mishap that proved nothing, or that the cluster did not stand, is seen."""
+"""Tests for the demo's recovery and log checks."""
 
 import msgspec
 import pytest
@@ -20,11 +20,11 @@ def failed(mishaps: list[Incident], begun: list[AttemptStart]) -> set[str]:
     return {finding.name for finding in check_recovery(mishaps, begun) if not finding.ok}
 
 
-def test_a_bad_day_that_was_stood() -> None:
+def test_successful_recovery_passes() -> None:
     assert failed([KILL, FREEZE], WORKED) == set()
 
 
-def test_a_mishap_that_was_repeated_counts_by_its_best() -> None:
+def test_repeated_fault_uses_highest_interruption_count() -> None:
     assert failed([msgspec.structs.replace(KILL, running=2), KILL, FREEZE], WORKED) == set()
 
 
@@ -42,12 +42,14 @@ def test_a_mishap_that_was_repeated_counts_by_its_best() -> None:
         ([KILL], WORKED, {"freeze hit running work", "frozen peer back by itself"}),
     ],
 )
-def test_what_was_not_stood_is_seen(mishaps: list[Incident], begun: list[AttemptStart], seen: set[str]) -> None:
+def test_incomplete_recovery_fails_expected_checks(
+    mishaps: list[Incident], begun: list[AttemptStart], seen: set[str]
+) -> None:
     assert failed(mishaps, begun) == seen
 
 
-def test_work_done_before_the_return_is_no_proof_of_it() -> None:
-    early = [msgspec.structs.replace(one, at_ns=1) for one in WORKED]
+def test_attempts_before_restart_do_not_prove_rejoin() -> None:
+    early = [msgspec.structs.replace(start, at_ns=1) for start in WORKED]
     assert failed([KILL, FREEZE], early) == {"killed peer back by itself", "frozen peer back by itself"}
 
 
@@ -57,7 +59,7 @@ CALM = [
 ]
 
 
-def test_a_warning_about_a_peer_that_is_gone_is_no_error() -> None:
+def test_unreachable_peer_warning_is_allowed() -> None:
     assert logs_clean({"gateway": [], "a": CALM}).ok
 
 
@@ -71,11 +73,11 @@ def test_a_warning_about_a_peer_that_is_gone_is_no_error() -> None:
         "KeyError: 'a'",
     ],
 )
-def test_an_error_in_any_log_is_seen_and_quoted(line: str) -> None:
+def test_logged_error_fails_check_and_is_quoted(line: str) -> None:
     finding = logs_clean({"gateway": [line], "a": CALM})
     assert not finding.ok
     assert line in finding.detail
 
 
-def test_an_empty_log_is_no_evidence() -> None:
+def test_empty_peer_log_fails_check() -> None:
     assert not logs_clean({"gateway": [], "a": CALM, "b": []}).ok

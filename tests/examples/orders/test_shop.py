@@ -1,4 +1,4 @@
-"""Shelves and parcels: once per order, however often, by whomever; a stale holder changes nothing."""
+"""Tests for idempotency and fencing in the demo's inventory, shipping and report databases."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ def shipping(tmp_path: Path) -> Iterator[Shipping]:
     shipping.close()
 
 
-def test_goods_move_once_however_often_asked(inventory: Inventory) -> None:
+def test_stock_movement_is_idempotent(inventory: Inventory) -> None:
     first = inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     again = inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=2)
     assert first == again
@@ -37,8 +37,7 @@ def test_goods_move_once_however_often_asked(inventory: Inventory) -> None:
     assert len(inventory.movements()) == 1
 
 
-def test_a_stale_holder_moves_nothing(inventory: Inventory) -> None:
-    """Also where the newer holder failed before its effect."""
+def test_stale_fencing_token_cannot_move_stock(inventory: Inventory) -> None:
     with pytest.raises(NoSuchWarehouse):
         inventory.move(Step.RESERVE, "1", "Atlantis", -10, "", fence=2)
     inventory.move(Step.RESERVE, "2", "France", -10, "", fence=5)
@@ -53,14 +52,13 @@ def test_an_unknown_warehouse_changes_nothing(inventory: Inventory) -> None:
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_no_shelf_goes_below_zero(inventory: Inventory) -> None:
+def test_stock_cannot_become_negative(inventory: Inventory) -> None:
     with pytest.raises(sqlite3.IntegrityError):
         inventory.move(Step.RESERVE, "1", "France", -101, "", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_threads_and_processes_share_the_shelf(inventory: Inventory, tmp_path: Path) -> None:
-    """Two connections, as two peers have, and eight threads: every order moves once."""
+def test_concurrent_connections_move_each_order_once(inventory: Inventory, tmp_path: Path) -> None:
     other = Inventory(tmp_path / "inventory.sqlite")
     with ThreadPoolExecutor(8) as pool:
         moves = [
@@ -73,28 +71,27 @@ def test_threads_and_processes_share_the_shelf(inventory: Inventory, tmp_path: P
     assert inventory.stock() == {"France": 50}
 
 
-def test_an_order_has_one_parcel(shipping: Shipping) -> None:
+def test_shipping_is_idempotent(shipping: Shipping) -> None:
     first = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     again = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=2)
     assert first == again
     assert [(parcel.id, parcel.because) for parcel in shipping.parcels()] == [(first, "movement-1")]
 
 
-def test_a_stale_holder_sends_nothing(shipping: Shipping) -> None:
+def test_stale_fencing_token_cannot_ship(shipping: Shipping) -> None:
     shipping.send(Step.SHIP, "1", "France", "", fence=2)
     with pytest.raises(StaleFenceError):
         shipping.send(Step.SHIP, "1", "France", "", fence=1)
     assert len(shipping.parcels()) == 1
 
 
-def test_what_is_sold_out_is_refused_for_good(inventory: Inventory) -> None:
+def test_sold_out_order_fails_permanently(inventory: Inventory) -> None:
     with pytest.raises(SoldOut, match="gone"):
         inventory.move(Step.RESERVE, "gone", "France", -10, "", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_goods_go_back_once_and_stay_there(inventory: Inventory) -> None:
-    """However often it is asked; and an attempt that comes too late does not take them off the shelf again."""
+def test_compensation_is_idempotent_and_blocks_late_attempts(inventory: Inventory) -> None:
     inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     back = inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=2)
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=3) == back
@@ -104,14 +101,14 @@ def test_goods_go_back_once_and_stay_there(inventory: Inventory) -> None:
     assert [movement.change for movement in inventory.movements()] == [-10, 10]
 
 
-def test_undoing_what_never_happened_changes_nothing_and_keeps_it_from_happening(inventory: Inventory) -> None:
+def test_compensation_before_step_only_blocks_the_step(inventory: Inventory) -> None:
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "", fence=2) == ""
     with pytest.raises(StaleFenceError):
         inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_what_the_carrier_cannot_do_is_refused_for_good_at_that_step_only(shipping: Shipping) -> None:
+def test_undeliverable_order_fails_only_at_planned_step(shipping: Shipping) -> None:
     shipping.initialize([("1", Step.SIGN)])
     sent = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     with pytest.raises(Undeliverable, match="sign"):
@@ -120,8 +117,7 @@ def test_what_the_carrier_cannot_do_is_refused_for_good_at_that_step_only(shippi
     assert [parcel.step for parcel in shipping.parcels()] == [Step.SHIP, Step.RECALL]
 
 
-def test_a_report_is_filed_once_for_its_task(tmp_path: Path) -> None:
-    """And by nobody whose task has a newer holder."""
+def test_report_is_idempotent_and_fenced(tmp_path: Path) -> None:
     reports = Reports(tmp_path / "reports.sqlite")
     reports.file("task", 3, fence=2)
     reports.file("task", 4, fence=5)

@@ -1,4 +1,4 @@
-"""Orders come in as fast as they are done, and no further than whoever brings about the mishaps lets them in."""
+"""Tests for how the demo paces its submissions."""
 
 import asyncio
 from typing import Any, cast
@@ -17,7 +17,7 @@ ORDERS = [msgspec.structs.replace(SALE, number=str(number)) for number in range(
 
 
 class AcceptingApi:
-    """In place of `Peers`: acknowledges every task at once."""
+    """A fake `ClusterApi` that acknowledges every submission immediately."""
 
     base = dict.fromkeys(("a", "b", "c"), "")
 
@@ -31,7 +31,7 @@ class AcceptingApi:
 
 
 async def submitted_after(share: float, done: int) -> int:
-    """How many come in until nothing more does."""
+    """Return the number of orders submitted before submission stalls."""
     submission = Submission(cast(ClusterApi, AcceptingApi()), ORDERS, lambda: done)
     submission.admit(share)
     running = asyncio.create_task(submission.run())
@@ -44,28 +44,27 @@ async def submitted_after(share: float, done: int) -> int:
     return before
 
 
-async def test_no_more_are_under_way_than_the_limit() -> None:
+async def test_orders_in_flight_are_limited() -> None:
     assert await submitted_after(1.0, done=0) == MAX_ORDERS_IN_FLIGHT
 
 
-async def test_no_more_come_in_than_were_let_in() -> None:
-    """So a peer that comes back finds work, however fast the others were."""
+async def test_submission_stops_at_admitted_fraction() -> None:
     assert await submitted_after(0.5, done=TOTAL) == TOTAL // 2 // BATCH_ORDERS * BATCH_ORDERS
 
 
-async def test_all_come_in_once_all_are_let_in() -> None:
+async def test_all_admitted_orders_are_submitted() -> None:
     assert await submitted_after(1.0, done=TOTAL) == TOTAL
 
 
 @pytest.mark.parametrize(
     ("let_in", "waited_for"), [(UNTIL_DOWN, DOWN_AT), (UNTIL_KILLED, KILL_AT), (UNTIL_KILLED, FREEZE_AT)]
 )
-def test_nobody_waits_for_orders_that_were_not_let_in(let_in: float, waited_for: float) -> None:
-    """A batch that does not fit stays outside as a whole, and a repeated order makes batches short."""
+def test_each_fault_trigger_is_reachable_with_admitted_orders(let_in: float, waited_for: float) -> None:
+    """Batches are admitted whole, so each limit needs a margin of one batch."""
     assert let_in * MIN_ORDERS - BATCH_ORDERS >= waited_for * MIN_ORDERS
 
 
-def test_there_are_new_orders_at_the_moment_of_a_freeze_and_when_the_peer_is_back() -> None:
-    """Otherwise fast peers would have done everything before they are hit, and the freeze would prove nothing."""
+def test_orders_remain_for_during_and_after_freeze() -> None:
+    """Otherwise a fast cluster would be idle when the peer is frozen."""
     assert TO_FREEZE * MIN_ORDERS >= BATCH_ORDERS
     assert 1 - UNTIL_KILLED - TO_FREEZE >= 0.1

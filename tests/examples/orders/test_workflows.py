@@ -1,4 +1,4 @@
-"""What is submitted for an order: a saga or a chain, the same whenever it is submitted."""
+"""Tests for the sagas and task chains that the demo submits."""
 
 import json
 from typing import Any
@@ -20,7 +20,7 @@ def handlers(order: Order) -> list[str]:
     return [task["handler"] for task in steps(order)]
 
 
-def test_the_steps_of_each_kind() -> None:
+def test_each_order_kind_has_expected_steps() -> None:
     assert handlers(SALE) == ["orders.pay", "orders.reserve", "orders.ship"]
     assert handlers(NOT_SIGNED) == ["orders.pay", "orders.reserve", "orders.ship", "orders.sign"]
     assert handlers(GIFT) == ["orders.reserve", "orders.ship"]
@@ -29,13 +29,12 @@ def test_the_steps_of_each_kind() -> None:
 
 
 def test_only_sales_are_sagas() -> None:
-    """A cancellation is what customers ask for, and is not undone."""
     assert [is_saga(order) for order in ORDERS] == [True, True, True, True, False, False]
 
 
-def test_each_step_of_a_sale_says_what_undoes_it_and_what_that_is_told() -> None:
+def test_sale_steps_declare_compensations() -> None:
     undo = {step["ref"]: step["compensate"] for step in steps(NOT_SIGNED) if "compensate" in step}
-    assert {ref: one["handler"] for ref, one in undo.items()} == {
+    assert {ref: compensation["handler"] for ref, compensation in undo.items()} == {
         "pay": "orders.void",
         "reserve": "orders.put_back",
         "ship": "orders.recall",
@@ -47,24 +46,24 @@ def test_each_step_of_a_sale_says_what_undoes_it_and_what_that_is_told() -> None
     }
 
 
-def test_each_step_is_told_the_result_of_the_one_before() -> None:
+def test_each_step_receives_previous_result() -> None:
     for order in (SALE, CANCELLATION):
         _, second, third = steps(order)
         assert third["args"]["because"] == {"$result": second["ref"], "path": "told"}
 
 
-def test_each_task_of_a_chain_waits_for_the_one_before() -> None:
+def test_each_chain_task_depends_on_previous_task() -> None:
     collect, restock, refund = tasks_of(CANCELLATION)
     assert "after" not in collect
     assert (restock["after"], refund["after"]) == ([collect["ref"]], [restock["ref"]])
 
 
-def test_vips_go_first_in_every_step() -> None:
+def test_all_steps_of_vip_order_have_high_priority() -> None:
     assert {task["priority"] for task in steps(VIP_SALE)} == {VIP_PRIORITY}
     assert {task["priority"] for task in steps(SALE)} == {0}
 
 
-def test_a_repeat_is_the_same_request() -> None:
+def test_requests_are_deterministic_with_distinct_keys() -> None:
     assert [json.dumps(saga_of(order)) for order in ORDERS if is_saga(order)] == [
         json.dumps(saga_of(order)) for order in ORDERS if is_saga(order)
     ]
@@ -73,7 +72,7 @@ def test_a_repeat_is_the_same_request() -> None:
     assert len(set(keys)) == len(ORDERS)
 
 
-def test_whatever_moves_goods_by_robot_shares_those_of_its_warehouse() -> None:
+def test_robot_steps_share_warehouse_throttle() -> None:
     throttled = [task for order in ORDERS for task in steps(order) if "throttle" in task]
     assert {task["handler"] for task in throttled} == {"orders.reserve", "orders.restock", "orders.write_off"}
     assert [task["throttle"] for task in steps(SALE) if "throttle" in task] == [
@@ -81,20 +80,19 @@ def test_whatever_moves_goods_by_robot_shares_those_of_its_warehouse() -> None:
     ]
 
 
-def test_nothing_that_is_submitted_says_what_will_stand_in_the_way() -> None:
-    """The warehouse and the carrier find out."""
+def test_requests_do_not_reveal_planned_failures() -> None:
     assert "obstacle" not in json.dumps([steps(order) for order in ORDERS])
 
 
-def test_no_order_is_twice_in_one_batch_and_none_is_dropped() -> None:
+def test_batches_keep_all_orders_and_separate_duplicates() -> None:
     submissions = [SALE, GIFT, SALE, *[VIP_SALE] * 2, CANCELLATION]
-    cut = list(batches(submissions))
-    assert [order for batch in cut for order in batch] == submissions
-    assert all(len({order.number for order in batch}) == len(batch) <= BATCH_ORDERS for batch in cut)
+    split = list(batches(submissions))
+    assert [order for batch in split for order in batch] == submissions
+    assert all(len({order.number for order in batch}) == len(batch) <= BATCH_ORDERS for batch in split)
 
 
-def test_only_the_steps_that_ask_the_gateway_retry() -> None:
-    """Anything else that fails is a defect to be seen, not to be hidden by trying again."""
+def test_only_gateway_steps_are_retried() -> None:
+    """A failure in any other step is a bug that retries would hide."""
     assert [task["handler"] for task in steps(SALE) + steps(CANCELLATION) if "retry" in task] == [
         "orders.pay",
         "orders.refund",

@@ -1,4 +1,4 @@
-"""The sagas of the example, under their own tests: what is undone in haste is found, and mended it is gone."""
+"""Check that the saga example's tests fail without fencing tokens and pass with them."""
 
 import re
 
@@ -8,28 +8,26 @@ from tests.examples.simulated_orders.test_simulated_orders import EXAMPLE, run_p
 
 SEEDS = 10
 SEARCH_SEEDS = 100
-"""The hunt stops at the first that shows it; which one that is moves with every change of the order of steps."""
+"""The search stops at the first failing seed, which changes whenever the simulator's event order does."""
 
 
-@pytest.mark.slow  # twenty simulated clusters under chaos
+@pytest.mark.slow  # Simulates many clusters with faults.
 @pytest.mark.timeout(400)
-def test_every_saga_ends_done_or_undone_with_its_books_balanced() -> None:
-    """On ten seeds, through partitions, kills and freezes."""
-    told = run_pytest(str(EXAMPLE), "-k", "careful", "--quorate-seeds", str(SEEDS))
-    assert f"{2 * SEEDS} passed" in told, told
+def test_fenced_sagas_pass_on_every_seed() -> None:
+    output = run_pytest(str(EXAMPLE), "-k", "careful", "--quorate-seeds", str(SEEDS))
+    assert f"{2 * SEEDS} passed" in output, output
 
 
-def test_a_refund_made_twice_is_found_on_a_seed_that_repeats_it() -> None:
-    """The compensation asked without its fence; the story shows both refunds."""
-    told = run_pytest(str(EXAMPLE), "-k", "hasty and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
-    assert "1 failed" in told, told
-    repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", told)
-    digest = re.search(r"\(digest \w{32}\)", told)
+def test_seed_search_finds_reproducible_double_refund() -> None:
+    output = run_pytest(str(EXAMPLE), "-k", "hasty and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
+    assert "1 failed" in output, output
+    repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", output)
+    digest = re.search(r"\(digest \w{32}\)", output)
     assert repeat is not None
     assert digest is not None
     assert digest[0] in run_pytest(repeat[1], "--quorate-seed", repeat[2])
 
 
-def test_the_moment_written_down_as_a_test_fails_on_every_seed_and_mended_on_none() -> None:
+def test_targeted_freeze_breaks_only_unfenced_compensation() -> None:
     assert "3 failed" in run_pytest(str(EXAMPLE), "-k", "hasty and stops", "--quorate-seeds", "3")
     assert "3 passed" in run_pytest(str(EXAMPLE), "-k", "careful and stops", "--quorate-seeds", "3")

@@ -1,4 +1,4 @@
-"""Certificates, tokens and the doctor, from the command line."""
+"""Tests for `quorate certs`, `quorate tokens` and `quorate doctor`."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ from quorate.cli import main
 from tests.quorate.cli.test_up import write_cluster
 
 
-def test_certificates_are_made_once_and_rotated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_certs_create_never_overwrites_but_rotate_does(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = write_cluster(tmp_path)
     assert main(["certs", "create", str(file)]) == 0
     out, error = capsys.readouterr()
@@ -22,20 +22,20 @@ def test_certificates_are_made_once_and_rotated(tmp_path: Path, capsys: pytest.C
     assert (tmp_path / "certs" / "a.pem").read_bytes() != before
 
 
-def test_the_told_tls_section_is_one_the_file_understands(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_printed_tls_section_is_valid_configuration(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     from quorate.node.config import load
 
     file = write_cluster(tmp_path)
     main(["certs", "create", str(file)])
     section = capsys.readouterr().err.partition("\n\n")[2]
-    assert str(tmp_path) not in section  # the same file serves every machine
+    assert str(tmp_path) not in section  # Relative paths let all hosts share the file.
     file.write_text(file.read_text() + section)
     config = load(file, "a")
     assert config.tls is not None
     assert config.tls.for_peer("a").cert == tmp_path / "certs" / "a.pem"
 
 
-def test_a_token_is_told_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_token_is_printed_but_not_stored(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = write_cluster(tmp_path)
     assert main(["tokens", "create", str(file), "ci"]) == 1
     assert "names no file for tokens" in capsys.readouterr().err
@@ -47,7 +47,7 @@ def test_a_token_is_told_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert main(["tokens", "create", str(file), "ci"]) == 1
 
 
-def test_the_doctor_says_what_must_be_mended(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_reports_missing_module(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = write_cluster(tmp_path)
     file.write_text(file.read_text() + "modules: [no.such.module]\n")
     assert main(["doctor", str(file)]) == 1

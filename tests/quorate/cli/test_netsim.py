@@ -1,4 +1,4 @@
-"""`quorate netsim`: what a person types to try to break the cluster, and what he is told."""
+"""Tests for the `quorate netsim` commands run, replay and soak."""
 
 import json
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ class CliResult(NamedTuple):
 
 
 class Workspace:
-    """An empty folder to work in."""
+    """Runs commands in an empty working directory."""
 
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys = capsys
@@ -55,17 +55,16 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     return Workspace(capsys)
 
 
-def test_runs_that_break_nothing_are_0_and_every_table_is_shown(here: Workspace) -> None:
-    ran = here.run("run", "--scenario", here.scenario(GOOD), "--seeds", "2", "--jobs", "1")
-    assert (ran.code, ran.error) == (0, "")
+def test_passing_run_exits_0_and_prints_all_tables(here: Workspace) -> None:
+    result = here.run("run", "--scenario", here.scenario(GOOD), "--seeds", "2", "--jobs", "1")
+    assert (result.code, result.error) == (0, "")
     for word in ("PROFILE", "mine", "FAULT POINT", "flush.done", "CHECK", "kept", "VIOLATIONS"):
-        assert word in ran.out
-    assert ran.out.splitlines()[-1].startswith("No promise was broken: 2 runs, ")
+        assert word in result.out
+    assert result.out.splitlines()[-1].startswith("No promise was broken: 2 runs, ")
     assert not Path("netsim-failures").exists()
 
 
-def test_what_was_not_met_is_a_line_and_rows_only_when_asked_for(here: Workspace) -> None:
-    """Of a few runs nobody wants to read what did not happen; with --all each is named."""
+def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
     short = here.run("run", "--scenario", here.scenario(GOOD), "--jobs", "1").out
     full = here.run("run", "--scenario", here.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
@@ -75,52 +74,52 @@ def test_what_was_not_met_is_a_line_and_rows_only_when_asked_for(here: Workspace
     assert len(short.splitlines()) < 20
 
 
-def test_a_broken_promise_is_7_and_leaves_a_file_that_repeats_it(here: Workspace) -> None:
-    ran = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1")
-    assert ran.code == 7
-    assert "1 of 1 runs broke a promise; the first, mine-3: kept: somebody was killed" in ran.error
+def test_violation_exits_7_and_saves_reproducing_scenario(here: Workspace) -> None:
+    result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1")
+    assert result.code == 7
+    assert "1 of 1 runs broke a promise; the first, mine-3: kept: somebody was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
-    assert f"quorate netsim replay {file}" in ran.error
-    assert "VIOLATION of kept" in ran.out
+    assert f"quorate netsim replay {file}" in result.error
+    assert "VIOLATION of kept" in result.out
     assert [fault.do for fault in loader.load_scenario(file).faults] == ["kill"]
     again = here.run("replay", str(file))
     assert again.code == 7
     assert "VIOLATION of kept" in again.out
 
 
-def test_programs_get_json(here: Workspace) -> None:
-    ran = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "-o", "json")
-    told = json.loads(ran.out)
-    assert ran.code == 7
-    assert (told["bad"][0]["check"], told["bad"][0]["seed"]) == ("kept", 3)
-    assert told["files"] == ["netsim-failures/mine-3.yaml"]
-    assert told["tally"]["profiles"]["mine"]["seeds"] == 1
+def test_run_and_replay_support_json_output(here: Workspace) -> None:
+    result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "-o", "json")
+    output = json.loads(result.out)
+    assert result.code == 7
+    assert (output["bad"][0]["check"], output["bad"][0]["seed"]) == ("kept", 3)
+    assert output["files"] == ["netsim-failures/mine-3.yaml"]
+    assert output["tally"]["profiles"]["mine"]["seeds"] == 1
     replayed = here.run("replay", "mine.yaml", "-o", "json", "--trace")
     assert json.loads(replayed.out)["events"]
 
 
-def test_who_waits_without_a_terminal_hears_how_far_it_is(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On stderr, now and then: a build server that hears nothing for an hour takes it for dead."""
+def test_progress_lines_are_printed_without_terminal(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+    """CI servers abort jobs that print nothing for a long time."""
     args = ("run", "--scenario", here.scenario(GOOD), "--seeds", "3", "--jobs", "1")
     quiet = here.run(*args)
     monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0.0)
-    told = here.run(*args)
-    assert told.error.splitlines() == [f"{n} of 3 runs in 0 s, no promise broken" for n in (1, 2, 3)]
-    assert told.out.splitlines()[3:] == quiet.out.splitlines()[3:]
+    output = here.run(*args)
+    assert output.error.splitlines() == [f"{n} of 3 runs in 0 s, no promise broken" for n in (1, 2, 3)]
+    assert output.out.splitlines()[3:] == quiet.out.splitlines()[3:]
 
 
-def test_a_broken_promise_is_told_before_the_campaign_is_over(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_violation_is_printed_immediately(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     def slow(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 
     monkeypatch.setattr(campaign, "run", slow)
-    ran = here.run("run", "--scenario", here.scenario(BAD), "--seeds", "9", "--jobs", "1")
-    assert ran.error.splitlines()[0] == "mine-3 broke kept: somebody was killed"
+    result = here.run("run", "--scenario", here.scenario(BAD), "--seeds", "9", "--jobs", "1")
+    assert result.error.splitlines()[0] == "mine-3 broke kept: somebody was killed"
 
 
 @pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no promise was broken"), (BAD, "broken in mine-3 (kept)")])
-def test_who_interrupts_a_campaign_is_told_what_was_found_until_then(
+def test_interrupted_run_prints_partial_summary(
     here: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
     def interrupted(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
@@ -128,40 +127,40 @@ def test_who_interrupts_a_campaign_is_told_what_was_found_until_then(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(campaign, "run", interrupted)
-    ran = here.run("run", "--scenario", here.scenario(scenario), "--seeds", "9", "--jobs", "1")
-    assert ran.code == 130
-    assert f"After 1 of 9 runs: {so_far}." in ran.error
+    result = here.run("run", "--scenario", here.scenario(scenario), "--seeds", "9", "--jobs", "1")
+    assert result.code == 130
+    assert f"After 1 of 9 runs: {so_far}." in result.error
 
 
-def test_no_run_begins_after_the_time_is_up(here: Workspace) -> None:
-    ran = here.run(
+def test_no_run_starts_after_time_limit(here: Workspace) -> None:
+    result = here.run(
         "run", "--scenario", here.scenario(GOOD), "--seeds", "100000", "--jobs", "1", "--seconds", "0.1", "-o", "json"
     )
-    assert 0 < json.loads(ran.out)["tally"]["profiles"]["mine"]["seeds"] < 100_000
+    assert 0 < json.loads(result.out)["tally"]["profiles"]["mine"]["seeds"] < 100_000
 
 
-def test_a_replay_tells_the_run_and_nothing_else_on_stdout(here: Workspace) -> None:
-    ran = here.run("replay", here.scenario(GOOD))
-    assert (ran.code, ran.out) == (0, "    0.000  a starts\n")
-    assert "no promise was broken; 20.000 virtual seconds, digest " in ran.error
+def test_replay_prints_only_transcript_on_stdout(here: Workspace) -> None:
+    result = here.run("replay", here.scenario(GOOD))
+    assert (result.code, result.out) == (0, "    0.000  a starts\n")
+    assert "no promise was broken; 20.000 virtual seconds, digest " in result.error
 
 
-def test_a_transcript_is_kept_beside_its_scenario(here: Workspace) -> None:
-    ran = here.run("replay", here.scenario(GOOD), "--write-transcript")
-    assert (ran.code, Path("mine.txt").read_text()) == (0, ran.out)
+def test_write_transcript_saves_file_next_to_scenario(here: Workspace) -> None:
+    result = here.run("replay", here.scenario(GOOD), "--write-transcript")
+    assert (result.code, Path("mine.txt").read_text()) == (0, result.out)
 
 
-def test_a_scenario_that_shows_a_bug_is_7_when_nothing_is_broken_any_more(here: Workspace) -> None:
+def test_missing_expected_violation_exits_7(here: Workspace) -> None:
     shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="kept")
-    ran = here.run("replay", here.scenario(shows))
-    assert ran.code == 0
-    assert "as expected" in ran.error
-    ran = here.run("replay", here.scenario(Scenario(name="x", expect="kept")))
-    assert ran.code == 7
-    assert "nothing was" in ran.error
+    result = here.run("replay", here.scenario(shows))
+    assert result.code == 0
+    assert "as expected" in result.error
+    result = here.run("replay", here.scenario(Scenario(name="x", expect="kept")))
+    assert result.code == 7
+    assert "nothing was" in result.error
 
 
-def test_a_run_is_drawn_as_a_page(here: Workspace) -> None:
+def test_html_option_writes_report(here: Workspace) -> None:
     assert here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "--html", "run.html").code == 7
     assert "somebody was killed" in Path("run.html").read_text()
     here.run("replay", "mine.yaml", "--html", "replay.html")
@@ -191,7 +190,7 @@ def test_a_run_is_drawn_as_a_page(here: Workspace) -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_what_cannot_be_played_is_1_and_nothing_is_played(
+def test_invalid_arguments_exit_1_without_simulating(
     here: Workspace, monkeypatch: pytest.MonkeyPatch, args: list[str], said: str
 ) -> None:
     def never(*_args: object, **_kwargs: object) -> None:
@@ -200,35 +199,31 @@ def test_what_cannot_be_played_is_1_and_nothing_is_played(
     monkeypatch.setattr(campaign, "play", never)
     monkeypatch.setattr(failures, "play", never)
     Path("wrong.yaml").write_text("faults:\n  - {at: 1, do: explode}\n")
-    ran = here.run(*args)
-    assert (ran.code, ran.out) == (1, "")
-    assert said in ran.error
+    result = here.run(*args)
+    assert (result.code, result.out) == (1, "")
+    assert said in result.error
 
 
 SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "alone", "--commit", "abc", "--crash-states", "0")
 
 
-def test_a_soak_goes_on_where_the_last_one_stopped_and_names_what_was_never_met(
-    here: Workspace, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     assert here.run(*SOAK).code == 7
-    ran = here.run(*SOAK, "-o", "json")
-    assert ran.code == 7
-    assert "In 2 seeds of abc these were never met: fault " in ran.error
-    table = json.loads(ran.out)
+    result = here.run(*SOAK, "-o", "json")
+    assert result.code == 7
+    assert "In 2 seeds of abc these were never met: fault " in result.error
+    table = json.loads(result.out)
     assert table == json.loads(Path(".soak/table.json").read_text())
     assert table["next_seed"] == {"alone": 2}
 
 
-def test_a_soak_ends_with_the_first_broken_promise_and_its_file(
-    here: Workspace, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_soak_stops_at_first_violation_and_saves_scenario(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
-    ran = here.run(*SOAK, "--seconds", "1000")
-    assert ran.code == 7
-    assert "alone-0 broke a promise: kept: somebody was killed" in ran.error
-    assert "quorate netsim replay netsim-failures/alone-0.yaml" in ran.error
+    result = here.run(*SOAK, "--seconds", "1000")
+    assert result.code == 7
+    assert "alone-0 broke a promise: kept: somebody was killed" in result.error
+    assert "quorate netsim replay netsim-failures/alone-0.yaml" in result.error
     assert Path("netsim-failures/alone-0.yaml").exists()
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     again = here.run(*SOAK)
@@ -236,14 +231,14 @@ def test_a_soak_ends_with_the_first_broken_promise_and_its_file(
     assert "In an earlier soak of abc a promise was broken: alone-0." in again.error
 
 
-def test_a_soak_says_how_far_it_is_from_its_goal(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_reports_remaining_seeds(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     assert "9,999 more make 10,000 of each profile" in here.run(*SOAK).out
     assert "Each profile has its 3 seeds." in here.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
 @pytest.mark.parametrize("name", list(netsim.PARTS))
-def test_every_command_that_is_listed_is_there_and_says_what_it_is_for(here: Workspace, name: str) -> None:
+def test_every_subcommand_loads_and_has_summary(here: Workspace, name: str) -> None:
     command = netsim.netsim.get_command(click.Context(netsim.netsim), name)
     assert command is not None
     assert command.name == name

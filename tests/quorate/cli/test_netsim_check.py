@@ -1,4 +1,4 @@
-"""`quorate netsim check` tells by its exit code whether a history is linearizable, and shows why it is not."""
+"""Tests for `quorate netsim check`, the linearizability checker."""
 
 import json
 import random
@@ -37,67 +37,69 @@ def run(*args: str, text: str = "") -> CliResult:
         return CliResult(code, out.buffer.getvalue().decode())
 
 
-def test_a_linearizable_history_is_0(tmp_path: Path) -> None:
+def test_linearizable_history_exits_0(tmp_path: Path) -> None:
     file = tmp_path / "history"
     file.write_text(STALE.replace('"read", "value": 1', '"read", "value": 2'))
-    ran = run(str(file), "--model", "register")
-    assert ran.code == 0
-    assert ran.out.startswith("Linearizable: 3 operations on 1 key")
+    result = run(str(file), "--model", "register")
+    assert result.code == 0
+    assert result.out.startswith("Linearizable: 3 operations on 1 key")
 
 
-def test_one_that_is_not_is_7_and_the_shortest_part_is_told_line_by_line() -> None:
-    ran = run("-", "--model", "register", text=STALE)
-    assert ran.code == 7
-    assert 'on key "x"' in ran.out
-    assert "The shortest part that cannot be ordered, whatever the state was before:" in ran.out
-    assert "  1  lines 3-4  process 1  write 2\n  2  lines 5-6  process 2  read -> 1\n" in ran.out
-    assert "The longest order that works: 1. After it the object is 2." in ran.out
-    assert "Next would be 2 (read -> 1), answered at line 6." in ran.out
+def test_violation_exits_7_and_prints_minimal_counterexample() -> None:
+    result = run("-", "--model", "register", text=STALE)
+    assert result.code == 7
+    assert 'on key "x"' in result.out
+    assert "The shortest part that cannot be ordered, whatever the state was before:" in result.out
+    assert "  1  lines 3-4  process 1  write 2\n  2  lines 5-6  process 2  read -> 1\n" in result.out
+    assert "The longest order that works: 1. After it the object is 2." in result.out
+    assert "Next would be 2 (read -> 1), answered at line 6." in result.out
 
 
-def test_operations_without_a_key_are_told_as_such() -> None:
-    ran = run("-", "--model", "register", text=STALE.replace(', "key": "x"', ""))
-    assert ran.code == 7
-    assert "no order of the operations without a key explains" in ran.out
+def test_counterexample_describes_operations_without_key() -> None:
+    result = run("-", "--model", "register", text=STALE.replace(', "key": "x"', ""))
+    assert result.code == 7
+    assert "no order of the operations without a key explains" in result.out
 
 
-def test_an_empty_history_is_refused_for_it_says_nothing() -> None:
-    ran = run("-", "--model", "register", text="\n")
-    assert ran.code == 1
-    assert "there is no operation in it" in ran.out
+def test_empty_history_is_rejected() -> None:
+    result = run("-", "--model", "register", text="\n")
+    assert result.code == 1
+    assert "there is no operation in it" in result.out
 
 
-def test_the_example_in_the_help_is_a_history() -> None:
+def test_history_in_help_text_is_valid() -> None:
     example = "".join(f"{line.strip()}\n" for line in run("--help").out.splitlines() if line.strip().startswith("{"))
-    ran = run("-", "--model", "register", text=example)
-    assert ran.out.startswith("Linearizable: 2 operations on 1 key")
+    result = run("-", "--model", "register", text=example)
+    assert result.out.startswith("Linearizable: 2 operations on 1 key")
 
 
-def test_the_same_for_programs() -> None:
-    ran = run("-", "--model", "register", "-o", "json", text=STALE)
-    assert ran.code == 7
-    told = json.loads(ran.out)
-    assert (told["result"], told["key"], told["operations"]) == ("not linearizable", "x", 3)
-    assert [(each["invoked"], each["answered"], each["f"]) for each in told["part"]["operations"]] == [
+def test_json_output_contains_counterexample() -> None:
+    result = run("-", "--model", "register", "-o", "json", text=STALE)
+    assert result.code == 7
+    report = json.loads(result.out)
+    assert (report["result"], report["key"], report["operations"]) == ("not linearizable", "x", 3)
+    assert [
+        (operation["invoked"], operation["answered"], operation["f"]) for operation in report["part"]["operations"]
+    ] == [
         (3, 4, "write"),
         (5, 6, "read"),
     ]
-    assert told["part"]["stuck"] == 5
+    assert report["part"]["stuck"] == 5
 
 
-def test_a_budget_that_ran_out_is_6_and_never_a_guess() -> None:
+def test_exhausted_time_budget_exits_6() -> None:
     operations = generators.valid_history("cas-register", random.Random(1), 2_000, 8, 0.0)
     events = sorted(
-        [(each.call, "invoke", each, each.argument) for each in operations]
-        + [(each.ret, "ok", each, each.result) for each in operations]
+        [(operation.call, "invoke", operation, operation.argument) for operation in operations]
+        + [(operation.ret, "ok", operation, operation.result) for operation in operations]
     )
     text = "\n".join(
-        json.dumps({"process": each.process, "type": kind, "f": each.f, "value": value})
-        for _, kind, each, value in events
+        json.dumps({"process": operation.process, "type": kind, "f": operation.f, "value": value})
+        for _, kind, operation, value in events
     )
-    ran = run("-", "--model", "cas-register", "--budget-s", "0.000001", text=text)
-    assert ran.code == 6
-    assert ran.out.startswith("Unknown: the budget ran out")
+    result = run("-", "--model", "cas-register", "--budget-s", "0.000001", text=text)
+    assert result.code == 6
+    assert result.out.startswith("Unknown: the budget ran out")
     assert run("-", "--model", "cas-register", text=text).code == 0
 
 
@@ -112,18 +114,18 @@ def test_a_budget_that_ran_out_is_6_and_never_a_guess() -> None:
         (["-", "--model", "register", "--budget-s", "0"], STALE, "--budget-s"),
     ],
 )
-def test_what_is_no_history_is_1_and_says_where(args: list[str], text: str, words: str) -> None:
-    ran = run(*args, text=text)
-    assert ran.code == 1
-    assert words in ran.out
-    assert "inearizable" not in ran.out
+def test_invalid_history_exits_1_with_location(args: list[str], text: str, words: str) -> None:
+    result = run(*args, text=text)
+    assert result.code == 1
+    assert words in result.out
+    assert "inearizable" not in result.out
 
 
-def test_what_a_stranger_wrote_does_not_move_the_cursor_of_the_reader() -> None:
-    ran = run("-", "--model", "register", text=STALE.replace('"key": "x"', '"key": "\\u001b[2J\\u009b"'))
-    assert ran.code == 7
-    assert ran.out.replace("\n", "").isprintable()
+def test_output_strips_terminal_escapes() -> None:
+    result = run("-", "--model", "register", text=STALE.replace('"key": "x"', '"key": "\\u001b[2J\\u009b"'))
+    assert result.code == 7
+    assert result.out.replace("\n", "").isprintable()
 
 
-def test_every_model_has_its_name_here() -> None:
+def test_model_option_lists_every_model() -> None:
     assert set(MODEL_NAMES) == MODELS.keys()

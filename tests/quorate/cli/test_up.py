@@ -1,4 +1,4 @@
-"""`quorate up` runs all peers of a file as processes, and leaves none behind."""
+"""Tests for `quorate up`."""
 
 import os
 import signal
@@ -49,8 +49,8 @@ def runs(process: int) -> bool:
     return True
 
 
-@pytest.mark.slow  # three real peers start, elect and stop
-def test_all_peers_run_until_ctrl_c_and_then_none(tmp_path: Path) -> None:
+@pytest.mark.slow  # Starts three peer processes.
+def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
     file, log = write_cluster(tmp_path), tmp_path / "up.log"
     with log.open("wb") as out:
         process = subprocess.Popen(
@@ -61,9 +61,9 @@ def test_all_peers_run_until_ctrl_c_and_then_none(tmp_path: Path) -> None:
         eventually(lambda: "Try in another terminal" in log.read_text(), within_s=60, what="the cluster is up")
         peers = children_of(process.pid)
         assert len(peers) == 3
-        ran = quorate("--cluster", file, "submit", "builtin.echo", "hello=world", "--wait", "-o", "json")
-        assert ran.returncode == 0, ran.stderr
-        assert '"result":{"hello":"world"}' in ran.stdout
+        result = quorate("--cluster", file, "submit", "builtin.echo", "hello=world", "--wait", "-o", "json")
+        assert result.returncode == 0, result.stderr
+        assert '"result":{"hello":"world"}' in result.stdout
         os.kill(min(peers), signal.SIGKILL)
         eventually(lambda: "was killed by signal 9; 2 go on" in log.read_text(), within_s=10, what="one death is told")
         assert quorate("--cluster", file, "submit", "builtin.noop", "--wait").returncode == 0
@@ -77,24 +77,24 @@ def test_all_peers_run_until_ctrl_c_and_then_none(tmp_path: Path) -> None:
             os.kill(peer, signal.SIGKILL)
 
 
-def test_a_peer_that_cannot_start_is_not_taken_for_one_that_runs(tmp_path: Path) -> None:
-    """Where the same cluster runs already, that one would answer, and be told of as this one."""
+def test_peer_with_startup_error_is_not_reported_as_running(tmp_path: Path) -> None:
+    """Another instance of the same cluster could be answering at the peer's address."""
     file = write_cluster(tmp_path)
-    together = PeerSupervisor(file, load(file))
-    for said, starting in (
+    supervisor = PeerSupervisor(file, load(file))
+    for line, starting in (
         ("Error: peer a cannot start: in use", {"a", "b", "c"}),
         ("[info] started   peer=a", {"b", "c"}),
     ):
-        with subprocess.Popen([sys.executable, "-c", f"print({said!r})"], stdout=subprocess.PIPE) as peer:
-            together._forward_output("a", peer, "red")
-        assert together._starting == starting
+        with subprocess.Popen([sys.executable, "-c", f"print({line!r})"], stdout=subprocess.PIPE) as peer:
+            supervisor._forward_output("a", peer, "red")
+        assert supervisor._starting == starting
 
 
-def test_a_cluster_file_that_cannot_work_starts_nothing(tmp_path: Path) -> None:
+def test_invalid_cluster_file_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text("cluster: together\npeers: []\nworker: 3\n")
     for command in ("up", "doctor"):
-        ran = quorate(command, file)
-        assert ran.returncode == 1
-        assert "worker" in ran.stdout + ran.stderr
-        assert "Traceback" not in ran.stderr
+        result = quorate(command, file)
+        assert result.returncode == 1
+        assert "worker" in result.stdout + result.stderr
+        assert "Traceback" not in result.stderr

@@ -1,4 +1,4 @@
-"""Arguments against a declared signature, beside Python's own binding."""
+"""Tests for validating arguments against a declared handler signature."""
 
 import inspect
 from typing import Any
@@ -35,14 +35,14 @@ def binds(function: Any, args: Any) -> bool:
 
 
 @given(function=FUNCTIONS, args=ARGUMENTS)
-def test_what_a_declaration_refuses_is_what_python_would_refuse(function: Any, args: Any) -> None:
+def test_validation_agrees_with_python_argument_binding(function: Any, args: Any) -> None:
     signature = declare(Handler("h", function)).signature
     assert signature is not None
     found = find_mismatch(signature, args)
     assert (found is None) == binds(function, args), found
 
 
-def test_a_signature_beyond_the_bounds_is_left_out_and_refuses_nothing() -> None:
+def test_oversized_signature_is_omitted() -> None:
     def wide(*_positions: int) -> None: ...
 
     kind = inspect.Parameter.POSITIONAL_OR_KEYWORD

@@ -1,4 +1,4 @@
-"""Stamps."""
+"""Tests for hybrid logical clock timestamps."""
 
 import pytest
 from hypothesis import given
@@ -10,19 +10,19 @@ WALL = st.integers(0, 250_000_000_000_000)
 
 
 @given(st.integers(0, 1 << 62), st.integers(0, 1 << 46))
-def test_the_next_stamp_is_later_than_the_last_and_not_before_the_wall(stamp: int, wall_ms: int) -> None:
+def test_next_timestamp_increases_and_keeps_up_with_wall_clock(stamp: int, wall_ms: int) -> None:
     following = hlc.next_stamp(stamp, wall_ms)
     assert following > stamp
     assert hlc.wall_ms_of(following) >= wall_ms
 
 
-def test_a_wall_clock_set_back_an_hour_does_not_set_stamps_back() -> None:
+def test_timestamps_increase_when_wall_clock_jumps_back() -> None:
     stamp = hlc.next_stamp(0, 10_000_000)
     assert hlc.next_stamp(stamp, 10_000_000 - 3_600_000) == stamp + 1
 
 
 @given(WALL)
-def test_what_is_written_is_read_back(wall_ms: int) -> None:
+def test_rfc3339_round_trip(wall_ms: int) -> None:
     assert hlc.parse_rfc3339(hlc.format_rfc3339(wall_ms)) == wall_ms
 
 
@@ -35,7 +35,7 @@ def test_what_is_written_is_read_back(wall_ms: int) -> None:
         ("1970-01-01 00:00:00.123456789Z", 123),
     ],
 )
-def test_every_form_of_rfc_3339_is_read(text: str, wall_ms: int) -> None:
+def test_parses_all_rfc3339_variants(text: str, wall_ms: int) -> None:
     assert hlc.parse_rfc3339(text) == wall_ms
 
 
@@ -51,6 +51,6 @@ def test_every_form_of_rfc_3339_is_read(text: str, wall_ms: int) -> None:
         "1969-12-31T23:59:59Z",
     ],
 )
-def test_what_is_no_time_with_an_offset_is_refused_by_name(text: str) -> None:
+def test_invalid_time_error_quotes_the_input(text: str) -> None:
     with pytest.raises(ValueError, match=repr(text)[:12]):
         hlc.parse_rfc3339(text)

@@ -1,39 +1,39 @@
-"""The one transition table."""
+"""Tests for the task state transition table."""
 
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS, is_valid_transition, to_mermaid
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
-def test_the_table_has_every_state_and_only_known_moments() -> None:
+def test_table_covers_all_states_and_events() -> None:
     assert set(TRANSITIONS) == {None, *State}
-    assert {moment for moments in TRANSITIONS.values() for moment in moments} == set(EVENT_DESCRIPTIONS)
+    assert {event for events in TRANSITIONS.values() for event in events} == set(EVENT_DESCRIPTIONS)
 
 
-def test_every_state_can_be_reached_and_every_live_one_can_end() -> None:
-    reached = {after for moments in TRANSITIONS.values() for states in moments.values() for after in states}
+def test_all_states_are_reachable_and_unfinished_tasks_can_be_cancelled() -> None:
+    reached = {after for events in TRANSITIONS.values() for states in events.values() for after in states}
     assert reached == set(State)
     for state in set(State) - TERMINAL_STATES:
         assert is_valid_transition(state, "cancelled", State.CANCELLED)
 
 
-def test_what_succeeded_stays_so_unless_an_island_overrules_it_and_other_ends_may_lead_to_a_fresh_round() -> None:
+def test_terminal_states_allow_only_retry_or_reconciliation() -> None:
     assert set(TRANSITIONS[State.SUCCEEDED]) == {"reconciled"}
     assert set(TRANSITIONS[State.FAILED]) == set(TRANSITIONS[State.CANCELLED]) == {"again", "reconciled"}
 
 
-def test_nothing_runs_unless_it_was_ready_or_an_island_had_run_it() -> None:
+def test_only_ready_or_reconciled_tasks_start_running() -> None:
     before = {
-        (state, moment)
+        (state, event)
         for state in TRANSITIONS
-        for moment in EVENT_DESCRIPTIONS
-        if is_valid_transition(state, moment, State.RUNNING)
+        for event in EVENT_DESCRIPTIONS
+        if is_valid_transition(state, event, State.RUNNING)
     }
-    granted = {state for state, moment in before if state is not State.RUNNING and moment != "reconciled"}
+    granted = {state for state, event in before if state is not State.RUNNING and event != "reconciled"}
     assert granted == {State.READY}
 
 
-def test_the_diagram_has_every_arrow() -> None:
+def test_diagram_contains_every_transition() -> None:
     arrows = [line for line in to_mermaid().splitlines() if ": " in line]
-    assert len(arrows) == sum(len(states) for moments in TRANSITIONS.values() for states in moments.values())
+    assert len(arrows) == sum(len(states) for events in TRANSITIONS.values() for states in events.values())
     assert "    ready --> running: running" in arrows
     assert "    [*] --> ready: submitted" in arrows

@@ -1,4 +1,4 @@
-"""Which peer should take a task."""
+"""Tests for ranking peers by rendezvous hashing."""
 
 from collections import Counter
 
@@ -14,7 +14,7 @@ TASKS = [ulid.make(n, n * 977) for n in range(3_000)]
 
 
 @given(st.builds(ulid.make, st.integers(0, 1 << 40), st.integers(0, 1 << 79)), PEERS)
-def test_peers_agree_whatever_order_they_know_each_other_in(task: TaskId, free: dict[str, int]) -> None:
+def test_ranking_is_independent_of_input_order(task: TaskId, free: dict[str, int]) -> None:
     assert rank(task, free) == rank(task, dict(reversed(free.items())))
     assert sorted(rank(task, free)) == sorted(free)
 
@@ -25,12 +25,12 @@ def test_peers_with_a_free_slot_come_first(task: TaskId, free: dict[str, int]) -
     assert full == sorted(full)
 
 
-def test_each_of_three_equal_peers_is_the_favourite_of_a_third() -> None:
-    favourites = Counter(rank(task, {"a": 1, "b": 1, "c": 1})[0] for task in TASKS)
-    assert all(900 < count < 1_100 for count in favourites.values())
+def test_tasks_spread_evenly_over_equal_peers() -> None:
+    first_choices = Counter(rank(task, {"a": 1, "b": 1, "c": 1})[0] for task in TASKS)
+    assert all(900 < count < 1_100 for count in first_choices.values())
 
 
-def test_when_a_peer_goes_only_its_own_tasks_move() -> None:
+def test_removing_a_peer_moves_only_its_tasks() -> None:
     for task in TASKS[:300]:
         before = rank(task, {"a": 1, "b": 1, "c": 1})
         assert rank(task, {"a": 1, "b": 1}) == [peer for peer in before if peer != "c"]

@@ -1,4 +1,4 @@
-"""Which peers a task may run on, and how people write that down."""
+"""Tests for parsing and evaluating placement constraints."""
 
 from decimal import Decimal
 from typing import Any
@@ -44,34 +44,40 @@ CONSTRAINTS = st.one_of(
 )
 
 
-def naive(peer: str, place: Peer, one: Constraint) -> bool:
-    """Spelt out case by case."""
-    has = {"region": [place.region] if place.region else [], "peer": [peer], "capability": list(place.capabilities)}
-    has |= {f"label:{name}": [value] for name, value in place.labels.items()}
-    values = has.get(one.attribute, [])
-    match one.operator:
+def naive(peer: str, attributes: Peer, constraint: Constraint) -> bool:
+    """Evaluate a constraint with a simple reference implementation."""
+    has = {
+        "region": [attributes.region] if attributes.region else [],
+        "peer": [peer],
+        "capability": list(attributes.capabilities),
+    }
+    has |= {f"label:{name}": [value] for name, value in attributes.labels.items()}
+    values = has.get(constraint.attribute, [])
+    match constraint.operator:
         case "=" | "in":
-            return bool(set(values) & set(one.values))
+            return bool(set(values) & set(constraint.values))
         case "!=" | "not in":
-            return not set(values) & set(one.values)
-    if len(values) != 1 or "e" in values[0] + one.values[0]:
+            return not set(values) & set(constraint.values)
+    if len(values) != 1 or "e" in values[0] + constraint.values[0]:
         return False
     try:
-        left, right = Decimal(values[0]), Decimal(one.values[0])
+        left, right = Decimal(values[0]), Decimal(constraint.values[0])
     except ArithmeticError:
         return False
-    return {"<": left < right, "<=": left <= right, ">": left > right, ">=": left >= right}[one.operator]
+    return {"<": left < right, "<=": left <= right, ">": left > right, ">=": left >= right}[constraint.operator]
 
 
 @given(st.sampled_from(["a", "b"]), PEERS, st.lists(CONSTRAINTS, max_size=4))
-def test_a_peer_meets_what_a_naive_reading_says_it_meets(peer: str, place: Peer, constraints: list[Constraint]) -> None:
-    assert satisfies_all(peer, place, constraints) is all(naive(peer, place, one) for one in constraints)
-    assert unmet_constraints(peer, place, constraints) == tuple(
-        one for one in constraints if not naive(peer, place, one)
+def test_evaluation_matches_reference_model(peer: str, attributes: Peer, constraints: list[Constraint]) -> None:
+    assert satisfies_all(peer, attributes, constraints) is all(
+        naive(peer, attributes, constraint) for constraint in constraints
+    )
+    assert unmet_constraints(peer, attributes, constraints) == tuple(
+        constraint for constraint in constraints if not naive(peer, attributes, constraint)
     )
 
 
-def test_sizes_are_numbers_and_not_texts() -> None:
+def test_comparisons_are_numeric() -> None:
     assert satisfies_all("p", Peer(labels={"disk": "100"}), parse_constraints({"label:disk": {">=": 20}}))
     assert not satisfies_all("p", Peer(labels={"disk": "many"}), parse_constraints({"label:disk": {">=": 20}}))
 
@@ -88,12 +94,12 @@ READABLE = {
 
 
 @given(st.fixed_dictionaries({}, optional=READABLE))
-def test_what_is_told_back_asks_for_the_same(form: dict[str, Any]) -> None:
+def test_constraints_round_trip_through_json(form: dict[str, Any]) -> None:
     constraints = parse_constraints(form)
     assert parse_constraints(dump_constraints(constraints)) == constraints
 
 
-def test_a_list_means_all_capabilities_and_one_of_anything_else() -> None:
+def test_list_requires_all_capabilities_but_any_region() -> None:
     assert parse_constraints({"capability": ["a", "b"], "region": ["x", "y"]}) == (
         Constraint("capability", "=", ("a",)),
         Constraint("capability", "=", ("b",)),
@@ -118,14 +124,14 @@ def test_a_list_means_all_capabilities_and_one_of_anything_else() -> None:
         ({"capability": [str(n) for n in range(33)]}, "", "expected at most 32"),
     ],
 )
-def test_a_form_that_means_nothing_is_refused_by_name(form: dict[str, Any], field: str, words: str) -> None:
-    with pytest.raises(InvalidConstraintError) as refused:
+def test_invalid_constraint_error_names_the_field(form: dict[str, Any], field: str, words: str) -> None:
+    with pytest.raises(InvalidConstraintError) as raised:
         parse_constraints(form)
-    assert refused.value.field == field
-    assert words in refused.value.message
+    assert raised.value.field == field
+    assert words in raised.value.message
 
 
-def test_words_of_a_command_line_say_the_same() -> None:
+def test_command_line_expressions_match_json_form() -> None:
     words = ["region=eu-west|eu-north", "capability=disk", "capability=gpu", "zone!=c", "label:size>=10"]
     assert parse_constraints(parse_expressions(words)) == parse_constraints(
         {
@@ -138,6 +144,6 @@ def test_words_of_a_command_line_say_the_same() -> None:
 
 
 @pytest.mark.parametrize("words", [["region"], ["=a"], ["region="], ["zone=a", "zone=b"]])
-def test_words_that_say_nothing_are_refused(words: list[str]) -> None:
+def test_invalid_expressions_are_rejected(words: list[str]) -> None:
     with pytest.raises(InvalidConstraintError):
         parse_constraints(parse_expressions(words))

@@ -1,4 +1,4 @@
-"""Amounts of resources: exact thousandths, memory in bytes."""
+"""Tests for parsing and comparing resource amounts."""
 
 from fractions import Fraction
 
@@ -19,7 +19,7 @@ AMOUNTS = st.dictionaries(st.sampled_from("abc"), st.integers(0, 5))
 
 
 @given(st.integers(0, 10**9))
-def test_an_amount_told_back_is_the_amount(exact: int) -> None:
+def test_amount_round_trip(exact: int) -> None:
     assert parse_amount("cpu", to_units(exact)) == exact
 
 
@@ -27,7 +27,7 @@ def test_an_amount_told_back_is_the_amount(exact: int) -> None:
     ("name", "amount", "exact"),
     [("cpu", 1.5, 1_500), ("cpu", "0.25", 250), ("gpu", 0, 0), ("memory", "2GiB", 2 * 1024**3 * 1000)],
 )
-def test_numbers_and_sizes_are_read_exactly(name: str, amount: object, exact: int) -> None:
+def test_numbers_and_sizes_parse_exactly(name: str, amount: object, exact: int) -> None:
     assert parse_amount(name, amount) == exact
 
 
@@ -43,13 +43,15 @@ def test_numbers_and_sizes_are_read_exactly(name: str, amount: object, exact: in
         ("memory", "9999TiB"),
     ],
 )
-def test_what_is_no_amount_is_refused(name: str, amount: object) -> None:
+def test_invalid_amount_is_rejected(name: str, amount: object) -> None:
     with pytest.raises(InvalidAmountError):
         parse_amount(name, amount)
 
 
 @given(AMOUNTS, AMOUNTS, AMOUNTS)
-def test_what_fits_is_what_lacks_nothing(requires: dict[str, int], total: dict[str, int], held: dict[str, int]) -> None:
+def test_requirements_fit_only_without_shortfall(
+    requires: dict[str, int], total: dict[str, int], held: dict[str, int]
+) -> None:
     free = free_resources(total, held)
     lacking = {
         name: Fraction(amount) - (total.get(name, 0) - held.get(name, 0) if name in total else 0)

@@ -1,4 +1,4 @@
-"""Who should run a task: the built-in strategies beside their naive models."""
+"""Compare the built-in placement strategies with reference models."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -63,121 +63,120 @@ REQUESTS = st.builds(
 WEIGHTS = st.builds(Weights, *[st.sampled_from([0.1, 0.5, 3.0])] * 3)
 
 
-def naive_score(
-    wanted: PlacementRequest, candidate: Candidate, everybody: Sequence[Candidate], weights: Weights
-) -> float:
-    """Straight from the words of the documentation."""
-    wishes = [
-        candidate.region == "eu-west-1" if wish.attribute == "region" else "gpu" in candidate.capabilities
-        for wish in wanted.prefer
+def naive_score(request: PlacementRequest, candidate: Candidate, peers: Sequence[Candidate], weights: Weights) -> float:
+    """Compute the score directly from the documented formula."""
+    satisfied = [
+        candidate.region == "eu-west-1" if preference.attribute == "region" else "gpu" in candidate.capabilities
+        for preference in request.prefer
     ]
-    asked = {"disk"} | {"gpu" for wish in wanted.prefer if wish.attribute == "capability"}
-    unasked = [name for name in candidate.capabilities if name not in asked]
-    unasked += ["resource gpu"] if "gpu" in candidate.resources and "gpu" not in wanted.requires else []
-    capability = 0.8 * (sum(wishes) / len(wishes) if wishes else 1) + 0.2 / (1 + len(unasked))
-    fastest = min([one.load.mean_ms for one in everybody if one.load.mean_ms], default=0)
+    requested = {"disk"} | {"gpu" for preference in request.prefer if preference.attribute == "capability"}
+    unused = [name for name in candidate.capabilities if name not in requested]
+    unused += ["resource gpu"] if "gpu" in candidate.resources and "gpu" not in request.requires else []
+    capability = 0.8 * (sum(satisfied) / len(satisfied) if satisfied else 1) + 0.2 / (1 + len(unused))
+    fastest = min([item.load.mean_ms for item in peers if item.load.mean_ms], default=0)
     speed = fastest / candidate.load.mean_ms if candidate.load.mean_ms else 1
     performance = (1 - candidate.load.failed / 1000) / 2 + speed / 2
     shares = [(candidate.slots - candidate.running) / candidate.slots if candidate.slots else 0]
     whole = candidate.resources
-    shares += [candidate.free[name] / whole[name] if name in whole else 0 for name in wanted.requires]
+    shares += [candidate.free[name] / whole[name] if name in whole else 0 for name in request.requires]
     availability = max(0, min(shares))
     weighted = weights.capability * capability + weights.performance * performance + weights.availability * availability
     return weighted / (weights.capability + weights.performance + weights.availability)
 
 
 @given(REQUESTS, candidates(), WEIGHTS)
-def test_the_score_is_what_the_documentation_says(
-    wanted: PlacementRequest, peers: list[Candidate], weights: Weights
-) -> None:
-    found = score_candidates(wanted, peers, weights)
+def test_score_matches_documented_formula(request: PlacementRequest, peers: list[Candidate], weights: Weights) -> None:
+    found = score_candidates(request, peers, weights)
     for candidate in peers:
         score = found[candidate.peer]
-        assert score.total == pytest.approx(naive_score(wanted, candidate, peers, weights))
+        assert score.total == pytest.approx(naive_score(request, candidate, peers, weights))
         assert all(0 <= part <= 1 for part in msgspec.structs.astuple(score))
 
 
 @given(REQUESTS, candidates(), st.sampled_from(sorted(BUILT_IN)))
-def test_every_strategy_names_every_candidate_once_whatever_order_they_come_in(
-    wanted: PlacementRequest, peers: list[Candidate], strategy: str
+def test_ranking_is_complete_and_independent_of_input_order(
+    request: PlacementRequest, peers: list[Candidate], strategy: str
 ) -> None:
-    ranked = PlacementPolicy().rank(strategy, wanted, peers)
+    ranked = PlacementPolicy().rank(strategy, request, peers)
     assert sorted(ranked) == sorted(candidate.peer for candidate in peers)
-    assert PlacementPolicy().rank(strategy, wanted, peers[::-1]) == ranked
+    assert PlacementPolicy().rank(strategy, request, peers[::-1]) == ranked
 
 
 @given(REQUESTS, candidates(), WEIGHTS)
-def test_nobody_comes_before_a_better_one(wanted: PlacementRequest, peers: list[Candidate], weights: Weights) -> None:
-    """Brute force: for each strategy, what must not fall along its ranking."""
-    wanted = msgspec.structs.replace(wanted, prefer=())
+def test_each_strategy_sorts_by_its_criterion(
+    request: PlacementRequest, peers: list[Candidate], weights: Weights
+) -> None:
+    request = msgspec.structs.replace(request, prefer=())
     by_id = {candidate.peer: candidate for candidate in peers}
-    placing = PlacementPolicy(weights=weights)
+    policy = PlacementPolicy(weights=weights)
 
     def along(strategy: str) -> list[Candidate]:
-        return [by_id[peer] for peer in placing.rank(strategy, wanted, peers)]
+        return [by_id[peer] for peer in policy.rank(strategy, request, peers)]
 
     def busy(candidate: Candidate) -> float:
         return (candidate.running / candidate.slots if candidate.slots else 1) + candidate.load.cpu / 1000
 
-    total = {peer: score.total for peer, score in score_candidates(wanted, peers, weights).items()}
-    assert [busy(one) for one in along("load")] == sorted(busy(one) for one in peers)
-    assert [one.cost for one in along("cost")] == sorted(one.cost for one in peers)
-    assert [total[one.peer] for one in along("capability")] == sorted(total.values(), reverse=True)
-    near = [region_similarity(wanted.origin, one.region) for one in along("geographic")]
+    total = {peer: score.total for peer, score in score_candidates(request, peers, weights).items()}
+    assert [busy(item) for item in along("load")] == sorted(busy(item) for item in peers)
+    assert [item.cost for item in along("cost")] == sorted(item.cost for item in peers)
+    assert [total[item.peer] for item in along("capability")] == sorted(total.values(), reverse=True)
+    near = [region_similarity(request.origin, item.region) for item in along("geographic")]
     assert near == sorted(near, reverse=True)
-    assert tuple(one.peer for one in along("spread")) == by_affinity(wanted.id, by_id)
+    assert tuple(item.peer for item in along("spread")) == by_affinity(request.id, by_id)
 
 
 NAMES = st.lists(st.sampled_from(["eu", "us", "west", "north", "1", "2"]), max_size=4).map("-".join)
 
 
-def naive_similarity(one: str, other: str) -> float:
-    """The longest beginning that both have in common, in whole parts, beside the longer name."""
-    ours, theirs = one.split("-"), other.split("-")
+def naive_similarity(item: str, other: str) -> float:
+    """Return the number of leading name parts in common, relative to the longer name."""
+    ours, theirs = item.split("-"), other.split("-")
     common = [n for n in range(1, 5) if ours[:n] == theirs[:n] and n <= min(len(ours), len(theirs))]
-    return max(common, default=0) / max(len(ours), len(theirs)) if one and other else 0
+    return max(common, default=0) / max(len(ours), len(theirs)) if item and other else 0
 
 
 @given(REQUESTS, st.lists(NAMES, min_size=1, max_size=6), NAMES, NAMES, NAMES)
-def test_geographic_offers_a_task_to_the_nearest_of_what_it_wishes_demands_or_comes_from(
-    wanted: PlacementRequest, regions: list[str], wished: str, demanded: str, origin: str
+def test_geographic_uses_preferred_then_required_then_origin_region(
+    request: PlacementRequest, regions: list[str], preferred: str, required: str, origin: str
 ) -> None:
     peers = [Candidate(str(n), region, (), {}, {}, {}, 0, 1, 0, PeerLoad()) for n, region in enumerate(regions)]
-    wanted = msgspec.structs.replace(
-        wanted,
-        prefer=(Constraint("region", "in", (wished, "elsewhere")),) if wished else (),
-        where=(Constraint("region", "!=", ("us",)), *([Constraint("region", "=", (demanded,))] if demanded else [])),
+    request = msgspec.structs.replace(
+        request,
+        prefer=(Constraint("region", "in", (preferred, "elsewhere")),) if preferred else (),
+        where=(Constraint("region", "!=", ("us",)), *([Constraint("region", "=", (required,))] if required else [])),
         origin=origin,
     )
-    ranked = list(BUILT_IN["geographic"](wanted, peers, Weights()))
-    near = {peer.peer: naive_similarity(wished or demanded or origin, peer.region) for peer in peers}
+    ranked = list(BUILT_IN["geographic"](request, peers, Weights()))
+    near = {peer.peer: naive_similarity(preferred or required or origin, peer.region) for peer in peers}
     assert [near[peer] for peer in ranked] == sorted(near.values(), reverse=True)
 
 
 @given(REQUESTS, candidates(), st.sampled_from(sorted(BUILT_IN)))
-def test_wishes_come_before_any_strategy(wanted: PlacementRequest, peers: list[Candidate], strategy: str) -> None:
+def test_preferences_take_precedence_over_strategy(
+    request: PlacementRequest, peers: list[Candidate], strategy: str
+) -> None:
     by_id = {candidate.peer: candidate for candidate in peers}
     met = []
-    for peer in PlacementPolicy().rank(strategy, wanted, peers):
-        one = by_id[peer]
+    for peer in PlacementPolicy().rank(strategy, request, peers):
+        item = by_id[peer]
         met.append(
             sum(
-                one.region == "eu-west-1" if w.attribute == "region" else "gpu" in one.capabilities
-                for w in wanted.prefer
+                item.region == "eu-west-1" if w.attribute == "region" else "gpu" in item.capabilities
+                for w in request.prefer
             )
         )
     assert met == sorted(met, reverse=True)
 
 
-def test_round_robin_gives_each_peer_its_turn() -> None:
+def test_round_robin_rotates_through_peers() -> None:
     peers = [Candidate(peer, "", (), {}, {}, {}, 0, 1, 0, PeerLoad()) for peer in "abc"]
-    wanted = [PlacementRequest(ulid.make(n, n), n, "h", "default", "default", 0, {}, (), (), "") for n in range(30)]
-    firsts = [PlacementPolicy().rank("round-robin", one, peers)[0] for one in wanted]
+    request = [PlacementRequest(ulid.make(n, n), n, "h", "default", "default", 0, {}, (), (), "") for n in range(30)]
+    firsts = [PlacementPolicy().rank("round-robin", item, peers)[0] for item in request]
     assert firsts[:4] == ["a", "b", "c", "a"]
     assert Counter(firsts) == {"a": 10, "b": 10, "c": 10}
 
 
-def test_regions_are_near_by_the_parts_of_their_names() -> None:
+def test_region_similarity_uses_common_prefix() -> None:
     assert region_similarity("eu-west-1", "eu-west-1") == 1
     assert (
         region_similarity("eu-west-1", "eu-west-2")
@@ -188,21 +187,21 @@ def test_regions_are_near_by_the_parts_of_their_names() -> None:
 
 
 @given(REQUESTS, candidates(), st.lists(st.sampled_from(["a", "b", "zz", 7])))
-def test_whatever_a_plug_in_says_every_candidate_stands_there_once(
-    wanted: PlacementRequest, peers: list[Candidate], said: list[str]
+def test_faulty_plugin_still_ranks_each_candidate_once(
+    request: PlacementRequest, peers: list[Candidate], returned: list[str]
 ) -> None:
-    wanted = msgspec.structs.replace(wanted, prefer=())
+    request = msgspec.structs.replace(request, prefer=())
 
-    def odd(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-        return said
+    def odd(_request: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+        return returned
 
-    def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
+    def broken(_request: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
         raise KeyError("a bug of theirs")
 
-    ranked = PlacementPolicy(plugins={"odd": odd}).rank("odd", wanted, peers)
-    assert sorted(ranked) == sorted(one.peer for one in peers)
-    named = [peer for peer in dict.fromkeys(said) if peer in ranked]
+    ranked = PlacementPolicy(plugins={"odd": odd}).rank("odd", request, peers)
+    assert sorted(ranked) == sorted(item.peer for item in peers)
+    named = [peer for peer in dict.fromkeys(returned) if peer in ranked]
     assert list(ranked[: len(named)]) == named
-    assert PlacementPolicy(plugins={"x": broken}).rank("x", wanted, peers) == PlacementPolicy().rank(
-        "spread", wanted, peers
+    assert PlacementPolicy(plugins={"x": broken}).rank("x", request, peers) == PlacementPolicy().rank(
+        "spread", request, peers
     )

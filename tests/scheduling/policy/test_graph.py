@@ -1,4 +1,4 @@
-"""What tasks wait for."""
+"""Tests for dependency cycles and `$result` references."""
 
 import pytest
 from hypothesis import given
@@ -19,7 +19,7 @@ EDGES = st.dictionaries(st.integers(0, 8), st.lists(st.integers(0, 9), max_size=
 
 
 def reaches(after: dict[int, list[int]], start: int, goal: int) -> bool:
-    """The dumb model: whether `goal` is somewhere behind `start`."""
+    """Return whether `start` depends on `goal`, directly or indirectly."""
     seen: set[int] = set()
     rest = list(after.get(start, []))
     while rest:
@@ -33,24 +33,24 @@ def reaches(after: dict[int, list[int]], start: int, goal: int) -> bool:
 
 
 @given(EDGES)
-def test_a_cycle_is_found_exactly_if_something_waits_for_itself(after: dict[int, list[int]]) -> None:
+def test_cycle_detection_matches_reference_model(after: dict[int, list[int]]) -> None:
     assert bool(find_cycle(after)) == any(reaches(after, start, start) for start in after)
 
 
 @given(EDGES)
-def test_the_cycle_that_is_named_is_one(after: dict[int, list[int]]) -> None:
+def test_reported_cycle_follows_dependency_edges(after: dict[int, list[int]]) -> None:
     cycle = find_cycle(after)
     for waiting, waited_for in zip(cycle, cycle[1:] + cycle[:1], strict=True):
         assert waited_for in after[waiting]
 
 
-def test_a_chain_of_a_hundred_thousand_needs_no_recursion() -> None:
+def test_long_chain_does_not_overflow_the_stack() -> None:
     chain: dict[int, list[int]] = {n: [n + 1] for n in range(100_000)}
     assert find_cycle(chain) == []
     assert len(find_cycle(chain | {100_000: [0]})) == 100_001
 
 
-def test_refs_become_ids_and_repeated_ones_are_kept_once() -> None:
+def test_resolve_maps_refs_to_ids_and_removes_duplicates() -> None:
     assert resolve(["pay", "x", "01J", "pay"], {"pay": "01J", "ship": "01K"}) == ["01J", "x"]
 
 
@@ -61,7 +61,7 @@ ARGS: Json = {
 }
 
 
-def test_results_are_found_and_renamed_wherever_they_stand() -> None:
+def test_nested_references_are_found_and_rewritten() -> None:
     assert result_names(ARGS) == ["pay", "ship"]
     renamed = rewrite_results(ARGS, {"pay": "01J"})
     assert result_names(renamed) == ["01J", "ship"]
@@ -75,12 +75,12 @@ def test_results_are_filled_in_by_path() -> None:
 
 
 @pytest.mark.parametrize("path", ["missing", "receipt.lines.2", "receipt.lines.x", "receipt.lines.-1", "receipt..x"])
-def test_a_missing_path_is_an_error_that_names_it(path: str) -> None:
+def test_missing_path_error_names_the_path(path: str) -> None:
     with pytest.raises(MissingResult, match=path.replace(".", r"\.")):
         fill_results({"$result": "pay", "path": path}, {"pay": {"receipt": {"lines": [1, 2]}}})
 
 
-def test_a_missing_result_is_an_error_that_names_the_task() -> None:
+def test_missing_result_error_names_the_task() -> None:
     with pytest.raises(MissingResult, match="pay"):
         fill_results([{"$result": "pay"}], {})
 
@@ -88,11 +88,11 @@ def test_a_missing_result_is_an_error_that_names_the_task() -> None:
 @pytest.mark.parametrize(
     "value", [{"$result": 1}, {"$result": "a", "path": 1}, {"$result": "a", "more": 1}, {"path": "a"}]
 )
-def test_what_only_looks_like_a_reference_is_left_alone(value: Json) -> None:
+def test_objects_that_resemble_references_are_unchanged(value: Json) -> None:
     assert fill_results(value, {}) == value
 
 
-def test_arguments_nested_too_deep_are_refused() -> None:
+def test_deeply_nested_arguments_are_rejected() -> None:
     value: Json = 1
     for _ in range(65):
         value = [value]
@@ -100,14 +100,13 @@ def test_arguments_nested_too_deep_are_refused() -> None:
         result_names(value)
 
 
-def test_or_stands_where_there_is_no_such_result() -> None:
-    """A task that failed, or a path that is not there; without `or` either fails the attempt by name."""
+def test_fallback_replaces_missing_result_or_path() -> None:
     results: dict[str, Json] = {"a": {"n": 1}}
     assert fill_results({"$result": "a", "path": "n", "or": 0}, results) == 1
     assert fill_results([{"$result": "a", "path": "m", "or": 0}, {"$result": "b", "or": None}], results) == [0, None]
 
 
-def test_results_of_everything_it_comes_after_that_succeeded_stand_in_order() -> None:
+def test_results_reference_expands_in_dependency_order() -> None:
     results: dict[str, Json] = {"b": 2, "a": 1}
     assert fill_results({"all": {"$results": "after"}}, results) == {"all": [2, 1]}
     assert result_names([{"$results": "after"}, {"$result": "a"}]) == ["a"]

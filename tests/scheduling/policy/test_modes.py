@@ -1,4 +1,4 @@
-"""Every mode beside a dumb executor of its description."""
+"""Compare the dependencies of each group mode with a reference model."""
 
 from collections.abc import Callable
 
@@ -8,38 +8,38 @@ from hypothesis import strategies as st
 from quorate.scheduling.policy.modes import PlannedTask, map_reduce, parallel, pipelined, sequential, worker_pool
 
 MayRun = Callable[[PlannedTask, dict[str, bool]], bool]
-"""Of a member, given what has ended so far (by ref, and whether it succeeded)."""
+"""Returns whether a member can run, given a mapping from each finished member to whether it succeeded."""
 
 
 def ready(planned: list[PlannedTask], ended: dict[str, bool]) -> set[str]:
-    """As the state has it: every dependency has ended, and those it needs well."""
+    """Return the members whose dependencies are satisfied."""
     found = set()
-    for one in planned:
-        needs = [planned[place].ref for place in one.needs]
-        follows = [planned[place].ref for place in one.follows]
-        if one.ref not in ended and all(ended.get(ref) for ref in needs) and all(ref in ended for ref in follows):
-            found.add(one.ref)
+    for member in planned:
+        needs = [planned[index].ref for index in member.needs]
+        follows = [planned[index].ref for index in member.follows]
+        if member.ref not in ended and all(ended.get(ref) for ref in needs) and all(ref in ended for ref in follows):
+            found.add(member.ref)
     return found
 
 
 def doomed(planned: list[PlannedTask], ended: dict[str, bool]) -> set[str]:
     return {
-        one.ref
-        for one in planned
-        if one.ref not in ended and any(ended.get(planned[place].ref) is False for place in one.needs)
+        member.ref
+        for member in planned
+        if member.ref not in ended and any(ended.get(planned[index].ref) is False for index in member.needs)
     }
 
 
 def check_against_model(planned: list[PlannedTask], may_run: MayRun, data: st.DataObject) -> None:
-    """Members end in any order, well or badly; at every moment the model names the same ones that may run."""
-    assert len({one.ref for one in planned}) == len(planned)
-    assert all(place < at for at, one in enumerate(planned) for place in (*one.needs, *one.follows))
+    """Finish members in random order with random outcomes, and compare the ready set with the model at each step."""
+    assert len({member.ref for member in planned}) == len(planned)
+    assert all(index < at for at, member in enumerate(planned) for index in (*member.needs, *member.follows))
     ended: dict[str, bool] = {}
     while len(ended) < len(planned):
         for ref in doomed(planned, ended):
             ended[ref] = False
         now = ready(planned, ended)
-        assert now == {one.ref for one in planned if one.ref not in ended and may_run(one, ended)}
+        assert now == {member.ref for member in planned if member.ref not in ended and may_run(member, ended)}
         if len(ended) < len(planned):
             assert now or doomed(planned, ended), "it stands still"
         if now:
@@ -47,32 +47,31 @@ def check_against_model(planned: list[PlannedTask], may_run: MayRun, data: st.Da
 
 
 @given(st.integers(1, 8), st.data())
-def test_a_step_runs_when_all_before_it_have_succeeded(steps: int, data: st.DataObject) -> None:
-    def may_run(one: PlannedTask, ended: dict[str, bool]) -> bool:
-        return all(ended.get(f"step-{n}") for n in range(1, int(one.ref.removeprefix("step-"))))
+def test_sequential_step_waits_for_earlier_steps_to_succeed(steps: int, data: st.DataObject) -> None:
+    def may_run(member: PlannedTask, ended: dict[str, bool]) -> bool:
+        return all(ended.get(f"step-{n}") for n in range(1, int(member.ref.removeprefix("step-"))))
 
     check_against_model(sequential(steps), may_run, data)
 
 
 @given(st.integers(1, 8), st.data())
-def test_parallel_tasks_and_workers_wait_for_nothing(tasks: int, data: st.DataObject) -> None:
-    check_against_model(parallel(tasks), lambda _one, _ended: True, data)
-    check_against_model(worker_pool(tasks), lambda _one, _ended: True, data)
+def test_parallel_tasks_and_workers_have_no_dependencies(tasks: int, data: st.DataObject) -> None:
+    check_against_model(parallel(tasks), lambda _member, _ended: True, data)
+    check_against_model(worker_pool(tasks), lambda _member, _ended: True, data)
 
 
 @given(st.integers(1, 6), st.integers(1, 4), st.integers(1, 3), st.data())
-def test_an_item_enters_a_stage_when_it_left_the_last_one_and_there_is_room_behind_it(
+def test_pipeline_item_waits_for_previous_stage_and_buffer_space(
     items: int, stages: int, buffer: int, data: st.DataObject
 ) -> None:
-    """The model counts what stands between two stages."""
 
-    def may_run(one: PlannedTask, ended: dict[str, bool]) -> bool:
-        item, stage = one.item, one.handler_index
+    def may_run(member: PlannedTask, ended: dict[str, bool]) -> bool:
+        item, stage = member.item, member.handler_index
         if stage and not ended.get(f"item-{item + 1}.stage-{stage}"):
             return False
         if stage + 1 == stages:
             return True
-        # Room: the item `buffer` places ahead has gone through the next stage, or never will.
+        # The buffer has space once the item `buffer` positions ahead has finished the next stage.
         ahead = f"item-{item + 1 - buffer}.stage-{stage + 2}"
         return item < buffer or ahead in ended
 
@@ -80,9 +79,7 @@ def test_an_item_enters_a_stage_when_it_left_the_last_one_and_there_is_room_behi
 
 
 @given(st.integers(1, 6), st.integers(2, 4), st.integers(1, 3), st.data())
-def test_never_more_than_the_buffer_waits_or_runs_ahead_of_a_stage(
-    items: int, stages: int, buffer: int, data: st.DataObject
-) -> None:
+def test_pipeline_never_exceeds_its_buffer(items: int, stages: int, buffer: int, data: st.DataObject) -> None:
     planned = pipelined(items, stages, buffer)
     ended: dict[str, bool] = {}
     while now := ready(planned, ended):
@@ -95,17 +92,15 @@ def test_never_more_than_the_buffer_waits_or_runs_ahead_of_a_stage(
 
 
 @given(st.integers(1, 9), st.integers(0, 4), st.data())
-def test_a_combine_runs_when_its_chunk_has_ended_and_the_reduce_when_all_has(
-    items: int, chunk: int, data: st.DataObject
-) -> None:
-    def may_run(one: PlannedTask, ended: dict[str, bool]) -> bool:
-        if one.stage == "map":
+def test_combine_and_reduce_wait_for_their_inputs(items: int, chunk: int, data: st.DataObject) -> None:
+    def may_run(member: PlannedTask, ended: dict[str, bool]) -> bool:
+        if member.stage == "map":
             return True
-        if one.stage == "combine":
-            first = (int(one.ref.removeprefix("combine-")) - 1) * chunk
+        if member.stage == "combine":
+            first = (int(member.ref.removeprefix("combine-")) - 1) * chunk
             return all(f"map-{n + 1}" in ended for n in range(first, min(first + chunk, items)))
-        taken_in = "combine" if chunk else "map"
+        input_stage = "combine" if chunk else "map"
         expected = -(-items // chunk) if chunk else items
-        return sum(ref.startswith(taken_in) for ref in ended) == expected
+        return sum(ref.startswith(input_stage) for ref in ended) == expected
 
     check_against_model(map_reduce(items, chunk), may_run, data)

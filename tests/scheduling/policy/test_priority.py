@@ -1,4 +1,4 @@
-"""Head starts: what raises them, and that they are bounded."""
+"""Tests for priority offsets and their bounds."""
 
 import pytest
 from hypothesis import given
@@ -39,27 +39,25 @@ def inputs(**more: int) -> PriorityInputs:
 
 
 @given(INPUTS, INPUTS)
-def test_no_task_is_overtaken_by_what_came_later_than_the_stated_bound(
-    one: PriorityInputs, other: PriorityInputs
-) -> None:
+def test_offset_difference_is_bounded(task: PriorityInputs, other: PriorityInputs) -> None:
     assert (
-        abs(DEFAULT_PRIORITY_POLICY.head_start_ms(one) - DEFAULT_PRIORITY_POLICY.head_start_ms(other))
+        abs(DEFAULT_PRIORITY_POLICY.head_start_ms(task) - DEFAULT_PRIORITY_POLICY.head_start_ms(other))
         <= MAX_OVERTAKE_MS
     )
 
 
 @given(INPUTS)
-def test_a_higher_priority_is_a_greater_head_start(one: PriorityInputs) -> None:
-    if one.priority < 100:
-        higher = replace(one, priority=one.priority + 1)
+def test_each_priority_level_adds_a_fixed_offset(task: PriorityInputs) -> None:
+    if task.priority < 100:
+        higher = replace(task, priority=task.priority + 1)
         assert (
-            DEFAULT_PRIORITY_POLICY.head_start_ms(higher) - DEFAULT_PRIORITY_POLICY.head_start_ms(one)
+            DEFAULT_PRIORITY_POLICY.head_start_ms(higher) - DEFAULT_PRIORITY_POLICY.head_start_ms(task)
             == PRIORITY_STEP_MS
         )
 
 
 @given(st.integers(1, 1 << 40), st.integers(1, 1 << 40), st.integers(0, 1 << 30))
-def test_of_two_deadlines_the_nearer_never_goes_behind(first: int, second: int, run_ms: int) -> None:
+def test_earlier_deadline_never_gets_a_smaller_offset(first: int, second: int, run_ms: int) -> None:
     near, far = sorted((NOW_MS + first, NOW_MS + second))
     starts = [
         DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(deadline_ms=deadline, run_ms=run_ms)) for deadline in (near, far)
@@ -82,11 +80,11 @@ def test_of_two_deadlines_the_nearer_never_goes_behind(first: int, second: int, 
         ({"failures": 1_000_000}, -30_000),
     ],
 )
-def test_each_fact_counts_as_the_guide_says(more: dict[str, int], expected_ms: int) -> None:
+def test_each_input_contributes_its_documented_offset(more: dict[str, int], expected_ms: int) -> None:
     assert DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(**more)) == expected_ms
 
 
-def test_the_earlier_of_two_latest_starts_counts() -> None:
+def test_latest_start_uses_the_earlier_limit() -> None:
     assert latest_start_ms(0, 0, 9) == 0
     assert latest_start_ms(100, 0, 9) == 91
     assert latest_start_ms(0, 50, 9) == 50
@@ -97,11 +95,11 @@ class FixedPolicy:
     def __init__(self, answer: object) -> None:
         self.answer = answer
 
-    def head_start_ms(self, _facts: PriorityInputs) -> int:
-        return self.answer  # type: ignore[return-value]  # what a policy written without types may return
+    def head_start_ms(self, _inputs: PriorityInputs) -> int:
+        return self.answer  # type: ignore[return-value]  # An untyped plugin can return anything.
 
 
-def test_what_a_policy_of_ones_own_decides_is_kept_within_bounds() -> None:
+def test_custom_policy_offset_is_clamped_and_type_checked() -> None:
     assert evaluate_policy(FixedPolicy(17), inputs()) == 17
     assert evaluate_policy(FixedPolicy(1 << 60), inputs()) == MAX_OFFSET_MS
     assert evaluate_policy(FixedPolicy(-(1 << 60)), inputs()) == -MAX_OFFSET_MS

@@ -1,4 +1,4 @@
-"""What follows a failed attempt by rule, beside the sentences of the guide."""
+"""Tests for failure classification and the default recovery strategy."""
 
 import msgspec
 from hypothesis import given
@@ -37,7 +37,7 @@ CASE = FailureContext(
     handling=st.booleans(),
     kind=st.sampled_from(("E", "Fail", "BadArguments")),
 )
-def test_retries_while_there_are_some_then_the_failure_handler_then_failed(
+def test_default_recovery_retries_then_runs_failure_handler_then_fails(
     failures: int,
     most: int | None,
     on: tuple[str, ...],
@@ -46,7 +46,7 @@ def test_retries_while_there_are_some_then_the_failure_handler_then_failed(
     handling: bool,
     kind: str,
 ) -> None:
-    case = msgspec.structs.replace(
+    context = msgspec.structs.replace(
         CASE,
         failures=failures,
         error=TaskError(kind, ""),
@@ -57,14 +57,14 @@ def test_retries_while_there_are_some_then_the_failure_handler_then_failed(
         in_failure_handler=handling,
     )
     if said == "fail":
-        again = False
+        retries = False
     elif handling:
-        again = failures <= FAILURE_HANDLER_RETRY.max and kind not in PERMANENT_ERRORS
+        retries = failures <= FAILURE_HANDLER_RETRY.max and kind not in PERMANENT_ERRORS
     else:
         named = said == "retry" or not on or kind in on or "Exception" in on
-        again = most is not None and failures <= most and named
-    expected = "retry" if again else "failure_handler" if handler and not handling else "fail"
-    assert DefaultRecovery().decide(case).action == expected
+        retries = most is not None and failures <= most and named
+    expected = "retry" if retries else "failure_handler" if handler and not handling else "fail"
+    assert DefaultRecovery().decide(context).action == expected
 
 
 @given(
@@ -73,12 +73,11 @@ def test_retries_while_there_are_some_then_the_failure_handler_then_failed(
     asked_ms=st.none() | st.integers(0, 60_000),
     handling=st.booleans(),
 )
-def test_a_plan_waits_as_the_table_says_or_twice_as_long_each_time(
+def test_delay_follows_retry_after_then_schedule_then_backoff(
     failures: int, schedule: tuple[int, ...], asked_ms: int | None, handling: bool
 ) -> None:
-    """The naive reckoning of the guide: what the handler asked for; else the next row, the last one again and again;
-    else 1 to 2 s, 2 to 4 s ... up to 300. A failure handler has no table."""
-    case = msgspec.structs.replace(
+    """A failure handler ignores the task's retry schedule."""
+    context = msgspec.structs.replace(
         CASE,
         failures=failures,
         retry_override="" if asked_ms is None else "retry",
@@ -87,7 +86,7 @@ def test_a_plan_waits_as_the_table_says_or_twice_as_long_each_time(
         has_failure_handler=handling,
         in_failure_handler=handling,
     )
-    decision = DefaultRecovery().decide(case)
+    decision = DefaultRecovery().decide(context)
     assert decision.action == "retry"
     if asked_ms is not None:
         assert decision.delay_ms == asked_ms
@@ -101,7 +100,7 @@ def test_a_plan_waits_as_the_table_says_or_twice_as_long_each_time(
         assert longest_s * 500 <= decision.delay_ms <= longest_s * 1_000
 
 
-def test_failures_have_types() -> None:
+def test_classify_maps_errors_to_failure_types() -> None:
     assert classify(TaskError("TimeoutError", ""), ()) == "timeout"
     assert classify(TaskError("ReadTimeout", ""), ("ReadTimeout", "TimeoutError", "OSError")) == "timeout"
     assert classify(TaskError("MemoryError", ""), ("MemoryError", "Exception")) == "resources"

@@ -1,4 +1,4 @@
-"""When a failed attempt is tried again."""
+"""Tests for retry policies and backoff."""
 
 import math
 
@@ -23,31 +23,31 @@ E = TaskError("E", "it broke")
 
 
 @given(st.integers(1, 10_000))
-def test_without_a_schedule_the_delay_doubles_from_one_second_to_three_hundred(nth: int) -> None:
+def test_default_backoff_doubles_up_to_300_seconds(nth: int) -> None:
     ceiling_ms = min(300_000, 1_000 * 2 ** min(nth, 20))
     assert ceiling_ms / 2 <= retry_delay_ms(Retry(max=9), TASK, nth) <= ceiling_ms
 
 
-def test_a_crowd_that_failed_together_comes_back_apart() -> None:
+def test_jitter_spreads_simultaneous_retries() -> None:
     delays = {retry_delay_ms(Retry(max=9), ulid.make(1, n), 5) // 100 for n in range(1_000)}
     assert len(delays) > 100
 
 
-def test_the_delay_is_the_same_on_every_peer() -> None:
+def test_backoff_is_deterministic() -> None:
     assert [retry_delay_ms(Retry(max=9), TASK, nth) for nth in (1, 2, 12)] == [1951, 3863, 284718]
 
 
-def test_row_n_of_the_schedule_is_the_delay_before_retry_n_and_the_last_repeats() -> None:
+def test_schedule_gives_delays_in_order_and_repeats_the_last() -> None:
     rows = Retry(max=9, schedule=(0.5, 2, 7))
     assert [retry_delay_ms(rows, TASK, nth) for nth in (1, 2, 3, 4, 99)] == [500, 2_000, 7_000, 7_000, 7_000]
 
 
 @pytest.mark.parametrize("row_s", [math.nan, math.inf, -math.inf, -1.0, 1e300])
-def test_a_delay_is_a_finite_number_whatever_the_schedule_says(row_s: float) -> None:
+def test_extreme_schedule_delays_are_clamped(row_s: float) -> None:
     assert 0 <= retry_delay_ms(Retry(max=1, schedule=(row_s,)), TASK, 1) <= 366 * 24 * 3_600_000
 
 
-def test_only_listed_types_of_errors_are_retried_and_all_if_none_is_listed() -> None:
+def test_on_filter_selects_retryable_errors() -> None:
     assert is_retryable(Retry(max=1, on=("GatewayDown",)), TaskError("GatewayDown", ""))
     assert not is_retryable(Retry(max=1, on=("GatewayDown",)), TaskError("ValueError", ""))
     assert is_retryable(Retry(max=1), TaskError("ValueError", ""))
@@ -61,7 +61,7 @@ def test_max_counts_retries_not_attempts() -> None:
 
 
 def written_out(*runs: tuple[int, float]) -> list[float]:
-    """Minutes before each retry, row by row, as the table says it."""
+    """Expand (count, minutes) pairs into one delay per retry."""
     return [minutes for count, minutes in runs for _ in range(count)]
 
 
@@ -72,13 +72,13 @@ def written_out(*runs: tuple[int, float]) -> list[float]:
         ("on-premises", written_out((2, 2), (1, 4), (6, 15))),
     ],
 )
-def test_the_ready_made_tables_row_by_row(preset: str, minutes: list[float]) -> None:
+def test_presets_have_documented_delays(preset: str, minutes: list[float]) -> None:
     rule = resolve_retry(Retry(preset=preset))
     waits = [next_retry_ms(rule, TASK, failures, E) for failures in range(1, len(minutes) + 2)]
     assert waits == [*[round(row * 60_000) for row in minutes], None]
 
 
-def test_a_preset_keeps_its_rows_under_a_max_of_ones_own_and_tolerates_no_other_rows() -> None:
+def test_preset_allows_custom_max_but_not_custom_schedule() -> None:
     assert resolve_retry(Retry(max=2, preset="online", on=("E",))).max == 2
     assert resolve_retry(resolve_retry(Retry(preset="online"))) == resolve_retry(Retry(preset="online"))
     with pytest.raises(ValueError, match="schedule"):
@@ -87,12 +87,12 @@ def test_a_preset_keeps_its_rows_under_a_max_of_ones_own_and_tolerates_no_other_
         resolve_retry(Retry(preset="weekend"))
 
 
-def test_rows_without_a_max_are_each_used_once() -> None:
+def test_max_defaults_to_schedule_length() -> None:
     assert resolve_retry(Retry(schedule=(1, 2, 3))).max == 3
     assert resolve_retry(Retry(max=9, schedule=(1, 2, 3))).max == 9
 
 
-def test_the_text_form_names_errors_with_and_without_codes() -> None:
+def test_split_errors_parses_names_and_codes() -> None:
     assert split_errors(" Exception1;Exception2:ErrorCode2 ;") == ("Exception1", "Exception2:ErrorCode2")
 
 
@@ -106,7 +106,7 @@ CODES = st.sampled_from(("", "1", "x:y"))
     ancestors=st.lists(NAMES, max_size=2),
     code=CODES,
 )
-def test_an_error_is_retried_if_the_list_names_its_class_or_an_ancestor_and_its_code_if_it_names_one(
+def test_on_filter_matches_class_base_classes_and_code(
     on: list[tuple[str, str]], kind: str, ancestors: list[str], code: str
 ) -> None:
     rule = Retry(max=1, on=tuple(f"{name}:{wanted}" if wanted else name for name, wanted in on))
@@ -114,7 +114,7 @@ def test_an_error_is_retried_if_the_list_names_its_class_or_an_ancestor_and_its_
     assert is_retryable(rule, TaskError(kind, "", code), tuple(ancestors)) == (named or not on)
 
 
-def test_a_failure_handler_is_retried_on_almost_every_error_but_not_for_ever() -> None:
+def test_failure_handler_retries_stop_at_limit_or_permanent_error() -> None:
     assert next_failure_handler_retry_ms(TASK, 1, E) is not None
     assert next_failure_handler_retry_ms(TASK, 31, E) is None
     assert all(next_failure_handler_retry_ms(TASK, 1, TaskError(name, "")) is None for name in PERMANENT_ERRORS)
