@@ -1,7 +1,12 @@
-"""What the peers agree on, and every decision one peer takes.
+"""The I/O-free core of a peer: Raft, the replicated state machine and the logic around them.
 
-Law: `Peer` is stepped from outside and speaks to the world through ports (clock, network, disk, work). It knows no
-event loop, thread or socket, so that a simulated world runs the very code that ships. The replicated state changes by
-`apply` alone, which is total and deterministic: the same entries give the same state on every peer, for ever, and no
-data can stop it. This is the only layer that knows PySyncObj.
+Start with `peer.py`. `DESIGN.md` describes the packages and how they interact.
+
+Invariants:
+
+- `Peer` is driven from outside and uses ports for the clock, network, disk and workers. It has no event loop, thread or
+  socket, so the simulator runs the production code.
+- Only `apply` changes the replicated state. It is total and deterministic: the same entries produce the same state on
+  every peer, and no entry can make it raise.
+- No other layer imports PySyncObj.
 """

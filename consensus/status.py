@@ -1,4 +1,4 @@
-"""What a peer says of itself and of the cluster as it sees it."""
+"""The status and readiness checks of a peer, and its view of the cluster."""
 
 from math import isinf
 from typing import TYPE_CHECKING
@@ -17,14 +17,14 @@ class ReadinessCheck(msgspec.Struct, frozen=True):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One peer as seen from here. `session`: open, or "" when it has none."""
+    """A member as seen by this peer. `session` is "open", or "" if the member has no session."""
 
     id: str
     connected: bool
     voter: bool
-    """Its disk, as far as heard, is the one that votes."""
+    """Whether the member is a voter with the disk that it last reported."""
     role: str
-    """As the configuration says: `voter`, `learner` (about to be one), `nonvoter`; "" while there is no cluster."""
+    """The configured role: `voter`, `learner` or `nonvoter`. Empty before bootstrap."""
     session: str
     incarnation: int
     http: str
@@ -33,13 +33,13 @@ class MemberStatus(msgspec.Struct, frozen=True):
     running: int
     version: str
     address: str = ""
-    """Where other peers reach it, as it says itself; "" for this peer and as long as it has not been heard."""
+    """The member's Raft address, or "" if it is unknown."""
     behind: int | None = None
-    """Entries of the leader's log that it lacks; None: not known here."""
+    """The number of entries by which the member trails the leader, or None if it is unknown."""
     duty: str = "serving"
-    """`serving`, `paused`, `draining`, `drained` or, without a session, `away`."""
+    """One of `serving`, `paused`, `draining`, `drained` or `offline`."""
     levels: tuple[int, int] | None = None
-    """The lowest and highest feature level it knows, as it said when it connected last."""
+    """The range of feature levels that the member reported when it last connected."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
@@ -55,20 +55,20 @@ class PeerStatus(msgspec.Struct, frozen=True):
     voters: tuple[str, ...]
     members: tuple[MemberStatus, ...]
     skew_ms: int
-    """This peer's wall clock minus the voters' median, as the leader heard it last."""
+    """This peer's wall clock minus the voters' median, as last measured by the leader."""
     stale_s: float
-    """Seconds since this peer last knew that its state was current."""
+    """The seconds since this peer last had contact with a leader or quorum."""
     quarantined: str
     history_complete: bool
     state_hash: str
     live_tasks: int
     checks: dict[str, ReadinessCheck]
     island: tuple[str, ...] = ()
-    """Cut off from the majority, the peers that see each other, this one included; none: it is not."""
+    """The members of this peer's minority partition, or empty if it is not in one."""
     level: int = 1
     """The feature level of the cluster."""
     next_level: int = 1
-    """The highest that all voters know, as seen from here; 0 while one of them is not connected."""
+    """The highest feature level that all voters support, or 0 while a voter is disconnected."""
 
     @property
     def ready(self) -> bool:
@@ -76,9 +76,9 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 STALE_READY_S = 3.0
-"""Without word from a leader for longer than this a peer is not ready."""
+"""A peer is not ready after this long without contact with a leader."""
 LAG_READY = 10_000
-"""Committed entries not yet applied beyond which a peer is not ready."""
+"""A peer is not ready with this many committed entries left to apply."""
 
 
 def status_of(peer: "Peer") -> PeerStatus:
@@ -151,10 +151,10 @@ def status_of(peer: "Peer") -> PeerStatus:
 
 
 def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -> ReadinessCheck:
-    heard = f"leader {leader or 'unknown'}, " + ("never heard" if isinf(stale_s) else f"heard {stale_s:.1f} s ago")
+    contact = f"leader {leader or 'unknown'}, " + ("never heard" if isinf(stale_s) else f"heard {stale_s:.1f} s ago")
     if island:
-        return ReadinessCheck(False, f"cut off from the majority, on an island of {', '.join(island)}; {heard}")
-    return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, heard)
+        return ReadinessCheck(False, f"cut off from the majority, on an island of {', '.join(island)}; {contact}")
+    return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, contact)
 
 
 def _check_membership(me: str, *, removed: bool, member: bool, left_by: str) -> ReadinessCheck:

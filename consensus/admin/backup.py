@@ -1,10 +1,6 @@
-"""What a saved cluster contains, after every byte of it was looked at.
+"""Create and verify backups. A backup consists of a fresh snapshot and the task history.
 
-Law: the state is built as a peer would build it; a copy that passes can be restored.
-
-A copy of the cluster for whoever asks: a snapshot of now, kept as long as it is read, and the history behind it.
-
-Law: it contains everything that was applied here when it was asked for.
+Invariant: a backup contains everything that this peer had applied when the backup was requested.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -24,11 +20,13 @@ from quorate.scheduling.model.task import Task
 
 
 class BackupContents(msgspec.Struct, frozen=True):
+    """The contents of a verified backup."""
+
     header: backup_format.BackupHeader
     snapshot: SnapshotHeader
     machine: StateMachine
     ended_tasks: int
-    """That history knows of, at the moment of the copy."""
+    """The number of finished tasks in the history at the time of the backup."""
 
     @property
     def live_tasks(self) -> int:
@@ -40,7 +38,11 @@ class BackupContents(msgspec.Struct, frozen=True):
 
 
 def verify_backup(file: backup_format.Readable) -> BackupContents:
-    """Raises BadCopy."""
+    """Check every byte of a backup and rebuild its state as a peer would, which proves that it can be restored.
+
+    Raises:
+        InvalidBackupError: The backup is incomplete or corrupt.
+    """
     header: backup_format.BackupHeader | None = None
     parser, restore, ends = SnapshotParser(), SnapshotRestore(), []
     try:
@@ -61,13 +63,11 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
 
 
 MAX_OPEN_BACKUPS = 4
-"""Copies that may be waited for or read at once."""
+"""The maximum number of backups that can be pending or streaming at once."""
 SLICE_BYTES = 256 * 1024
 
 
 class Surroundings(Protocol):
-    """What this needs of its peer."""
-
     ticker: Ticker
     settings: PeerSettings
     ports: Ports
@@ -78,7 +78,7 @@ class Surroundings(Protocol):
 
 
 class BackupStream:
-    """To be read once, and closed."""
+    """A backup that is ready to stream. Read it once and then close it."""
 
     def __init__(self, peer: Surroundings, index: int, size: int, close: Callable[[], None]) -> None:
         self._peer = peer
@@ -90,11 +90,11 @@ class BackupStream:
         self._close = close
 
     def close(self) -> None:
-        """The snapshot is needed here no more."""
+        """Allow compaction to delete the underlying snapshot."""
         self._close()
 
     def chunks(self) -> Iterator[bytes]:
-        """The bytes of the file. Raises OSError."""
+        """Yield the bytes of the backup file. Reading can raise `OSError`."""
         return backup_format.write(self.header, self._state(), self._history())
 
     def _state(self) -> Iterator[bytes]:
@@ -103,7 +103,7 @@ class BackupStream:
             yield self._peer.ports.disk.read_at(self._name, offset, size)
 
     def _history(self) -> Iterator[Sequence[Task]]:
-        """Also of what ended since the snapshot: whoever restores it leaves that out."""
+        """Yield pages of history. They can include tasks that ended after the snapshot, which a restore skips."""
         last, upto = self._peer.machine.history_floor()[0], self._peer.machine.end_seq
         while rows := self._peer.ports.history.rows_between(last, upto, SLICE_BYTES):
             yield rows
@@ -117,11 +117,11 @@ class BackupService:
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self._pending: list[tuple[int, float, BackupCallback]] = []
-        """Index that must be in it, deadline, and whom to tell."""
+        """The minimum snapshot index, deadline and callback of each pending request."""
         self._open = 0
 
     def request(self, deadline: float, reply: BackupCallback) -> None:
-        """None: too many are open, or it was not ready by then."""
+        """Request a backup. `reply` receives None if too many backups are open or the deadline passes."""
         if len(self._pending) + self._open >= MAX_OPEN_BACKUPS:
             reply(None)
             return
@@ -134,14 +134,14 @@ class BackupService:
         self._peer.ticker.request_tick()
         index, _, size = self._peer.raft.newest_snapshot
         waiting = []
-        for wish in self._pending:
-            wanted, deadline, reply = wish
-            if index >= wanted:
+        for request in self._pending:
+            min_index, deadline, reply = request
+            if index >= min_index:
                 reply(self._open_stream(index, size))
             elif now >= deadline:
                 reply(None)
             else:
-                waiting.append(wish)
+                waiting.append(request)
         self._pending = waiting
         if waiting and not self._peer.raft.taking_snapshot:
             self._peer.raft.snapshot_now()

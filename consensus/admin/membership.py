@@ -1,25 +1,11 @@
-"""What a member leaves behind in the state when it is removed: its pause.
+"""Add, remove and replace cluster members.
 
-Laws:
-- With a peer goes its pause: another of the same id would be kept from work, and nobody would know why.
-- Every peer remembers who has gone, and whoever leads sees to it: the leader of before may be the one that was removed.
+Invariants:
 
-A voter that has been away for long gives its vote to a peer that follows without one. Off unless settings say so.
-
-Laws:
-- Each change is one of `raft/changing.py`, with all its rules; who comes in votes before the other one goes, so that
-never fewer can fail than before.
-- It follows from the configuration alone what comes next, so a new leader goes on where the last one stopped. It counts
-  the time away anew: nobody is replaced for what an earlier leader may have seen wrongly.
-- An even number of voters survives no more failures than the odd number below it: there the one that is away just goes.
-
-Changes of the members, asked for at any peer, and what follows for whom this one is connected with.
-
-Laws:
-- The leader decides; whoever was asked sends the wish to it, again and again, until it hears what became of it or the
-  deadline passes. Wishes say how it shall be, so that to repeat one is safe.
-- It is told as done when the configuration that says so is committed.
-- Nobody answers a peer that was removed. Whoever waits for an answer here is told at once, and may ask another peer.
+- Any peer accepts a change and resends it to the leader until it gets a reply or times out. A change names the desired
+  role, so it is idempotent.
+- A change succeeds when its configuration entry is committed.
+- A removed peer fails its pending requests immediately, so that clients can try another peer.
 """
 
 from collections.abc import Callable
@@ -50,12 +36,17 @@ class CleanupDependencies(Protocol):
 
 
 class RemovedPeerCleanup:
+    """Deletes the pause of a removed peer, which would otherwise block a later peer with the same ID.
+
+    Every peer tracks removals and the current leader proposes the cleanup, because the removed peer may have been the
+    previous leader.
+    """
+
     def __init__(self, peer: CleanupDependencies) -> None:
         self._peer = peer
         self._last_config = peer.raft.config
-        """Looked at last."""
         self.removed: frozenset[PeerId] = frozenset()
-        """Whose pause may still be there."""
+        """Removed peers that may still have a pause record."""
 
     def step(self) -> None:
         raft = self._peer.raft
@@ -64,7 +55,7 @@ class RemovedPeerCleanup:
             self.removed = (self.removed | self._last_config.members.keys()) - config.members.keys()
             self._last_config = config
         if not self.removed or raft.applied_index < config.index:
-            return  # who is not removed for sure may stay
+            return  # An uncommitted removal can still be reverted.
         pauses = self._peer.machine.pauses
         self.removed = frozenset([peer for peer in self.removed if ("peer", peer) in pauses])
         if self.removed and raft.ready_to_serve:
@@ -74,7 +65,7 @@ class RemovedPeerCleanup:
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """If it fails, the next leader sees to it, or the pause is seen in the list and ended there."""
+    """Ignore the outcome. After a failure, the next leader or an operator deletes the pause."""
 
 
 REPLACE_CHECK_S = 0.5
@@ -88,49 +79,57 @@ class ReplacerDependencies(Protocol):
 
 
 class VoterReplacer:
+    """Replaces a voter that has been offline for `replace_voter_after_s` with a nonvoter. Disabled by default.
+
+    Each step is an ordinary configuration change. The replacement is promoted before the offline voter is demoted, so
+    fault tolerance never decreases. With an even number of voters, the offline voter is simply demoted.
+
+    The next step depends only on the configuration, so a new leader can continue. It restarts the offline timers
+    instead of trusting its predecessor.
+    """
+
     def __init__(self, peer: ReplacerDependencies) -> None:
         self._peer = peer
         self._after_s = peer.settings.replace_voter_after_s
         self.enabled = bool(self._after_s)
-        """Whether there is such a time at all."""
         self._check_at = float("-inf")
         self._offline_since: dict[PeerId, float] = {}
-        """Voters without a session, and since when this leader has seen them so."""
+        """The time since which this leader has seen each voter without a session."""
 
     def step(self, now: float) -> None:
-        """While this peer leads."""
+        """Check for offline voters. Call this only on the leader."""
         if not self._after_s or now < self._check_at:
             return
         self._check_at = now + REPLACE_CHECK_S
         sessions = self._peer.machine.sessions
-        away = sorted(peer for peer in self._peer.raft.config.voters if peer not in sessions)
-        self._offline_since = {peer: self._offline_since.get(peer, now) for peer in away}
+        offline = sorted(peer for peer in self._peer.raft.config.voters if peer not in sessions)
+        self._offline_since = {peer: self._offline_since.get(peer, now) for peer in offline}
         for peer, since in self._offline_since.items():
             if now - since >= self._after_s:
                 self._replace(peer)
                 return
 
     def reset(self) -> None:
-        """Somebody else leads, or nobody."""
+        """Clear the offline timers when this peer is not the leader."""
         self._offline_since.clear()
 
-    def _replace(self, gone: PeerId) -> None:
+    def _replace(self, offline_voter: PeerId) -> None:
         raft = self._peer.raft
         if len(raft.config.voters) % 2 == 0:
-            raft.change(ConfChange(gone, "nonvoter"))
+            raft.change(ConfChange(offline_voter, "nonvoter"))
             return
         if self._live_members("learner"):
-            return  # it is about to vote
-        able = [peer for peer in self._live_members("nonvoter") if self._may_vote(peer)]
-        if able:
-            raft.change(ConfChange(max(able, key=lambda peer: (raft.match_index(peer), peer)), "voter"))
+            return  # A learner is about to be promoted.
+        candidates = [peer for peer in self._live_members("nonvoter") if self._may_vote(peer)]
+        if candidates:
+            raft.change(ConfChange(max(candidates, key=lambda peer: (raft.match_index(peer), peer)), "voter"))
 
     def _may_vote(self, peer: PeerId) -> bool:
-        """One whose version is too old for the cluster would be turned away when it connects anew."""
+        """Exclude drained peers and peers whose version is too old for the cluster."""
         return self._peer.upgrades.is_compatible(peer) and not is_drained(self._peer.machine, peer)
 
     def _live_members(self, role: str) -> list[PeerId]:
-        """Members of that role that are alive and reach us."""
+        """Return the connected members that have this role and an open session."""
         connected, sessions = self._peer.raft.connected_peers(), self._peer.machine.sessions
         members = self._peer.raft.config.members
         return [peer for peer in connected if peer in sessions and peer in members and members[peer].role == role]
@@ -138,7 +137,7 @@ class VoterReplacer:
 
 RESEND_S = 0.25
 MAX_PENDING = 64
-"""Wishes of one peer that may be open at once."""
+"""The maximum number of pending membership changes per peer."""
 
 
 class Surroundings(Protocol):
@@ -166,25 +165,27 @@ class _PendingChange:
 
 
 class MembershipManager:
+    """Forwards membership changes to the leader and keeps the transport's peer list up to date."""
+
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self._me = peer.settings.me
         self._pending: dict[int, _PendingChange] = {}
         self._number = peer.proposer.incarnation << 16
-        """Of the last wish. No other life of this peer has the same: the leader may still answer an earlier one."""
+        """The last request number. It includes the incarnation, because replies can outlive a restart."""
         self._awaiting_commit: dict[tuple[PeerId, int], int] = {}
-        """At the leader: who waits for which entry."""
+        """On the leader, the log index that each (peer, request number) is waiting for."""
         self._contacts_version = 0
         self._replacer = VoterReplacer(peer)
         self._cleanup = RemovedPeerCleanup(peer)
 
     @property
     def version(self) -> int:
-        """Rises with every change, and is the same on every peer that knows of it."""
+        """The log index of the current configuration, which increases with every change."""
         return self._peer.raft.config.index
 
     def change(self, change: ConfChange, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
-        """`reply(outcome, index)`: once."""
+        """Request a membership change. `reply` is called exactly once."""
         if len(self._pending) >= MAX_PENDING:
             reply(Refused("overloaded", f"{MAX_PENDING} changes of members are unanswered already"), 0)
             return
@@ -209,16 +210,15 @@ class MembershipManager:
             self._replacer.reset()
         if self._has_work():
             self._peer.ticker.request_tick()
-        for number, wish in list(self._pending.items()):
-            if now >= wish.deadline or (raft.removed and not wish.times_sent):
+        for number, pending in list(self._pending.items()):
+            if now >= pending.deadline or (raft.removed and not pending.times_sent):
                 del self._pending[number]
-                wish.reply(self._timeout_outcome(wish), 0)
-            elif now >= wish.resend_at:
-                wish.resend_at = now + RESEND_S
-                self._send(number, wish)
+                pending.reply(self._timeout_outcome(pending), 0)
+            elif now >= pending.resend_at:
+                pending.resend_at = now + RESEND_S
+                self._send(number, pending)
 
     def _has_work(self) -> bool:
-        """For an answer, or for what follows from a change that is not applied yet."""
         raft = self._peer.raft
         return (
             bool(self._pending or self._awaiting_commit or self._cleanup.removed)
@@ -227,63 +227,63 @@ class MembershipManager:
             or self._replacer.enabled
         )
 
-    def _send(self, number: int, wish: _PendingChange) -> None:
+    def _send(self, number: int, pending: _PendingChange) -> None:
         leader = self._peer.raft.leader
         if leader == self._me:
-            wish.times_sent += 1
-            self.on_request(self._me, ConfChangeRequest(number, wish.change))
-        elif leader is not None and self._peer.send(leader, ConfChangeRequest(number, wish.change)):
-            wish.times_sent += 1
+            pending.times_sent += 1
+            self.on_request(self._me, ConfChangeRequest(number, pending.change))
+        elif leader is not None and self._peer.send(leader, ConfChangeRequest(number, pending.change)):
+            pending.times_sent += 1
 
     @staticmethod
-    def _timeout_outcome(wish: _PendingChange) -> Outcome:
-        if wish.times_sent:
+    def _timeout_outcome(pending: _PendingChange) -> Outcome:
+        if pending.times_sent:
             return Unknown("no answer from the leader within the deadline; ask again, or look at the members")
         return Refused("no_quorum", "this peer reached no leader within the deadline; nothing was changed")
 
     def wake_at(self) -> float:
         if not self._pending:
             return float("inf")
-        return min([min(wish.resend_at, wish.deadline) for wish in self._pending.values()])
+        return min([min(pending.resend_at, pending.deadline) for pending in self._pending.values()])
 
-    # --- at the leader ------------------------------------------------------------------------------------------------
+    # --- on the leader
 
-    def on_request(self, frm: PeerId, message: ConfChangeRequest) -> None:
+    def on_request(self, sender: PeerId, message: ConfChangeRequest) -> None:
         raft = self._peer.raft
-        if (frm, message.number) in self._awaiting_commit or not raft.leading:
+        if (sender, message.number) in self._awaiting_commit or not raft.leading:
             return
-        said = raft.change(message.change)
-        if isinstance(said, ConfChangeRejection):
-            self._reply(frm, ConfChangeReply(message.number, 0, said))
-        elif said is not None:
-            self._awaiting_commit[frm, message.number] = said
+        response = raft.change(message.change)
+        if isinstance(response, ConfChangeRejection):
+            self._reply(sender, ConfChangeReply(message.number, 0, response))
+        elif response is not None:
+            self._awaiting_commit[sender, message.number] = response
             self._reply_to_committed()
 
     def _reply_to_committed(self) -> None:
         raft = self._peer.raft
         if not raft.leading:
-            self._awaiting_commit.clear()  # they ask the next leader
+            self._awaiting_commit.clear()  # The requesters retry with the next leader.
             return
-        for (frm, number), index in list(self._awaiting_commit.items()):
+        for (sender, number), index in list(self._awaiting_commit.items()):
             if index <= raft.commit_index:
-                del self._awaiting_commit[frm, number]
-                self._reply(frm, ConfChangeReply(number, index, None))
+                del self._awaiting_commit[sender, number]
+                self._reply(sender, ConfChangeReply(number, index, None))
 
-    def _reply(self, frm: PeerId, said: ConfChangeReply) -> None:
-        if frm == self._me:
-            self.on_reply(said)
+    def _reply(self, sender: PeerId, response: ConfChangeReply) -> None:
+        if sender == self._me:
+            self.on_reply(response)
         else:
-            self._peer.send(frm, said)
+            self._peer.send(sender, response)
 
-    # --- the answer ---------------------------------------------------------------------------------------------------
+    # --- on the requesting peer
 
     def on_reply(self, message: ConfChangeReply) -> None:
-        wish = self._pending.pop(message.number, None)
-        if wish is None:
+        pending = self._pending.pop(message.number, None)
+        if pending is None:
             return
-        objection = message.rejection
-        gone = objection is not None and objection.reason == "unknown_peer" and wish.times_sent > 1
-        if objection is None or gone:  # an earlier asking has removed it, and the answer was lost
-            wish.reply(Done(), message.index)
+        rejection = message.rejection
+        already_removed = rejection is not None and rejection.reason == "unknown_peer" and pending.times_sent > 1
+        if rejection is None or already_removed:  # An earlier request succeeded, but its reply was lost.
+            pending.reply(Done(), message.index)
         else:
-            wish.reply(Refused(objection.reason, objection.detail), 0)
+            pending.reply(Refused(rejection.reason, rejection.detail), 0)

@@ -1,10 +1,11 @@
-"""A new cluster out of what one disk holds: the survivor of a lost majority, or a copy.
+"""Create a new cluster from a backup, or from one surviving peer after the quorum is permanently lost.
 
-Laws:
-- It is a founding of its own: who belongs to the old cluster is never talked to again, and comes back only with an
-  empty folder.
-- One peer votes at first. The others learn from it, and vote when they hold what it holds.
-- A crash half-way leaves a folder that decides nothing; the same command again completes it.
+Invariants:
+
+- The new cluster has a new bootstrap ID. Peers of the old cluster are rejected until their data directories are
+  emptied.
+- The cluster starts with one voter. The other peers join as learners and are promoted once they catch up.
+- After a crash midway, the peer cannot commit anything. Running the command again completes the operation.
 """
 
 from collections.abc import Iterable, Iterator
@@ -31,41 +32,51 @@ def _single_voter_members(
 
 
 def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int]:
-    """(term, index) of the last one in the folder: of two survivors the greater one has lost less. Raises what reading
-    a folder raises.
+    """Return the (term, index) of the last log entry on disk.
+
+    The survivor with the highest value has lost the least.
     """
     log = read_data_dir(disk, identity, fresh=False).log
     return (log.entries[-1][2], log.entries[-1][1]) if log.entries else (log.base_term, log.base_index)
 
 
-def force_new_cluster(disk: Disk, identity: DiskIdentity, chance: str) -> Iterator[list[DiskOp]]:
-    """Batches, each durable before the next: the peer whose folder this is goes on alone, with all it holds. `chance`:
-    128 random bits in hex. Raises what reading a folder raises.
+def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterator[list[DiskOp]]:
+    """Yield the disk batches that make this peer the only voter of a new cluster, keeping its data.
+
+    Each batch must be durable before the next one starts. `nonce` is 128 random bits in hex.
     """
-    folder = read_data_dir(disk, identity, fresh=False)
-    me, found = identity.peer, folder.log
-    journal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, found.tail)
-    if folder.reset and folder.snapshot is not None:
-        journal.reset(folder.snapshot.index, folder.snapshot.term)
+    contents = read_data_dir(disk, identity, fresh=False)
+    me, recovered = identity.peer, contents.log
+    wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, recovered.tail)
+    if contents.reset and contents.snapshot is not None:
+        wal.reset(contents.snapshot.index, contents.snapshot.term)
     state = RaftState()
-    log = RaftLog(journal, state, (found.base_index, found.base_term), found.entries, folder.config)
+    log = RaftLog(wal, state, (recovered.base_index, recovered.base_term), recovered.entries, contents.config)
     known = log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
-    founding = f"{RECOVERED}-{chance}"
+    bootstrap_id = f"{RECOVERED}-{nonce}"
     disks = {peer: member.disk for peer, member in members.items()}
-    # First of all the others are shut out: with the old configuration this peer cannot decide anything alone.
-    yield write_identity(replace(identity, founding=founding, disks=disks, role="voter", config_index=0))
+    # Change the bootstrap ID first. This shuts out the old peers while this one still cannot commit alone.
+    yield write_identity(replace(identity, founding=bootstrap_id, disks=disks, role="voter", config_index=0))
     term = max(log.term, log.last_term) + 1
     log.save_hard_state(term, None)
     log.add(encode_config(members), state.last_index + 1, term)
-    yield _with_syncs(journal.take())
+    yield _with_syncs(wal.take())
 
 
 def restore_from_backup(
-    header: SnapshotHeader, state: Iterable[bytes], identity: DiskIdentity, listed: Iterable[PeerId], chance: str
+    header: SnapshotHeader, state: Iterable[bytes], identity: DiskIdentity, listed: Iterable[PeerId], nonce: str
 ) -> Iterator[list[DiskOp]]:
-    """Batches for an empty folder, the identity last: before it no peer starts there. `state`: the bytes of a snapshot
-    file that was examined, and `header` its header. `identity`: who the folder is to be.
+    """Yield the disk batches that restore a snapshot into an empty data directory.
+
+    The identity file is written last, so a peer cannot start from a partial restore.
+
+    Args:
+        header: The header of the snapshot.
+        state: The bytes of the verified snapshot file.
+        identity: The identity of the restored peer.
+        listed: The peers in the cluster file.
+        nonce: 128 random bits in hex, for the new bootstrap ID.
     """
     members = _single_voter_members(identity.peer, identity.disk, listed, {})
     name, writer, parser = snapshot_name(header.index), SnapshotWriter(), SnapshotParser()
@@ -79,12 +90,12 @@ def restore_from_backup(
         for chunk in parser.feed(data):
             yield write(writer.chunk(chunk))
     yield [*write(writer.end()), Sync(f"{name}.tmp"), Rename(f"{name}.tmp", name)]
-    journal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, EMPTY)
-    journal.reset(header.index, header.term)
-    journal.save_hard_state(header.term, None)
-    yield _with_syncs(journal.take())
+    wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, EMPTY)
+    wal.reset(header.index, header.term)
+    wal.save_hard_state(header.term, None)
+    yield _with_syncs(wal.take())
     disks = {peer: member.disk for peer, member in members.items()}
-    yield write_identity(replace(identity, founding=f"{RESTORED}-{chance}", disks=disks, role="voter", config_index=0))
+    yield write_identity(replace(identity, founding=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0))
 
 
 def _with_syncs(ops: list[DiskOp]) -> list[DiskOp]:

@@ -1,10 +1,11 @@
-"""Versions side by side: which feature levels each peer knows, and when the cluster's level rises.
+"""Support rolling upgrades by tracking each peer's feature levels and raising the cluster's level.
 
-Laws:
-- The level rises when every voter is connected and knows the next one: by itself, or when an operator says so. Until
-  then any of them may go back to the version before. Whoever does not know it does not come to vote either.
-- Whoever does not know the cluster's level is turned away with words that say what to do. If its log raises the level
-  under it, it stops applying there: what follows it would take for nonsense.
+Invariants:
+
+- The level rises only when every voter is connected and supports it. Until then, any peer can be downgraded. A peer
+  that does not support the level is not promoted to voter.
+- A peer that does not support the cluster's level is rejected at the handshake. If its own log raises the level too
+  far, it stops applying entries at that point.
 """
 
 from typing import Protocol
@@ -23,13 +24,11 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 
 CHECK_INTERVAL_S = 0.1
-"""A leader looks so often whether all voters are there; its heartbeats wake it."""
+"""The interval at which the leader checks whether the level can be raised."""
 RAISE_TIMEOUT_S = 5.0
 
 
 class Surroundings(Protocol):
-    """What this needs of its peer."""
-
     ticker: Ticker
     settings: PeerSettings
     machine: StateMachine
@@ -43,48 +42,50 @@ class UpgradeManager:
         self._peer = peer
         settings = peer.settings
         self.peer_levels: dict[PeerId, tuple[int, int]] = {settings.me: settings.levels}
-        """The lowest and highest level that each peer knows, as it said when it connected last."""
+        """The range of levels that each peer reported when it last connected."""
         self._newest = settings.levels[1]
         self._raise_at = float("-inf")
         self._seen = OLDEST
 
     @property
     def supports_cluster_level(self) -> bool:
-        """Whether this version knows what the log says from here on."""
+        """Whether this version can apply entries at the cluster's current level."""
         return self._peer.machine.level <= self._newest
 
     def describe(self) -> str:
-        """For whoever reads why this peer is ready or not."""
+        """Describe this version's compatibility for the readiness check."""
         settings = self._peer.settings
         return (
             _incompatibility(settings.me, settings.levels, self._peer.machine.level)
             or "knows the cluster's feature level"
         )
 
-    # --- greetings
+    # --- handshake
 
     def annotate_hello(self, hello: Hello) -> Hello:
         return structs.replace(hello, levels=self._peer.settings.levels, level=self._level())
 
     def check_hello(self, hello: Hello) -> str | None:
-        """Why not to talk to the sender: one of us is too old for the cluster, or too new."""
+        """Return the reason to reject a connection if either side is too old or too new for the cluster."""
         if hello.cluster != self._peer.settings.cluster:
-            return None  # Raft has better words for a stranger
+            return None  # Raft reports the cluster name mismatch.
         level = max(hello.level, self._level())
         settings = self._peer.settings
-        why = _incompatibility(hello.peer, hello.levels, level) or _incompatibility(settings.me, settings.levels, level)
-        if why is None:
+        reason = _incompatibility(hello.peer, hello.levels, level) or _incompatibility(
+            settings.me, settings.levels, level
+        )
+        if reason is None:
             self.peer_levels[hello.peer] = hello.levels
-        return why
+        return reason
 
     def _level(self) -> int:
-        """Of the cluster, as far as known here; 0 before anything was applied."""
+        """Return the cluster's level, or 0 if no entry has been applied yet."""
         return self._peer.machine.level if self._peer.machine.index else 0
 
-    # --- raising
+    # --- raising the level
 
     def wake_at(self) -> float:
-        """Heartbeats wake a leader often enough."""
+        """Report no timer, because heartbeats wake the leader often enough."""
         return float("inf")
 
     def step(self, now: float) -> None:
@@ -98,7 +99,7 @@ class UpgradeManager:
             return
         if not peer.settings.auto_raise_level or not peer.raft.leading:
             return
-        peer.ticker.request_tick()  # whoever is missing may come at any time
+        peer.ticker.request_tick()  # A missing voter can connect at any time.
         if now < self._raise_at:
             return
         to = self.highest_common_level()
@@ -108,18 +109,18 @@ class UpgradeManager:
             peer.proposer.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, _ignore)
 
     def highest_common_level(self) -> int:
-        """The level that every voter knows, and whoever is about to be one; 0 while a voter is not connected."""
-        here = [self.peer_levels[peer][1] if self._is_connected(peer) else 0 for peer in self._relevant_peers()]
-        return min(here, default=0)  # whoever belongs to no cluster yet knows of no voters
+        """Return the highest level that all voters and connected learners support, or 0 if a voter is disconnected."""
+        supported = [self.peer_levels[peer][1] if self._is_connected(peer) else 0 for peer in self._relevant_peers()]
+        return min(supported, default=0)  # There are no voters before bootstrap.
 
     def _relevant_peers(self) -> list[PeerId]:
-        """The voters, and the learners that are here."""
+        """Return the voters and the connected learners."""
         raft = self._peer.raft
-        learning = [peer for peer, member in raft.config.members.items() if member.role == "learner"]
-        return sorted({*raft.voters, *filter(self._is_connected, learning)})
+        learners = [peer for peer, member in raft.config.members.items() if member.role == "learner"]
+        return sorted({*raft.voters, *filter(self._is_connected, learners)})
 
     def is_compatible(self, peer: PeerId) -> bool:
-        """Whether it knows the cluster's level, and so can go on following."""
+        """Return whether a peer supports the cluster's level."""
         return peer in self.peer_levels and self.peer_levels[peer][1] >= self._peer.machine.level
 
     def _is_connected(self, peer: PeerId) -> bool:
@@ -128,7 +129,7 @@ class UpgradeManager:
         )
 
     def raise_level(self, to: int, deadline: float, reply: Reply) -> None:
-        """An operator wants it; 0: as high as can be. `Done.value`: the level that holds then."""
+        """Raise the level to `to`, or as far as possible if `to` is 0. The result is the new level."""
         missing = [voter for voter in sorted(self._peer.raft.voters) if not self._is_connected(voter)]
         if missing:
             detail = f"{', '.join(missing)} cannot be asked what it knows: start it, or remove it from the cluster"
@@ -144,7 +145,7 @@ class UpgradeManager:
 
 
 def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str | None:
-    """`level`: of the cluster; 0: not known."""
+    """Explain why a peer cannot run at the cluster's `level` (0 if unknown), or return None if it can."""
     oldest, newest = levels
     if newest < level:
         return (
@@ -160,4 +161,4 @@ def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str |
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """It is tried again if it is still needed."""
+    """Ignore the outcome. The proposal is repeated if it is still needed."""

@@ -1,15 +1,11 @@
-"""What the terms of a task say of cuts.
+"""Claim tasks, start their attempts and commit the outcomes.
 
-Law: who says nothing gets the first word of each.
+Invariants:
 
-What the workers are handed when a claim is granted.
-
-The attempts this peer holds: claimed, started, ended, told to the log.
-
-Laws:
-- A handler starts only after its claim is applied here, and never without a trusted session.
-- What a handler returned becomes one `Finish` with its fence; the state decides whether it still counts.
-- Claims travel with completions: a place is free for planning as soon as its completion is on its way.
+- A handler starts only after its claim is applied locally, and only while the session is trusted.
+- Each handler outcome becomes one `Finish` command with the attempt's fencing token. The state machine decides whether
+  the token is still current.
+- A slot counts as free once its `Finish` is proposed, so the next claim can share a log entry with it.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -59,24 +55,24 @@ from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
 
 def on_partition(task: Task) -> OnPartition:
-    """Of an attempt whose peer is cut off."""
-    terms = task.options
-    return "stop" if terms is None or terms.island is None else terms.island.on_partition
+    """Return what an attempt does when its peer loses the quorum. The default is `stop`."""
+    options = task.options
+    return "stop" if options is None or options.island is None else options.island.on_partition
 
 
 def can_run_offline(task: NewTask) -> bool:
-    """Whether an island can begin what its outbox has accepted. What it cannot judge waits for the cluster."""
-    terms = task.options
-    if terms is None or terms.island is None or not terms.island.run:
+    """Return whether a task opted in to running in a minority partition and needs no cluster state to start."""
+    options = task.options
+    if options is None or options.island is None or not options.island.run:
         return False
     if task.held or task.after or task.not_before_ms:
         return False
-    return not (terms.requires or terms.where or terms.throttle is not None or terms.group)
+    return not (options.requires or options.where or options.throttle is not None or options.group)
 
 
 def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
-    """As the log has granted it."""
-    terms = task.options
+    """Build the description that the workers need to run a claimed task."""
+    options = task.options
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -96,10 +92,10 @@ def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
         failure=_failure_handled_by(task),
         group=machine.groups.group_for_children(task),
         mode=machine.groups.mode_of(task),
-        config="" if terms is None else terms.config.partition("@")[0],
-        checkpoint_interval_ms=0 if terms is None else terms.checkpoint_interval_ms,
-        schedule="" if terms is None else terms.schedule,
-        occasion_ms=0 if terms is None else terms.occasion_ms,
+        config="" if options is None else options.config.partition("@")[0],
+        checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
+        schedule="" if options is None else options.schedule,
+        occasion_ms=0 if options is None else options.occasion_ms,
         saved=machine.kv.resume_candidates(task.id),
         on_partition=on_partition(task),
         version="" if task.runtime is None else task.runtime.version,
@@ -108,52 +104,48 @@ def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
 
 
 def _failure_handled_by(task: Task) -> TaskError | None:
-    """What the next attempt is to deal with; None: it is the task's own."""
+    """Return the error to pass to the failure handler, or None if the task's own handler runs."""
     return task.error if task.runtime is not None and task.runtime.failing else None
 
 
 FINISH_DEADLINE_S = 3_600.0
-"""A completion is offered until the cluster has answered, anew after each of these: without it the task would be held
-for ever by a peer that does not run it.
-"""
+"""The timeout of one `Finish` proposal. It is retried until it is applied, or the task would stay running forever."""
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
-"""Refusals by which the cluster has not answered."""
+"""Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
 
 ProposeFunction = Callable[[Command, float, Reply], None]
 
 
 def requested_priority_offset(task: NewTask) -> int:
-    """As far as the submission says."""
-    decided = task.options.head_start_ms if task.options is not None else None
-    return task.priority * PRIORITY_STEP_MS if decided is None else decided
+    """Return the priority offset of a submitted task, in milliseconds."""
+    offset_ms = task.options.head_start_ms if task.options is not None else None
+    return task.priority * PRIORITY_STEP_MS if offset_ms is None else offset_ms
 
 
 def _ignore_outcome(_outcome: Outcome) -> None:
-    """Nothing follows from the answer: the state has decided."""
+    """Ignore the outcome of a proposal."""
 
 
 def _noop() -> None:
-    """Follows."""
+    """Do nothing."""
 
 
 class IslandHooks(Protocol):
-    """What becomes of attempts whose session was lost, and that go on by their terms."""
+    """Callbacks for attempts that keep running after the lease is lost (see `on_partition`)."""
 
     def tasks(self) -> Collection[TaskId]:
-        """What was done, or is being done, there: the log is told before anybody begins it anew here."""
+        """Return the tasks that ran offline. This peer must not claim them until their results are uploaded."""
 
     def on_lease_lost(self, held: Mapping[TaskId, int], /) -> None: ...
 
     def is_continued(self, task: TaskId, fence: int, /) -> bool: ...
 
-    def on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome, /) -> bool:
-        """Whether its end is seen to there."""
+    def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome, /) -> bool:
+        """Return True if the island takes over reporting this outcome."""
 
 
 class Surroundings(Protocol):
-    """What attempts need of their peer."""
-
     machine: StateMachine
     ports: Ports
     proposer: Proposer
@@ -177,9 +169,11 @@ class Surroundings(Protocol):
 
 
 class AttemptManager:
+    """Tracks the attempts of this peer from claim to commit."""
+
     def __init__(self, settings: PeerSettings, ports: Ports, peer: Surroundings) -> None:
         self.slots = 0
-        """Attempts this peer wants to hold now."""
+        """The number of attempts that this peer is willing to hold."""
         self._settings = settings
         self._ports = ports
         self._hit = ports.failpoints.hit
@@ -187,38 +181,38 @@ class AttemptManager:
         self.planner = Planner(settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for)
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
-        """A claim of what the planner chose is on its way."""
+        """Whether a claim chosen by the planner is awaiting its outcome."""
         self._recovery_planner = RecoveryPlanner(settings.recoveries)
         self._priority_offsets = PriorityOffsets(settings.policy, settings.policies)
         self._recovery_precomputer = RecoveryPrecomputer(settings.recoveries)
         self._held: dict[TaskId, int] = {}
-        """Started here and not yet reported by the workers: task -> fence."""
+        """The fencing token of each task that the workers have started and not yet finished."""
         self._finishing: set[tuple[TaskId, int]] = set()
-        """Reported here, not yet answered by the log."""
+        """Attempts that have finished locally and whose outcome is not yet committed."""
         self.busy = True
-        """Something is to be done with the next step, whether a task is ready or not."""
+        """Whether the next step has work to do even if no task is ready."""
         self._finish_retries: list[Callable[[], None]] = []
-        """Completions that the cluster has not heard, and those that wait for a whole history."""
+        """Completions to retry, because they timed out or are waiting for the history backfill."""
 
     @property
     def held(self) -> int:
         return len(self._held)
 
     def free_slots(self) -> int:
-        """Places to claim for now, by our own count and by the state's."""
+        """Return the number of tasks that can be claimed now, by both the local and the replicated slot count."""
         session = self._peer.machine.sessions.get(self._settings.me)
         if session is None or session.incarnation != self._peer.proposer.incarnation or not self._peer.serving:
             return 0
         if not self._peer.proctor.trusted(self._peer.now()):
             return 0
-        own = self.slots - len(self._held)
+        local = self.slots - len(self._held)
         granted = session.slots - max(0, session.running - len(self._finishing))
-        return min(own, granted) - self.planner.claiming
+        return min(local, granted) - self.planner.claiming
 
     def step(self, now: float) -> None:
         if self._finish_retries:
-            again, self._finish_retries = self._finish_retries, []
-            for finish in again:
+            retries, self._finish_retries = self._finish_retries, []
+            for finish in retries:
                 finish()
         if self._urgent:
             self._claim_urgent()
@@ -226,11 +220,13 @@ class AttemptManager:
             self.busy = bool(self._finish_retries or self._urgent)
             return
         self.busy = True
-        # One claim at a time: many tasks to each, and who becomes ready waits for one at most of each peer that did not
-        # know of it.
+        # Keep one claim in flight. This makes claims larger, and a newly ready task waits for at most one outdated
+        # claim per peer.
         free = 0 if self._claim_in_flight else self.free_slots()
-        own = self._peer.island.tasks()
-        chosen = self.planner.choose(self._peer.machine, self._held.keys() | own if own else self._held, free, now)
+        offline = self._peer.island.tasks()
+        chosen = self.planner.choose(
+            self._peer.machine, self._held.keys() | offline if offline else self._held, free, now
+        )
         if chosen:
             self._claim_in_flight = True
             self._claim(
@@ -247,8 +243,10 @@ class AttemptManager:
         self.busy = True
 
     def claim_with_submission(self, tasks: Sequence[NewTask]) -> None:
-        """Submit and claim share a batch when nothing is ready ahead: two commits from request to result. If the
-        submission is refused so is the claim; if the claim is refused the submission stands.
+        """Claim just-submitted tasks in the same batch as their submission, if no ready task is ahead of them.
+
+        A task then needs only two commits from request to result. If the submission is rejected, the claim is rejected
+        too. A rejected claim does not affect the submission.
         """
         machine = self._peer.machine
         session = machine.sessions.get(self._settings.me)
@@ -264,12 +262,12 @@ class AttemptManager:
         free = self.free_slots()
         if free <= 0:
             return
-        at_once = [task for task in tasks if self._can_claim_immediately(task, session)]
-        at_once.sort(key=lambda task: -requested_priority_offset(task))
-        taken, places_for = len(self._held) + self.planner.claiming, cache(self._ports.work.slots_for)
-        wanted = [(task.id, 0) for n, task in enumerate(at_once[:free], taken) if n < places_for(task.handler)]
-        if wanted:
-            self._claim(wanted, self._peer.proposer.propose)
+        claimable = [task for task in tasks if self._can_claim_immediately(task, session)]
+        claimable.sort(key=lambda task: -requested_priority_offset(task))
+        taken, slots_for = len(self._held) + self.planner.claiming, cache(self._ports.work.slots_for)
+        claims = [(task.id, 0) for n, task in enumerate(claimable[:free], taken) if n < slots_for(task.handler)]
+        if claims:
+            self._claim(claims, self._peer.proposer.propose)
 
     def _can_claim_immediately(self, task: NewTask, session: PeerSession) -> bool:
         waits = task.held or task.not_before_ms or task.after
@@ -282,29 +280,34 @@ class AttemptManager:
     def _claim_urgent(self) -> None:
         free = self.free_slots()
         if free > 0:
-            wanted = [(task, 0) for task in self._urgent.take(self._peer.machine, free)]
-            if wanted:
-                self._claim(wanted, self._peer.proposer.propose)
+            claims = [(task, 0) for task in self._urgent.take(self._peer.machine, free)]
+            if claims:
+                self._claim(claims, self._peer.proposer.propose)
 
     def _claim(
-        self, wanted: list[tuple[TaskId, int]], offer: ProposeFunction, then: Callable[[], None] = _noop
+        self, claims: list[tuple[TaskId, int]], propose: ProposeFunction, then: Callable[[], None] = _noop
     ) -> None:
-        """`offer`: a claim that belongs to a submission waits in line behind it; one of its own has reserved room."""
+        """Propose a claim.
+
+        A claim for a new submission uses the regular queue, so that it follows the submission. Other claims use the
+        reserved queue.
+        """
         self._hit("claim.ask")
-        for task, _ in wanted:
+        for task, _ in claims:
             self.planner.on_claim_sent(task)
 
-        def settled(_outcome: Outcome, _index: int) -> None:
-            for task, _ in wanted:
+        def on_outcome(_outcome: Outcome, _index: int) -> None:
+            for task, _ in claims:
                 self.planner.on_claim_resolved(task)
             then()
 
-        command = Claim(self._settings.me, self._peer.proposer.incarnation, tuple(wanted))
-        offer(command, self._peer.now() + CLAIM_DEADLINE_S, settled)
+        command = Claim(self._settings.me, self._peer.proposer.incarnation, tuple(claims))
+        propose(command, self._peer.now() + CLAIM_DEADLINE_S, on_outcome)
 
-    # --- what the log says
+    # --- applied events
 
     def on_events(self, events: Sequence[Event]) -> None:
+        """Start the attempts that were granted to this peer, and cancel those that were revoked."""
         me, incarnation, held = self._settings.me, self._peer.proposer.incarnation, self._held
         for event in events:
             if not isinstance(event, TaskEvent):
@@ -325,8 +328,8 @@ class AttemptManager:
             return
         old = self._held.get(task.id)
         if old is not None:
-            # A written-off attempt of the same task is still in a thread here; two at once would blur whose context
-            # is whose.
+            # A revoked attempt of this task still occupies a worker. Contexts are keyed by task, so a second attempt
+            # cannot run here at the same time.
             self._ports.work.cancel(task.id, old)
             self._finish(task.id, fence, (Requeue("an earlier attempt has not let go of its thread"),))
             return
@@ -334,74 +337,74 @@ class AttemptManager:
         self._held[task.id] = fence
         self._ports.work.start(build_attempt(self._peer.machine, task, fence))
 
-    def on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> None:
-        """The workers report: exactly once for each start."""
+    def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome) -> None:
+        """Commit the outcome of an attempt. The workers call this exactly once per started attempt."""
         if self._held.get(task) != fence:
             return
         self._hit("work.done")
-        self._peer.meter.record_attempt(ending)
+        self._peer.meter.record_attempt(result)
         del self._held[task]
-        if self._peer.island.on_work_done(task, fence, ending):
+        if self._peer.island.on_work_done(task, fence, result):
             self._finishing.add((task, fence))
-        elif isinstance(ending, Succeeded) and ending.staged:
-            self._finish_with_staged(task, fence, ending)
+        elif isinstance(result, Succeeded) and result.staged:
+            self._finish_with_staged(task, fence, result)
         else:
-            self._finish(task, fence, self._operations(task, ending))
+            self._finish(task, fence, self._operations(task, result))
 
-    def _finish_with_staged(self, task: TaskId, fence: int, ending: Succeeded) -> None:
-        """What only history knows of the staged tasks is looked up here, again if that was too long ago."""
+    def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
+        """Look up the keys and dependencies of staged tasks in the history, then propose the completion."""
         if not self._peer.history_complete:
             self._finishing.add((task, fence))
-            self._retry_finish(partial(self._finish_with_staged, task, fence, ending))
+            self._retry_finish(partial(self._finish_with_staged, task, fence, result))
             return
-        looked = look_up_submission(self._peer, ending.staged)
-        if isinstance(looked, Refused) or looked.missing or looked.duplicates:
-            # What history knows of a key may have been forgotten, which this replica has yet to hear.
+        lookup = look_up_submission(self._peer, result.staged)
+        if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
+            # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
             self._finishing.add((task, fence))
-            current = partial(self._finish_after_read, task, fence, ending)
+            current = partial(self._finish_after_read, task, fence, result)
             self._peer.read(self._peer.now() + FINISH_DEADLINE_S, current)
         else:
-            self._finish_looked_up(task, fence, ending)
+            self._finish_looked_up(task, fence, result)
 
-    def _finish_after_read(self, task: TaskId, fence: int, ending: Succeeded, confirmed: int | None) -> None:
+    def _finish_after_read(self, task: TaskId, fence: int, result: Succeeded, confirmed: int | None) -> None:
         if confirmed is None:
-            self._retry_finish(partial(self._finish_with_staged, task, fence, ending))
+            self._retry_finish(partial(self._finish_with_staged, task, fence, result))
         else:
-            self._finish_looked_up(task, fence, ending)
+            self._finish_looked_up(task, fence, result)
 
-    def _finish_looked_up(self, task: TaskId, fence: int, ending: Succeeded) -> None:
+    def _finish_looked_up(self, task: TaskId, fence: int, result: Succeeded) -> None:
         now_ms = self._ports.clock.wall_ms()
-        foreseen = self._recovery_precomputer.annotate(ending.staged, self._peer.machine)
-        staged = self._priority_offsets.annotate(foreseen, self._peer.machine, now_ms)
-        looked = look_up_submission(self._peer, staged)
-        if isinstance(looked, Refused):
-            self._fail_staged(task, fence, looked)
+        annotated = self._recovery_precomputer.annotate(result.staged, self._peer.machine)
+        staged = self._priority_offsets.annotate(annotated, self._peer.machine, now_ms)
+        lookup = look_up_submission(self._peer, staged)
+        if isinstance(lookup, Refused):
+            self._fail_staged(task, fence, lookup)
             return
 
-        def answered(outcome: Outcome) -> None:
+        def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
-                self._finish_with_staged(task, fence, ending)
+                self._finish_with_staged(task, fence, result)
             elif isinstance(outcome, Refused) and outcome.reason == "too_large":
                 self._fail_staged(task, fence, outcome)
 
-        stage = StageTasks(looked.new_tasks, self._peer.machine.index, looked.found)  # what is missing, the state names
-        self._finish(task, fence, (stage, *self._operations(task, ending)), answered)
+        stage = StageTasks(lookup.new_tasks, self._peer.machine.index, lookup.found)  # `apply` reports missing tasks.
+        self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
-        """As the state does it: the attempt has failed."""
+        """Fail the attempt with the error that the state machine uses for a rejected staged submission."""
         message = f"a staged submission was refused: {refused.reason}: {refused.detail}"
         self._finish(task, fence, self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason))))
 
-    def _operations(self, task: TaskId, ending: AttemptOutcome) -> tuple[FinishOp, ...]:
-        if isinstance(ending, Succeeded):
-            return (*ending.effects, SetResult(ending.result))
-        if isinstance(ending, Returned):
-            return (Requeue(ending.why),)
-        if isinstance(ending, Snoozed):
-            return (SnoozeAttempt(ending.delay_ms, ending.why),)
+    def _operations(self, task: TaskId, result: AttemptOutcome) -> tuple[FinishOp, ...]:
+        if isinstance(result, Succeeded):
+            return (*result.effects, SetResult(result.result))
+        if isinstance(result, Returned):
+            return (Requeue(result.why),)
+        if isinstance(result, Snoozed):
+            return (SnoozeAttempt(result.delay_ms, result.why),)
         record = self._peer.machine.tasks.get(task)
-        plan = None if record is None else self._recovery_planner.plan(self._peer.machine, record, ending)
-        return (SetError(ending.error, None, plan),)
+        plan = None if record is None else self._recovery_planner.plan(self._peer.machine, record, result)
+        return (SetError(result.error, None, plan),)
 
     def _finish(
         self, task: TaskId, fence: int, ops: tuple[FinishOp, ...], then: Callable[[Outcome], None] = _ignore_outcome
@@ -410,7 +413,7 @@ class AttemptManager:
         attempt = (task, fence)
         self._finishing.add(attempt)
 
-        def answered(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             if isinstance(outcome, Unknown) or (
                 isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
             ):
@@ -419,31 +422,31 @@ class AttemptManager:
             self._finishing.discard(attempt)
             then(outcome)
 
-        self._peer.proposer.propose_reserved(Finish(task, fence, ops), self._peer.now() + FINISH_DEADLINE_S, answered)
+        self._peer.proposer.propose_reserved(Finish(task, fence, ops), self._peer.now() + FINISH_DEADLINE_S, on_outcome)
 
-    def requeue_all(self, why: str) -> None:
-        """All that the state says runs here. It is not a failure, and another peer begins anew."""
+    def requeue_all(self, reason: str) -> None:
+        """Requeue every task that is running on this peer. This does not count as a failure."""
         for task, fence in list(self._held.items()):
             record = self._peer.machine.tasks.get(task)
             runs = record is not None and record.state is State.RUNNING and record.fence == fence
             if runs and (task, fence) not in self._finishing:
-                self._finish(task, fence, (Requeue(why),))
+                self._finish(task, fence, (Requeue(reason),))
 
     def on_lease_lost(self) -> None:
-        """The session is trusted no more."""
+        """Notify the running handlers and the island that the session can no longer be trusted."""
         self._ports.work.notify_lease_lost()
         self._peer.island.on_lease_lost(self._held)
 
     def requeue_unfinished(self, task: TaskId, fence: int) -> None:
-        """On an island, without coming to a result."""
+        """Requeue an attempt that continued during a partition but produced no result."""
         self._finish(task, fence, (Requeue("it did not come to an end while its peer was cut off"),))
 
     def on_reconciled(self, task: TaskId, fence: int) -> None:
-        """The log has heard how it ended."""
+        """Stop tracking an attempt whose offline result has been committed."""
         self._finishing.discard((task, fence))
 
     def resync(self, machine: StateMachine) -> None:
-        """After an installed snapshot: events between our old state and the new one never came by."""
+        """Start and cancel attempts to match an installed snapshot, which delivers no events."""
         current = {
             task.id: task
             for task in machine.running_on(self._settings.me)
@@ -458,5 +461,5 @@ class AttemptManager:
                 self._start(task, task.fence)
 
     def wake_at(self) -> float:
-        """For the agenda. The planner's moment changes with the state: whoever wants to know asks it."""
+        """Report no timer to the ticker. `Peer.wake_at` reads the planner's timer directly."""
         return float("inf")

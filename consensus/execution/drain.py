@@ -1,9 +1,9 @@
-"""A peer that is drained: it claims nothing, does not lead, and by a given moment holds nothing.
+"""Drain a peer: it stops claiming tasks, gives up leadership and holds no attempts after a deadline.
 
-Laws:
-- That it is drained stands in the replicated state: it holds across restarts, until somebody resumes the peer.
-- What runs may end until the moment that was given; then it goes back, and another peer runs it, without counting as a
-  failure.
+Invariants:
+
+- The drain is replicated state. It survives restarts and lasts until an operator resumes the peer.
+- Running attempts may finish until the deadline. They are then requeued without counting as failures.
 """
 
 from typing import Protocol
@@ -15,28 +15,26 @@ from quorate.consensus.replica.settings import PeerSettings
 
 
 class Surroundings(Protocol):
-    """What this needs of a peer."""
-
     settings: PeerSettings
     machine: StateMachine
     attempts: AttemptManager
 
 
 def is_drained(machine: StateMachine, peer: PeerId) -> bool:
-    """Or about to be."""
+    """Return whether a peer is draining or drained."""
     paused = machine.pauses.get(("peer", peer)) if machine.pauses else None
     return paused is not None and paused.drain_deadline is not None
 
 
 def enforce_drain_deadline(peer: Surroundings) -> None:
-    """Give back what still runs here when the time to end is over."""
+    """Requeue this peer's attempts if its drain deadline has passed."""
     paused = peer.machine.pauses.get(("peer", peer.settings.me))
     if paused is not None and paused.drain_deadline is not None and peer.machine.elapsed >= paused.drain_deadline:
         peer.attempts.requeue_all("the peer is drained")
 
 
 def peer_state(machine: StateMachine, peer: PeerId, leader: PeerId | None) -> str:
-    """What a peer takes on, in a word (`status.MemberStatus`)."""
+    """Return `serving`, `paused`, `draining`, `drained` or `offline` for a peer."""
     session = machine.sessions.get(peer)
     if is_drained(machine, peer):
         return "draining" if peer == leader or (session is not None and session.running) else "drained"

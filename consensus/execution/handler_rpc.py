@@ -1,8 +1,10 @@
-"""Answers to what running attempts ask.
+"""Serve the requests that running handlers send to their peer.
 
-Law: an answer is one of the log's or of a linearizable read, but for the defaults of a task, which are those of the
-replica as for a request over HTTP; also a peer that is about to stop answers, because that is when handlers save what
-they have.
+Invariants:
+
+- Responses come from the log or from a linearizable read. Task defaults are the exception: they come from the local
+  replica, as they do for HTTP submissions.
+- A peer that is shutting down still responds, because handlers save checkpoints at that time.
 """
 
 from collections import deque
@@ -43,80 +45,84 @@ class Surroundings(Protocol):
 
 
 class PendingPoll(NamedTuple):
+    """A long poll for a lock grant, with its expiry time."""
+
     until: float
     stop: Callable[[], None]
     respond: Callable[[RpcResponse], None]
 
 
 class HandlerRpcService:
+    """Translates handler requests into reads and proposals."""
+
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self._polls: deque[PendingPoll] = deque()
-        """Those who wait for their turn, in the order in which they are to look up."""
+        """Pending long polls, ordered by expiry time."""
 
-    def handle(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """`reply` is called once, within a step of the peer."""
+    def handle(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        """Handle a request. `reply` is called exactly once."""
         deadline = self._peer.now() + RPC_TIMEOUT_S
-        if isinstance(question, GetValue):
-            self._peer.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(question)))
+        if isinstance(request, GetValue):
+            self._peer.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
             return
 
-        if isinstance(question, AwaitGrant):
-            self._await_grant(question.request, reply)
+        if isinstance(request, AwaitGrant):
+            self._await_grant(request.request, reply)
             return
 
-        if isinstance(question, GetDefaults):
-            reply(self._get_defaults(question))
+        if isinstance(request, GetDefaults):
+            reply(self._get_defaults(request))
             return
 
-        if isinstance(question, TakeItem) and self._is_idle(question):
-            reply(Done(["", "wait"]))  # nothing to be done or given: no need to trouble the log
+        if isinstance(request, TakeItem) and self._is_idle(request):
+            reply(Done(["", "wait"]))  # The work queue has no item to complete or hand out.
             return
 
-        def answered(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             reply(outcome)
 
-        self._peer.proposer.propose_reserved(question, deadline, answered)
+        self._peer.proposer.propose_reserved(request, deadline, on_outcome)
 
     def _await_grant(self, request: int, reply: Callable[[RpcResponse], None]) -> None:
-        answers = [reply]
+        unanswered = [reply]
 
-        def answer(told: RpcResponse) -> None:
-            """The first counts."""
-            if answers:
-                answers.pop()(told)
+        def respond(response: RpcResponse) -> None:
+            """Send the first response and ignore later ones."""
+            if unanswered:
+                unanswered.pop()(response)
 
-        stop = self._peer.waiters.wait(request, lambda turn: answer(self._grant_response(request, turn)))
-        if answers:
-            self._polls.append(PendingPoll(self._peer.now() + GRANT_POLL_S, stop, answer))
+        stop = self._peer.waiters.wait(request, lambda result: respond(self._grant_response(request, result)))
+        if unanswered:
+            self._polls.append(PendingPoll(self._peer.now() + GRANT_POLL_S, stop, respond))
             self._peer.ticker.request_tick()
 
-    def _grant_response(self, request: int, turn: WaitResult) -> RpcResponse:
-        if turn.kind != "granted":
-            return Refused(turn.kind, turn.detail)
-        return Done([str(place.fence) for place in self._peer.machine.coordination.tickets_of(request)])
+    def _grant_response(self, request: int, result: WaitResult) -> RpcResponse:
+        if result.kind != "granted":
+            return Refused(result.kind, result.detail)
+        return Done([str(holder.fence) for holder in self._peer.machine.coordination.tickets_of(request)])
 
     def step(self, now: float) -> None:
         while self._polls and self._polls[0].until <= now:
-            _, stop, answer = self._polls.popleft()
+            _, stop, respond = self._polls.popleft()
             stop()
-            answer(_STILL_WAITING)
+            respond(_STILL_WAITING)
 
     def wake_at(self) -> float:
         return self._polls[0].until if self._polls else float("inf")
 
-    def _is_idle(self, question: TakeItem) -> bool:
-        return not question.done and self._peer.machine.groups.work_queue_is_idle(question.task)
+    def _is_idle(self, request: TakeItem) -> bool:
+        return not request.done and self._peer.machine.groups.work_queue_is_idle(request.task)
 
-    def _get_defaults(self, question: GetDefaults) -> DefaultsReply:
+    def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
         machine = self._peer.machine
-        handler, namespace = machine.handlers.get(question.handler), machine.namespaces.get(question.namespace)
+        handler, namespace = machine.handlers.get(request.handler), machine.namespaces.get(request.namespace)
         retry = _retry(namespace.retry) if namespace is not None and namespace.retry else None
         declared = None if handler is None else handler.declared
-        return DefaultsReply(declared, retry, machine.configs.get(question.config))
+        return DefaultsReply(declared, retry, machine.configs.get(request.config))
 
-    def _get_value(self, question: GetValue) -> ValueReply:
-        record = self._peer.machine.kv.value(question.namespace, question.key)
+    def _get_value(self, request: GetValue) -> ValueReply:
+        record = self._peer.machine.kv.value(request.namespace, request.key)
         return ValueReply(None, 0) if record is None else ValueReply(record.value, record.version)
 
 

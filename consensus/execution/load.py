@@ -1,7 +1,7 @@
-"""How this peer does: what its session's renewals tell the others (`Load`).
+"""Measure the load that a peer reports with each session renewal.
 
-Law: figures fade by themselves (exponentially, with a mean age of a minute), so nothing is kept per attempt. By the
-peer's own monotonic clock; advice for placement, never a decision of the state.
+Invariant: the figures decay exponentially with a one-minute time constant, so nothing is stored per attempt. They only
+guide placement and never decide a state transition.
 """
 
 import math
@@ -22,22 +22,22 @@ class LoadMeter:
         self._cpu = 0
         self._memory = 0
 
-    def record_attempt(self, ending: AttemptOutcome) -> None:
-        """An attempt has ended here. What was handed back or put off says nothing of its run time."""
-        if isinstance(ending, Returned | Snoozed):
+    def record_attempt(self, outcome: AttemptOutcome) -> None:
+        """Count a finished attempt. Requeued and snoozed attempts are ignored."""
+        if isinstance(outcome, Returned | Snoozed):
             return
         self._ended += 1.0
-        self._failed += isinstance(ending, Failed)
-        self._ran_ms += ending.ran_ms
+        self._failed += isinstance(outcome, Failed)
+        self._ran_ms += outcome.ran_ms
 
     def record_host_usage(self, cpu: float, memory: float) -> None:
-        """Shares of the machine's processors and memory in use, 0 to 1."""
+        """Record the host's CPU and memory utilization, each from 0 to 1."""
         self._cpu, self._memory = _permille(cpu), _permille(memory)
 
     def load(self, now: float) -> PeerLoad:
-        faded = math.exp(-max(0.0, now - self._decayed_at) / DECAY_S)
+        decay = math.exp(-max(0.0, now - self._decayed_at) / DECAY_S)
         self._decayed_at = now
-        self._ended, self._failed, self._ran_ms = self._ended * faded, self._failed * faded, self._ran_ms * faded
+        self._ended, self._failed, self._ran_ms = self._ended * decay, self._failed * decay, self._ran_ms * decay
         if self._ended < 0.01:
             return PeerLoad(cpu=self._cpu, memory=self._memory)
         return PeerLoad(

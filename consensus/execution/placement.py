@@ -1,11 +1,7 @@
-"""The peers that may run a task, as a placement strategy is shown them, and their order.
+"""Rank the peers for a task, and explain the ranking.
 
-Law: from the replicated state alone. Tasks that ask for nothing are ranked by affinity, at once.
-
-Where a task should run, as this peer sees it: recommended peers with their scores, or what each of them lacks.
-
-Law: told from the replicated state, and changes nothing. The recommendation is the planner's own ranking; what keeps
-the task from a peer is asked of the gates that decide.
+Invariant: both are read-only functions of the replicated state. The explanation uses the planner's ranking and the
+state machine's own eligibility checks.
 """
 
 from collections.abc import Mapping
@@ -27,47 +23,53 @@ from quorate.scheduling.placement.score import Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 
 
-def strategy_of(task: Task, placing: PlacementPolicy) -> str:
-    """By name: what the task names, if this peer has it, else the default."""
+def strategy_of(task: Task, policy: PlacementPolicy) -> str:
+    """Return the task's placement strategy if it is installed on this peer, otherwise the default."""
     named = task.options.strategy if task.options is not None else ""
-    return named if placing.has_strategy(named) else placing.default
+    return named if policy.has_strategy(named) else policy.default
 
 
-def placement_policy_for(
-    task: Task, rollouts: Mapping[str, RolloutRecord], placing: PlacementPolicy
-) -> PlacementPolicy:
-    """With the strategy that a rollout gives the task, if this peer knows it."""
+def placement_policy_for(task: Task, rollouts: Mapping[str, RolloutRecord], policy: PlacementPolicy) -> PlacementPolicy:
+    """Return the placement policy for a task, taking strategy rollouts into account."""
     for rollout in rollouts.values():
         if (
             rollout.kind == "strategy"
             and select_variant(rollout, task, "") == rollout.new
-            and placing.has_strategy(rollout.new)
+            and policy.has_strategy(rollout.new)
         ):
-            return replace(placing, default=rollout.new)
-    return placing
+            return replace(policy, default=rollout.new)
+    return policy
 
 
 def rank_peers(
     task: Task,
     sessions: Mapping[str, PeerSession],
     held: Mapping[str, Mapping[str, int]],
-    places: Mapping[str, int],
-    placing: PlacementPolicy,
+    free_slots: Mapping[str, int],
+    policy: PlacementPolicy,
 ) -> tuple[str, ...]:
-    """The peers that suit the task, best first. `held`: resources in use; `places`: free ones, by peer."""
-    terms = task.options
-    if terms is None and placing.default == SPREAD:
+    """Rank the peers that can run a task, best first.
+
+    Args:
+        task: The task to place.
+        sessions: The session of each peer.
+        held: The resources in use on each peer.
+        free_slots: The free slots of each peer.
+        policy: The available strategies. Tasks without options are ranked by affinity under the default policy.
+    """
+    options = task.options
+    if options is None and policy.default == SPREAD:
         return by_affinity(task.id, sessions)
-    strategy = strategy_of(task, placing)
+    strategy = strategy_of(task, policy)
     suitable = [session for session in sessions.values() if is_suitable(session, task)]
-    if strategy == SPREAD and (terms is None or not terms.prefer):
+    if strategy == SPREAD and (options is None or not options.prefer):
         return by_affinity(task.id, [session.peer for session in suitable])
-    shown = [candidate_of(session, held.get(session.peer, {}), places[session.peer]) for session in suitable]
-    return placing.rank(strategy, placement_request_of(task), shown)
+    candidates = [candidate_of(session, held.get(session.peer, {}), free_slots[session.peer]) for session in suitable]
+    return policy.rank(strategy, placement_request_of(task), candidates)
 
 
-def candidate_of(session: PeerSession, held: Mapping[str, int], places: int) -> Candidate:
-    """`places`: how many more attempts it may take."""
+def candidate_of(session: PeerSession, held: Mapping[str, int], free_slots: int) -> Candidate:
+    """Describe a peer to a placement strategy."""
     info = session.info
     return Candidate(
         peer=session.peer,
@@ -78,13 +80,13 @@ def candidate_of(session: PeerSession, held: Mapping[str, int], places: int) -> 
         free=free_resources(info.resources, held),
         cost=info.cost,
         slots=session.slots,
-        running=session.slots - places,
+        running=session.slots - free_slots,
         load=session.load,
     )
 
 
 def placement_request_of(task: Task) -> PlacementRequest:
-    terms = task.options
+    options = task.options
     return PlacementRequest(
         id=task.id,
         seq=task.seq,
@@ -92,10 +94,10 @@ def placement_request_of(task: Task) -> PlacementRequest:
         namespace=task.namespace,
         queue=task.queue,
         priority=task.priority,
-        requires=terms.requires if terms is not None else {},
-        where=terms.where if terms is not None else (),
-        prefer=terms.prefer if terms is not None else (),
-        origin=terms.origin if terms is not None else "",
+        requires=options.requires if options is not None else {},
+        where=options.where if options is not None else (),
+        prefer=options.prefer if options is not None else (),
+        origin=options.origin if options is not None else "",
     )
 
 
@@ -103,7 +105,7 @@ UNSUITABLE = frozenset({"no_handler", "no_suitable_peer"})
 
 
 class PlacementState(Protocol):
-    """What is looked at of the machine."""
+    """The state machine queries that a placement explanation needs."""
 
     @property
     def sessions(self) -> Mapping[str, PeerSession]: ...
@@ -121,7 +123,7 @@ class PlacementState(Protocol):
 
 
 class RecommendedPeer(msgspec.Struct, frozen=True):
-    """`obstacle`: what keeps it from taking the task just now; "": nothing."""
+    """A peer that can run the task. `blocking_reason` says why it cannot start now, or is empty."""
 
     peer: str
     region: str
@@ -134,44 +136,46 @@ class RecommendedPeer(msgspec.Struct, frozen=True):
 class PlacementAdvice(msgspec.Struct, frozen=True):
     strategy: str
     recommended: tuple[RecommendedPeer, ...]
-    """Every suitable peer, best first."""
+    """The suitable peers, best first."""
     unsuitable: tuple[PeerEligibility, ...]
-    """The others, each with what it lacks."""
+    """The other peers, each with its unmet requirements."""
     run_ms: int
-    """How long attempts of its handler take; 0: not known yet."""
+    """The typical run time of the handler, or 0 if it is unknown."""
     ahead: int | None
-    """Ready tasks of its queue that stand before it; None: it is not ready."""
+    """The number of ready tasks ahead in the same queue, or None if the task is not ready."""
     starts_in_ms: int | None
-    """From now, if nothing is added before it; None: nobody can say."""
+    """The estimated wait if no other task overtakes this one, or None if it is unknown."""
 
 
-def explain_placement(machine: PlacementState, task: Task, placing: PlacementPolicy) -> PlacementAdvice:
-    placing = placement_policy_for(task, machine.rollouts, placing)
-    standings = {standing.peer: standing for standing in machine.peer_eligibility(task)}
+def explain_placement(machine: PlacementState, task: Task, policy: PlacementPolicy) -> PlacementAdvice:
+    policy = placement_policy_for(task, machine.rollouts, policy)
+    eligibility = {entry.peer: entry for entry in machine.peer_eligibility(task)}
     suitable = {
-        peer: session for peer, session in machine.sessions.items() if standings[peer].blocking_reason not in UNSUITABLE
+        peer: session
+        for peer, session in machine.sessions.items()
+        if eligibility[peer].blocking_reason not in UNSUITABLE
     }
-    places = {peer: session.slots - session.running for peer, session in suitable.items()}
+    free_slots = {peer: session.slots - session.running for peer, session in suitable.items()}
     held = {peer: machine.held_by(peer) for peer in suitable}
-    shown = [candidate_of(session, held[peer], places[peer]) for peer, session in suitable.items()]
-    score = score_candidates(placement_request_of(task), shown, placing.weights)
+    candidates = [candidate_of(session, held[peer], free_slots[peer]) for peer, session in suitable.items()]
+    score = score_candidates(placement_request_of(task), candidates, policy.weights)
     recommended = [
         RecommendedPeer(
             peer,
             suitable[peer].info.region,
             score[peer],
-            max(0, places[peer]),
-            standings[peer].blocking_reason,
-            standings[peer].missing,
+            max(0, free_slots[peer]),
+            eligibility[peer].blocking_reason,
+            eligibility[peer].missing,
         )
-        for peer in rank_peers(task, suitable, held, places, placing)
+        for peer in rank_peers(task, suitable, held, free_slots, policy)
     ]
     run_ms = machine.expected_ms(task.current_handler)
     ahead = machine.explain(task).ahead if task.state is State.READY else None
     return PlacementAdvice(
-        strategy_of(task, placing),
+        strategy_of(task, policy),
         tuple(recommended),
-        tuple([standings[peer] for peer in sorted(standings) if peer not in suitable]),
+        tuple([eligibility[peer] for peer in sorted(eligibility) if peer not in suitable]),
         run_ms,
         ahead,
         _starts_in_ms(recommended, sum(session.slots for session in suitable.values()), ahead, run_ms),
@@ -179,7 +183,7 @@ def explain_placement(machine: PlacementState, task: Task, placing: PlacementPol
 
 
 def _starts_in_ms(recommended: list[RecommendedPeer], slots: int, ahead: int | None, run_ms: int) -> int | None:
-    """A ready task waits for as many rounds as fill the places before it, and one more if none is free."""
+    """Estimate the wait as one run time per full set of slots ahead, plus one if no slot is free."""
     if ahead is None or not slots:
         return None
     is_free = any(not peer.blocking_reason for peer in recommended)

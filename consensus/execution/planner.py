@@ -1,14 +1,12 @@
-"""Tasks taken in here that stand before all that is ready: they have the next place that becomes free here.
+"""Choose the ready tasks that this peer should claim.
 
-Law: a hint. They are claimed right behind their submission, without waiting for the claim that is on its way; the state
-decides as ever, and a peer that has a free place may be sooner.
+Invariants:
 
-Which ready tasks should this peer claim now?
-
-Law: every peer computes the same deal from the same replica, so peers rarely collide; the compare-and-set claim makes
-it safe when they do. The strategy of a task, usually affinity, ranks the peers for it. A ready task that its favourite
-does not take is open to the peer ranked k-th after k x `claim_patience`, so a frozen favourite delays nobody for long.
-What requires more than is free anywhere is passed over, not for ever: a peer makes room for it (`machine/room.py`).
+- All peers compute the same assignment from the same state, so they rarely compete. Claims are compare-and-set, so
+  competing is safe.
+- The placement strategy ranks the peers for each task. The peer at rank k may claim it after k times `steal_delay_s`,
+  so a frozen peer delays tasks only briefly.
+- A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
 """
 
 from collections import deque
@@ -27,10 +25,16 @@ from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
 MAX_URGENT = 64
-"""Those beyond are claimed as all others are."""
+"""The capacity of the urgent queue. Further tasks are claimed by the planner as usual."""
 
 
 class UrgentQueue:
+    """Tasks submitted through this peer that outrank all ready tasks and get its next free slots.
+
+    This is only an optimization that skips the wait for the claim in flight. Another peer may still claim the task
+    first.
+    """
+
     def __init__(self) -> None:
         self._tasks: deque[TaskId] = deque()
 
@@ -38,14 +42,13 @@ class UrgentQueue:
         return bool(self._tasks)
 
     def add(self, urgent: Iterable[NewTask], machine: StateMachine, session: PeerSession, now_ms: int) -> None:
-        """Those of them that come before the first ready task, which is of the same queue: between queues it is a
-        matter of shares, and the state knows whose turn it is."""
+        """Queue the tasks that outrank the first ready task and share its queue. Fair share decides between queues."""
         head = next(iter(machine.assignment_candidates(session, 1)), None)
         if head is None:
             return
-        stands_ms = wall_ms_of(head.ready_stamp) - priority_offset_of(head)
+        head_rank_ms = wall_ms_of(head.ready_stamp) - priority_offset_of(head)
         for task in urgent:
-            is_first = now_ms - task.priority * PRIORITY_STEP_MS < stands_ms
+            is_first = now_ms - task.priority * PRIORITY_STEP_MS < head_rank_ms
             if (
                 is_first
                 and (task.namespace, task.queue) == (head.namespace, head.queue)
@@ -53,10 +56,10 @@ class UrgentQueue:
             ):
                 self._tasks.append(task.id)
 
-    def take(self, machine: StateMachine, places: int) -> list[TaskId]:
-        """Up to so many that nobody has claimed yet, as far as is known here; one on its way to the log is not."""
+    def take(self, machine: StateMachine, limit: int) -> list[TaskId]:
+        """Remove and return up to `limit` unclaimed tasks, including those whose submission is not yet committed."""
         taken: list[TaskId] = []
-        while self._tasks and len(taken) < places:
+        while self._tasks and len(taken) < limit:
             task = self._tasks.popleft()
             known = machine.tasks.get(task)
             if known is None or (known.state is State.READY and not known.attempt):
@@ -67,37 +70,40 @@ class UrgentQueue:
 NEVER = float("inf")
 NO_RESOURCES: Mapping[str, int] = {}
 LOOK_AHEAD = 64
-"""Ready tasks looked at beyond what should be enough, so that tasks waiting for patience do not hide others."""
+"""The number of extra ready tasks to inspect, so that tasks assigned to other peers do not hide claimable ones."""
 
 
 class ObservedTask(NamedTuple):
-    """A ready task at the head that is another peer's to take."""
+    """A ready task that is assigned to another peer."""
 
     since: float
-    """When this replica first saw it so."""
+    """The time at which this peer first saw the task."""
     ranked: tuple[PeerId, ...]
-    """The peers that suit it, its favourite first."""
+    """The suitable peers, best first."""
 
 
 class CapacityLedger:
-    """What each peer has left as tasks are dealt out. `free`: our own places; `promised`: what we have claimed."""
+    """Tracks the remaining slots and resources of each peer during one planning pass.
+
+    `free` is this peer's free slot count, and `pending` lists the resources of its uncommitted claims.
+    """
 
     def __init__(
         self,
         machine: StateMachine,
-        offered: Mapping[PeerId, frozenset[str]],
+        handlers: Mapping[PeerId, frozenset[str]],
         me: PeerId,
         free: int,
-        promised: Collection[Mapping[str, int]],
+        pending: Collection[Mapping[str, int]],
     ) -> None:
         self._sessions = machine.sessions
-        self._offered = offered
+        self._offered = handlers
         self.free_slots = {peer: session.slots - session.running for peer, session in machine.sessions.items()}
         self.free_slots[me] = free
         self.held = {peer: dict(machine.held_by(peer)) for peer in machine.sessions}
         self._reserved: dict[PeerId, frozenset[str]] = {}
-        """Resources that a peer gives to nobody else, until the task has room that stands before all others there."""
-        for requires in promised:
+        """The resources that each peer is reserving for a starved task."""
+        for requires in pending:
             self._hold(me, requires)
 
     def assign(self, peer: PeerId, requires: Mapping[str, int]) -> None:
@@ -106,20 +112,22 @@ class CapacityLedger:
             self._hold(peer, requires)
 
     def eligible_peers(self, handler: str, requires: Mapping[str, int], peers: Collection[PeerId]) -> list[PeerId]:
-        """Those of the peers that could take such a task now."""
-        places, offered = self.free_slots, self._offered
-        able = [peer for peer in peers if places[peer] > 0 and handler in offered[peer]]
-        return [peer for peer in able if self._has_free(peer, requires)] if requires else able
+        """Return the peers that have the handler, a free slot and the required resources."""
+        free_slots, handlers = self.free_slots, self._offered
+        eligible = [peer for peer in peers if free_slots[peer] > 0 and handler in handlers[peer]]
+        return [peer for peer in eligible if self._has_free(peer, requires)] if requires else eligible
 
     def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> list[PeerId]:
-        """The peer makes room for such a task, if it does not for another ("": nobody does). Nobody takes it now."""
+        """Reserve the resources that a task lacks on `peer`, unless it has a reservation. Return no eligible peers."""
         if peer and peer not in self._reserved:
             self._reserved[peer] = frozenset([name for name in requires if self._lacks(peer, name, requires[name])])
         return []
 
     def _has_free(self, peer: PeerId, requires: Mapping[str, int]) -> bool:
-        kept = self._reserved.get(peer, ())
-        return not any(self._lacks(peer, name, amount) or name in kept for name, amount in requires.items() if amount)
+        reserved = self._reserved.get(peer, ())
+        return not any(
+            self._lacks(peer, name, amount) or name in reserved for name, amount in requires.items() if amount
+        )
 
     def _lacks(self, peer: PeerId, name: str, amount: int) -> bool:
         return self._sessions[peer].info.resources.get(name, 0) - self.held[peer].get(name, 0) < amount
@@ -132,29 +140,28 @@ class CapacityLedger:
 
 class Planner:
     def __init__(
-        self, me: PeerId, patience_s: float, placing: PlacementPolicy, places_for: Callable[[str], int]
+        self, me: PeerId, steal_delay_s: float, policy: PlacementPolicy, slots_for: Callable[[str], int]
     ) -> None:
-        """`places_for`: as that of `ports.Work`."""
         self._me = me
-        self._steal_delay_s = patience_s
-        self._policy = placing
-        self._slots_for = places_for
+        self._steal_delay_s = steal_delay_s
+        self._policy = policy
+        self._slots_for = slots_for
         self._seen: dict[TaskId, ObservedTask] = {}
         self._infos: dict[PeerId, PeerDescriptor] = {}
-        """Of the peers ranked in what was seen."""
+        """The peer descriptors on which the cached rankings are based."""
         self._rollouts: dict[str, int] = {}
-        """Steps of each, as of then."""
+        """The rollout revisions on which the cached rankings are based."""
         self._pending_resources: dict[TaskId, Mapping[str, int]] = {}
-        """What tasks chosen here will hold once their claim is applied."""
+        """The resources of chosen tasks whose claims are not yet applied."""
         self._claiming: set[TaskId] = set()
         self._handler_cache: dict[PeerId, tuple[PeerDescriptor, frozenset[str]]] = {}
         self.due = NEVER
-        """When a task that is another peer's to take will be open to this one."""
+        """The earliest time at which this peer may claim a task assigned to another peer."""
         self._last_empty_plan: tuple[int, int, int] | None = None
-        """What the last look that chose nothing went by: the same gives nothing again before `due`."""
+        """The inputs of the last pass that chose nothing. The same inputs need no new pass before `due`."""
 
     def is_idle(self, machine: StateMachine) -> bool:
-        """Nothing is ready beyond what is being claimed; the planner then has nothing to remember."""
+        """Return True, and clear the caches, if every ready task is already being claimed."""
         if machine.ready_count > len(self._claiming):
             return False
         self.due = NEVER
@@ -163,71 +170,73 @@ class Planner:
         return True
 
     def choose(self, machine: StateMachine, held: Collection[TaskId], free: int, now: float) -> list[Task]:
-        """Up to `free` tasks to claim now, in order. The caller reports each by `claimed` and `settled`. `held`: an
-        earlier attempt of these is still in a thread here; a new one is for others, or for later.
+        """Return up to `free` tasks to claim, in order.
+
+        Tasks in `held` are skipped because an earlier attempt still occupies a worker. The caller reports each claim
+        through `on_claim_sent` and `on_claim_resolved`.
         """
-        goes_by = (machine.index, free, len(held))
-        if goes_by == self._last_empty_plan and now < self.due:
+        inputs = (machine.index, free, len(held))
+        if inputs == self._last_empty_plan and now < self.due:
             return []
         self.due = NEVER
         chosen = self._plan(machine, held, free, now)
-        self._last_empty_plan = goes_by if free > 0 and not chosen else None
+        self._last_empty_plan = inputs if free > 0 and not chosen else None
         return chosen
 
     def _plan(self, machine: StateMachine, held: Collection[TaskId], free: int, now: float) -> list[Task]:
-        mine = machine.sessions.get(self._me)
-        if mine is None:
+        session = machine.sessions.get(self._me)
+        if session is None:
             self._seen.clear()
             return []
         if free <= 0:
-            return []  # what was seen stays seen: a frozen favourite's tasks grow older while we are busy
+            return []  # Keep the observations, so that steal delays elapse while this peer is busy.
         infos = self._refresh_peers(machine)
-        offered = {peer: self._handlers_of(peer, info) for peer, info in infos.items()}
+        handlers = {peer: self._handlers_of(peer, info) for peer, info in infos.items()}
         me = self._me
-        deal = CapacityLedger(machine, offered, me, free, self._pending_resources.values())
-        places = deal.free_slots
-        places_for = cache(self._slots_for)
+        ledger = CapacityLedger(machine, handlers, me, free, self._pending_resources.values())
+        free_slots = ledger.free_slots
+        slots_for = cache(self._slots_for)
         taken = len(held) + len(self._claiming)
-        look = free * len(infos) + len(self._claiming) + LOOK_AHEAD
+        limit = free * len(infos) + len(self._claiming) + LOOK_AHEAD
         chosen: list[Task] = []
         seen: dict[TaskId, ObservedTask] = {}
-        for task in machine.assignment_candidates(mine, look):
+        for task in machine.assignment_candidates(session, limit):
             if task.id in self._claiming or task.id in held:
                 continue
-            sight = self._seen.get(task.id) or self._observe(task, machine, deal, now)
+            observed = self._seen.get(task.id) or self._observe(task, machine, ledger, now)
             if task.options is None:
                 requires, handler = NO_RESOURCES, task.handler
-                able = [peer for peer in sight.ranked if places[peer] > 0 and handler in offered[peer]]
+                eligible = [peer for peer in observed.ranked if free_slots[peer] > 0 and handler in handlers[peer]]
             else:
                 requires = task.options.requires
-                able = deal.eligible_peers(task.current_handler, requires, sight.ranked) or deal.reserve(
+                eligible = ledger.eligible_peers(task.current_handler, requires, observed.ranked) or ledger.reserve(
                     machine.reserving_peer(task), requires
                 )
-                if me not in able:
-                    continue  # what was dealt before has taken what it requires
-            open_at = sight.since + self._steal_delay_s * able.index(me)
+                if me not in eligible:
+                    continue  # Earlier tasks in this pass used up the resources.
+            open_at = observed.since + self._steal_delay_s * eligible.index(me)
             if now >= open_at:
-                if taken + len(chosen) >= places_for(task.current_handler):
-                    break  # it would wait here behind others, for longer than where a thread is free
+                if taken + len(chosen) >= slots_for(task.current_handler):
+                    break  # The task would start sooner on a peer with a free worker.
                 chosen.append(task)
-                deal.assign(me, requires)
+                ledger.assign(me, requires)
                 if requires:
                     self._pending_resources[task.id] = requires
                 if len(chosen) == free:
                     break
             else:
-                deal.assign(able[0], requires)
-                seen[task.id] = sight
+                ledger.assign(eligible[0], requires)
+                seen[task.id] = observed
                 self.due = min(self.due, open_at)
         self._seen = seen
         return chosen
 
-    def _observe(self, task: Task, machine: StateMachine, deal: CapacityLedger, now: float) -> ObservedTask:
-        placing = placement_policy_for(task, machine.rollouts, self._policy)
-        return ObservedTask(now, rank_peers(task, machine.with_version(task), deal.held, deal.free_slots, placing))
+    def _observe(self, task: Task, machine: StateMachine, ledger: CapacityLedger, now: float) -> ObservedTask:
+        policy = placement_policy_for(task, machine.rollouts, self._policy)
+        return ObservedTask(now, rank_peers(task, machine.with_version(task), ledger.held, ledger.free_slots, policy))
 
     def _refresh_peers(self, machine: StateMachine) -> dict[PeerId, PeerDescriptor]:
-        """What the peers say of themselves. When it changes, or a rollout does, so may everybody's favourites."""
+        """Return the peer descriptors, and drop the cached rankings if a descriptor or rollout has changed."""
         infos = {peer: session.info for peer, session in machine.sessions.items()}
         rollouts = {name: rollout.steps for name, rollout in machine.rollouts.items()}
         if infos != self._infos or rollouts != self._rollouts:
@@ -236,9 +245,11 @@ class Planner:
         return infos
 
     def can_claim_immediately(self, task: NewTask, machine: StateMachine) -> bool:
-        """Whether the peer that takes the task in may claim it in the same batch, without a look at the others."""
-        is_tried = any(one.kind == "strategy" or name == task.handler for name, one in machine.rollouts.items())
-        return task.options is None and self._policy.default == SPREAD and not is_tried
+        """Return whether the accepting peer may claim a task along with its submission, without ranking peers."""
+        in_rollout = any(
+            rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
+        )
+        return task.options is None and self._policy.default == SPREAD and not in_rollout
 
     def _handlers_of(self, peer: PeerId, info: PeerDescriptor) -> frozenset[str]:
         known = self._handler_cache.get(peer)

@@ -1,18 +1,10 @@
-"""Assess a failed attempt of this peer and plan what follows: the strategies' one caller.
+"""Call recovery and priority plugins outside the state machine, and put their decisions into commands.
 
-Law: a strategy may be anybody's code. What it raises, and what it decides against the rules, is the built-in rule's
-turn, and the plan says so; it can neither stop the peer nor reach the state other than as data.
+Invariants:
 
-Recovery strategies for what no single peer finds: a lost peer, a dependency that failed, time that ran out.
-
-Law: nobody is there to be asked when it happens, or every peer at once is. So the peer that takes a task in asks
-beforehand, and what is decided stands in the task's terms: `apply` asks nobody, and peers with different strategies
-have equal states.
-
-A policy of one's own decides the head starts of the tasks that this peer takes in.
-
-Law: what it decides stands in the submission as data; `apply` asks no policy, so peers with different ones have equal
-states. A policy may be anybody's code: where it raises, or decides nothing sensible, the built-in rule holds.
+- Applying a log entry never calls a plugin, so peers with different plugins still have equal states.
+- A plugin cannot stop the peer. If it raises or returns an invalid decision, the built-in rule applies, and a recovery
+  plan records that fallback.
 """
 
 from collections.abc import Mapping, Sequence
@@ -45,47 +37,48 @@ DEFAULT_RECOVERY = DefaultRecovery()
 
 
 class RecoveryPlanner:
+    """Classifies a failed attempt and asks the strategy for that failure type what to do next."""
+
     def __init__(self, strategies: Mapping[str, RecoveryStrategy]) -> None:
-        """By failure type; those for what no peer finds are asked beforehand (`foreseeing.py`)."""
         self._strategies = strategies
 
-    def plan(self, machine: StateMachine, task: Task, ending: Failed) -> PlannedRecovery:
-        case = self._describe_failure(machine, task, ending)
-        strategy = self._strategies.get(case.failure)
+    def plan(self, machine: StateMachine, task: Task, outcome: Failed) -> PlannedRecovery:
+        context = self._describe_failure(machine, task, outcome)
+        strategy = self._strategies.get(context.failure)
         if strategy is None:
-            return _to_plan(case, DEFAULT_RECOVERY.decide(case), BUILT_IN)
-        decision, name = call_strategy(strategy, case)
-        return _to_plan(case, decision or DEFAULT_RECOVERY.decide(case), name)
+            return _to_plan(context, DEFAULT_RECOVERY.decide(context), BUILT_IN)
+        decision, name = call_strategy(strategy, context)
+        return _to_plan(context, decision or DEFAULT_RECOVERY.decide(context), name)
 
-    def _describe_failure(self, machine: StateMachine, task: Task, ending: Failed) -> FailureContext:
-        handling = task.runtime is not None and task.runtime.failing
+    def _describe_failure(self, machine: StateMachine, task: Task, outcome: Failed) -> FailureContext:
+        in_failure_handler = task.runtime is not None and task.runtime.failing
         return FailureContext(
-            failure=classify(ending.error, ending.kinds),
+            failure=classify(outcome.error, outcome.kinds),
             task=task.id,
             handler=task.current_handler,
             namespace=task.namespace,
             attempt=task.attempt,
             failures=task.failures + 1,
-            error=ending.error,
-            kinds=ending.kinds,
-            retry_override=ending.said,
-            delay_ms=ending.delay_ms,
+            error=outcome.error,
+            kinds=outcome.kinds,
+            retry_override=outcome.said,
+            delay_ms=outcome.delay_ms,
             retry=task.retry,
             has_failure_handler=task.options is not None and task.options.on_failure is not None,
-            in_failure_handler=handling,
+            in_failure_handler=in_failure_handler,
             dependents=machine.dependant_count(task.id),
-            ran_ms=ending.ran_ms,
+            ran_ms=outcome.ran_ms,
         )
 
 
 def call_strategy(
-    strategy: RecoveryStrategy, case: FailureContext, actions: Sequence[RecoveryAction] = ACTIONS
+    strategy: RecoveryStrategy, context: FailureContext, actions: Sequence[RecoveryAction] = ACTIONS
 ) -> tuple[RecoveryDecision | None, str]:
-    """What it decides and its name; or None, and in its place why the built-in rule holds."""
+    """Return a strategy's decision and name, or None and a label that explains the fallback to the built-in rule."""
     try:
         name = str(getattr(strategy, "name", type(strategy).__name__))[:STRATEGY_NAME_CHARS]
-        decision = strategy.decide(case)
-    # Anybody's code, which may raise anything; neither a failed attempt nor a submission must suffer for it.
+        decision = strategy.decide(context)
+    # A faulty plugin must not break a completion or a submission.
     except Exception as error:  # noqa: BLE001
         return None, f"{BUILT_IN} ({type(error).__name__[:STRATEGY_NAME_CHARS]})"
     if not _is_valid_decision(decision, actions):
@@ -100,12 +93,12 @@ def _is_valid_decision(decision: Any, actions: Sequence[RecoveryAction]) -> bool
     return all(isinstance(ms, int) and 0 <= ms <= DELAY_MAX_MS for ms in times)
 
 
-def _to_plan(case: FailureContext, decision: RecoveryDecision, strategy: str) -> PlannedRecovery:
+def _to_plan(context: FailureContext, decision: RecoveryDecision, strategy: str) -> PlannedRecovery:
     recovery_ms = decision.recovery_ms
     if not recovery_ms and decision.action == "retry":
-        recovery_ms = decision.delay_ms + max(0, case.ran_ms)
+        recovery_ms = decision.delay_ms + max(0, context.ran_ms)
     return PlannedRecovery(
-        case.failure, decision.action, strategy, decision.delay_ms, recovery_ms, case.retry_override != "fail"
+        context.failure, decision.action, strategy, decision.delay_ms, recovery_ms, context.retry_override != "fail"
     )
 
 
@@ -119,31 +112,36 @@ ERROR_TYPES: Final[Mapping[StateMachineFailure, str]] = {
 
 
 class RecoveryPrecomputer:
+    """Precomputes recovery decisions when a task is submitted.
+
+    The state machine itself detects lost peers, failed dependencies and total timeouts, and it cannot call plugins. The
+    accepting peer therefore calls them in advance and stores the decisions in the task's options.
+    """
+
     def __init__(self, strategies: Mapping[str, RecoveryStrategy]) -> None:
-        """By failure type; those for what peers find are asked by them."""
         self._strategies = {failure: strategies[failure] for failure in PRECOMPUTED_ACTIONS if failure in strategies}
 
     def annotate(self, tasks: Sequence[NewTask], machine: StateMachine) -> tuple[NewTask, ...]:
-        """The tasks, each with what is to be done if it fails so."""
+        """Return the tasks with their precomputed recovery decisions."""
         if not self._strategies:
             return tuple(tasks)
         return tuple([self._annotate_task(task, machine) for task in tasks])
 
     def annotate_command(self, command: Command, machine: StateMachine) -> Command:
-        """A schedule with what holds for each task it creates; other commands as they are."""
+        """Annotate the task template of a `SetSchedule` command. Return other commands unchanged."""
         if not self._strategies or not isinstance(command, SetSchedule):
             return command
         return replace(command, spec=replace(command.spec, task=self._annotate_task(command.spec.task, machine)))
 
     def _annotate_task(self, task: NewTask, machine: StateMachine) -> NewTask:
-        terms = task.options or DEFAULT_OPTIONS
+        options = task.options or DEFAULT_OPTIONS
         run_ms = machine.expected_ms(task.handler)
-        foreseen = [
+        decisions = [
             _precompute(strategy, failure, _hypothetical_failure(task, failure, run_ms))
             for failure, strategy in self._strategies.items()
             if _can_occur(task, failure)
         ]
-        return replace(task, options=replace(terms, foreseen=tuple(foreseen)))
+        return replace(task, options=replace(options, foreseen=tuple(decisions)))
 
 
 def _can_occur(task: NewTask, failure: StateMachineFailure) -> bool:
@@ -174,13 +172,15 @@ def _hypothetical_failure(task: NewTask, failure: StateMachineFailure, run_ms: i
     )
 
 
-def _precompute(strategy: RecoveryStrategy, failure: StateMachineFailure, case: FailureContext) -> PrecomputedRecovery:
-    decision, name = call_strategy(strategy, case, PRECOMPUTED_ACTIONS[failure])
+def _precompute(
+    strategy: RecoveryStrategy, failure: StateMachineFailure, context: FailureContext
+) -> PrecomputedRecovery:
+    decision, name = call_strategy(strategy, context, PRECOMPUTED_ACTIONS[failure])
     if decision is None:
         return PrecomputedRecovery(failure, "", name)
     recovery_ms = decision.recovery_ms
     if not recovery_ms and decision.action == "retry":
-        recovery_ms = decision.delay_ms + case.ran_ms
+        recovery_ms = decision.delay_ms + context.ran_ms
     return PrecomputedRecovery(failure, decision.action, name, decision.delay_ms, recovery_ms)
 
 
@@ -188,14 +188,19 @@ PLAIN = TaskOptions()
 
 
 class PriorityOffsets:
-    """policy: None for the built-in rule. policies: others by name, which a rollout may give to some tasks."""
+    """Applies a priority policy plugin to the tasks that this peer accepts.
+
+    Args:
+        policy: The default policy, or None for the built-in one.
+        policies: The installed policies by name, for use by rollouts.
+    """
 
     def __init__(self, policy: PriorityPolicy | None, policies: Mapping[str, PriorityPolicy]) -> None:
         self._policy = policy
         self._policies = policies
 
     def annotate(self, tasks: Sequence[NewTask], machine: StateMachine, now_ms: int) -> tuple[NewTask, ...]:
-        """The tasks, each with what the policy has decided for it."""
+        """Return the tasks with their priority offsets."""
         if self._policy is None and not machine.rollouts:
             return tuple(tasks)
         return tuple([self._annotate_task(task, machine, now_ms) for task in tasks])
@@ -203,15 +208,14 @@ class PriorityOffsets:
     def for_occurrence(
         self, schedule: ScheduleRecord, created: TaskId, machine: StateMachine, now_ms: int
     ) -> int | None:
-        """For the task that an occasion is about to create; None: the built-in rule."""
-        asked = schedule.spec
-        deadline_ms = now_ms + asked.deadline_after_ms if asked.deadline_after_ms else 0
-        task = replace(asked.task, id=created, namespace=schedule.namespace, deadline_ms=deadline_ms)
+        """Return the offset of the task that a schedule is about to create, or None for the built-in policy."""
+        spec = schedule.spec
+        deadline_ms = now_ms + spec.deadline_after_ms if spec.deadline_after_ms else 0
+        task = replace(spec.task, id=created, namespace=schedule.namespace, deadline_ms=deadline_ms)
         return self._offset_for(task, machine, now_ms)
 
     def annotate_command(self, command: Command, machine: StateMachine, now_ms: int) -> Command:
-        """Another priority for a task, or a task that a schedule creates now, as the policy sees it then; other
-        commands as they are."""
+        """Add the priority offset to a `SetPriority` or `TriggerSchedule` command. Return other commands unchanged."""
         if isinstance(command, TriggerSchedule):
             schedule = machine.schedules.get(command.namespace, command.name)
             if schedule is None:
@@ -223,7 +227,7 @@ class PriorityOffsets:
         policy = None if task is None else self._policy_for(task, machine)
         if task is None or policy is None:
             return command
-        facts = PriorityInputs(
+        inputs = PriorityInputs(
             task.current_handler,
             task.namespace,
             task.queue,
@@ -233,19 +237,19 @@ class PriorityOffsets:
             run_ms=machine.expected_ms(task.current_handler),
             failures=task.failures,
         )
-        return SetPriority(command.task, command.priority, _evaluate_safely(policy, facts))
+        return SetPriority(command.task, command.priority, _evaluate_safely(policy, inputs))
 
     def _annotate_task(self, task: NewTask, machine: StateMachine, now_ms: int) -> NewTask:
-        head_start_ms = self._offset_for(task, machine, now_ms)
-        if head_start_ms is None:
+        offset_ms = self._offset_for(task, machine, now_ms)
+        if offset_ms is None:
             return task
-        return replace(task, options=replace(task.options or PLAIN, head_start_ms=head_start_ms))
+        return replace(task, options=replace(task.options or PLAIN, head_start_ms=offset_ms))
 
     def _offset_for(self, task: NewTask, machine: StateMachine, now_ms: int) -> int | None:
         policy = self._policy_for(task, machine)
         if policy is None:
             return None
-        facts = PriorityInputs(
+        inputs = PriorityInputs(
             task.handler,
             task.namespace,
             task.queue,
@@ -254,7 +258,7 @@ class PriorityOffsets:
             task.deadline_ms,
             run_ms=machine.expected_ms(task.handler),
         )
-        return _evaluate_safely(policy, facts)
+        return _evaluate_safely(policy, inputs)
 
     def _policy_for(self, task: NewTask | Task, machine: StateMachine) -> PriorityPolicy | None:
         for rollout in machine.rollouts.values():
@@ -263,9 +267,9 @@ class PriorityOffsets:
         return self._policy
 
 
-def _evaluate_safely(policy: PriorityPolicy, facts: PriorityInputs) -> int | None:
+def _evaluate_safely(policy: PriorityPolicy, inputs: PriorityInputs) -> int | None:
     try:
-        return evaluate_policy(policy, facts)
-    # Anybody's code, which may raise anything; a submission must not be refused for it.
+        return evaluate_policy(policy, inputs)
+    # A faulty plugin must not cause a submission to be rejected.
     except Exception:  # noqa: BLE001
         return None

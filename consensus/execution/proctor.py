@@ -1,20 +1,11 @@
-"""Keeps this peer's session alive and knows, by its own clock alone, until when it may be trusted.
+"""Keep this peer's session alive, and detect the loss of its lease using only the local clock.
 
-Laws:
-- The session is trusted from the moment an opening or renewal was *sent*, for its TTL less the clock-rate bound: the
-cluster counts the TTL
-  from when it stamped the entry, which is later; so trust ends here before the cluster may give away what the session
-  holds.
-- No two wall clocks are compared.
+Invariants:
 
-A life that the state takes for an earlier one gets a later number.
-
-The lives of a new data folder are numbered from the wall clock. If that is behind now (a machine without a battery),
-or was ahead when the folder before was made, the state refuses all that this peer says as a late word of the dead.
-
-Laws:
-- Only a life that never had a session does this, so it holds nothing. One that was really replaced stays refused.
-- The new number is durable before anything is said under it.
+- The session is trusted for its TTL minus the clock drift bound, counted from when the renewal was sent. The cluster
+  counts from the later time at which the leader timestamped it, so local trust ends before the cluster can reassign the
+  peer's tasks.
+- Wall clocks are never compared.
 """
 
 from collections.abc import Callable
@@ -41,19 +32,14 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 
 RETRY_S = 0.1
-"""Pause after a refused or unanswered opening."""
+"""The delay before retrying a failed attempt to open the session."""
 
 
 class Holding(Protocol):
-    """The attempts of this peer."""
-
-    def on_lease_lost(self) -> None:
-        """The session is trusted no more."""
+    def on_lease_lost(self) -> None: ...
 
 
 class Surroundings(Protocol):
-    """What this needs of its peer."""
-
     ticker: Ticker
     settings: PeerSettings
     ports: Ports
@@ -65,8 +51,9 @@ class Surroundings(Protocol):
 
 
 class Proctor:
+    """Opens and renews the session, and reports when its lease is lost."""
+
     def __init__(self, peer: Surroundings, superseded: Callable[[], None] = lambda: None) -> None:
-        """`superseded`: called when a life that never had a session is refused one for its number."""
         self._peer = peer
         self._settings = peer.settings
         self._superseded = superseded
@@ -84,7 +71,7 @@ class Proctor:
         return now < self._trusted_until
 
     def describe(self, info: PeerDescriptor) -> None:
-        """What the session says of this peer; a change is told at once."""
+        """Set the peer's descriptor. A change is proposed immediately."""
         if info == self._info:
             return
         self._info = info
@@ -94,9 +81,9 @@ class Proctor:
         self._peer.ticker.request_tick()
 
     def resend_descriptor(self) -> None:
-        """What it says of its handlers may not have been said in full: newer words need a higher feature level."""
+        """Propose the descriptor again after a feature level change, because newer fields may have been omitted."""
         if self._info is not None and (self._info.declared or self._info.versions):
-            self._info = replace(self._info)  # another one: what is on its way was said in older words
+            self._info = replace(self._info)  # The copy makes a proposal in flight count as outdated.
             self._open = False
             self._next_at = float("-inf")
 
@@ -105,7 +92,7 @@ class Proctor:
         return self._info
 
     def distrust(self, now: float) -> None:
-        """Trust it no more until the cluster has answered again."""
+        """Treat the lease as lost until the next successful renewal."""
         self._trusted_until = min(self._trusted_until, now)
         if self._was_trusted:
             self._was_trusted = False
@@ -116,7 +103,7 @@ class Proctor:
         return self._slots
 
     def resize(self, slots: int, now: float) -> None:
-        """How many attempts this peer can hold. Growth is told at once, shrinking with the next renewal."""
+        """Set the slot count. An increase is proposed immediately, and a decrease with the next renewal."""
         if slots > self._slots:
             self._next_at = min(self._next_at, now)
             self._peer.ticker.request_tick()
@@ -130,9 +117,9 @@ class Proctor:
             return
         self._in_flight = True
         self._next_at = now + self._settings.session_renew_s
-        told = self._info
+        sent_info = self._info
         deadline = now + self._settings.session_ttl_s
-        self._propose(self._command(now), deadline, lambda outcome, _: self._on_outcome(outcome, now, told))
+        self._propose(self._command(now), deadline, lambda outcome, _: self._on_outcome(outcome, now, sent_info))
 
     def _command(self, now: float) -> Command:
         assert self._info is not None
@@ -149,12 +136,12 @@ class Proctor:
         self._peer.ports.failpoints.hit("session.lost")
         self._peer.attempts.on_lease_lost()
 
-    def _on_outcome(self, outcome: Outcome, sent_at: float, told: PeerDescriptor | None) -> None:
+    def _on_outcome(self, outcome: Outcome, sent_at: float, sent_info: PeerDescriptor | None) -> None:
         self._in_flight = False
         if isinstance(outcome, Done):
-            self._open = told is self._info  # otherwise it was described anew meanwhile
-            lasts = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
-            self._trusted_until = max(self._trusted_until, sent_at + lasts)
+            self._open = sent_info is self._info  # Reopen if the descriptor has changed in the meantime.
+            lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
+            self._trusted_until = max(self._trusted_until, sent_at + lease_s)
             self._was_trusted = self._had_session = True
         else:
             self._open = False
@@ -164,7 +151,7 @@ class Proctor:
         self._peer.ticker.request_tick_at(self.wake_at())
 
     def close(self, deadline: float, reply: Reply) -> None:
-        """Leave in peace: what is still held is put back at once, without counting as a death."""
+        """Close the session gracefully, which requeues its attempts without counting a peer failure."""
         self._closing = True
         self._propose(CloseSession(self._settings.me, self._peer.proposer.incarnation), deadline, reply)
 
@@ -176,12 +163,10 @@ class Proctor:
 
 
 JUMP_BITS = 16
-"""Far, and by chance: past lives of the old folder that the state has not heard yet, and apart from another new one."""
+"""The size of the random jump, which avoids unrecorded incarnations of the old disk and those of another new disk."""
 
 
 class IncarnationDependencies(Protocol):
-    """What this needs of its peer."""
-
     machine: StateMachine
     ports: Ports
     proposer: Proposer
@@ -189,6 +174,15 @@ class IncarnationDependencies(Protocol):
 
 
 class IncarnationAdvancer:
+    """Raises this peer's incarnation if the cluster has already seen a higher one.
+
+    A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the state
+    machine rejects the peer as superseded.
+
+    Only an incarnation that never had a session advances, so one that really was replaced stays rejected. The new
+    number is durable before it is used.
+    """
+
     def __init__(self, peer: IncarnationDependencies) -> None:
         self._peer = peer
         self._chosen = peer.proposer.incarnation
@@ -197,6 +191,6 @@ class IncarnationAdvancer:
         peer = self._peer
         newest = peer.machine.latest_incarnation(peer.proposer.me)
         if newest <= self._chosen:
-            return  # the new number is on its way to the disk
+            return  # The new incarnation is still being flushed.
         chosen = self._chosen = newest + (1 << JUMP_BITS) + peer.ports.entropy.getrandbits(JUMP_BITS)
         peer.raft.advance_incarnation(chosen, lambda: peer.proposer.change_incarnation(chosen))

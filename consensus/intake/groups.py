@@ -1,6 +1,6 @@
-"""Submissions and retries of groups: what only history knows is looked up here and put into the operation.
+"""Submit and retry task groups.
 
-Law: as for tasks (`submitter.py`): `apply` never reads history, and an operation says how far its submitter could see.
+Invariant: as in `intake/tasks.py`, history lookups happen here and their results are passed in the command.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ from quorate.scheduling.model.group import NewGroup, attach_group_key, first_tas
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 MAX_RETRIES_PER_COMMAND = 10_000
-"""Members of one group that one operation gives a fresh round; who has more asks again."""
+"""The maximum number of members that one request retries. Repeat the request to retry more."""
 
 
 class Surroundings(Protocol):
@@ -53,30 +53,30 @@ class GroupSubmitter:
     def submit(
         self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], deadline: float, reply: Reply
     ) -> None:
-        """A group with its first tasks, all or none. `Done.value`: its id, or that of the first one with its key."""
+        """Atomically submit a group and its initial tasks. The result is the ID of the new or existing group."""
         if self._peer.reject_submission_if_unavailable(reply):
             return
         peer = self._peer
-        foreseen = peer.recovery_precomputer.annotate(attach_group_key(group, tasks), peer.machine)
-        decided = peer.priority_offsets.annotate(foreseen, peer.machine, peer.ports.clock.wall_ms())
-        go = partial(self._submit, group, decided, tuple(items), deadline, reply)
-        self._peer.submitter.with_history(deadline, reply, go)
+        annotated = peer.recovery_precomputer.annotate(attach_group_key(group, tasks), peer.machine)
+        prioritized = peer.priority_offsets.annotate(annotated, peer.machine, peer.ports.clock.wall_ms())
+        proceed = partial(self._submit, group, prioritized, tuple(items), deadline, reply)
+        self._peer.submitter.with_history(deadline, reply, proceed)
 
     def retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
-        """A fresh round for every member that has failed or was cancelled."""
+        """Retry the failed and cancelled members of a group."""
         if not self._peer.reject_write_if_unavailable(reply):
-            go = partial(self._retry, group, deadline, reply)
-            self._peer.submitter.with_history(deadline, reply, go)
+            proceed = partial(self._retry, group, deadline, reply)
+            self._peer.submitter.with_history(deadline, reply, proceed)
 
     def _submit(
         self, group: NewGroup, tasks: tuple[NewTask, ...], items: tuple[bytes, ...], deadline: float, reply: Reply
     ) -> None:
         peer = self._peer
         if _is_key_in_state(peer, group):
-            # The state decides, and has seen all that its own record says: what history knows was not looked up.
+            # The state machine has the key, so no history lookup is needed.
             self._propose(SubmitGroup(group, tasks, 0, (), items), deadline, reply)
         elif group.key and find_group_by_key(peer, group) is not None:
-            # This replica may not have heard of the group yet, or not that its first task was forgotten.
+            # This replica may not yet have applied the group's creation or the purge of its first task.
             peer.read(deadline, partial(self._submit_after_read, group, tasks, items, deadline, reply))
         else:
             self._look_up(group, tasks, items, deadline, reply)
@@ -103,44 +103,43 @@ class GroupSubmitter:
     def _look_up(
         self, group: NewGroup, tasks: tuple[NewTask, ...], items: tuple[bytes, ...], deadline: float, reply: Reply
     ) -> None:
-        looked = look_up_submission(self._peer, tasks)
-        if isinstance(looked, Refused):
-            reply(looked, 0)
+        lookup = look_up_submission(self._peer, tasks)
+        if isinstance(lookup, Refused):
+            reply(lookup, 0)
             return
-        self._propose(SubmitGroup(group, tasks, self._peer.machine.index, looked.found, items), deadline, reply)
+        self._propose(SubmitGroup(group, tasks, self._peer.machine.index, lookup.found, items), deadline, reply)
 
     def _propose(self, command: SubmitGroup, deadline: float, reply: Reply) -> None:
         peer, group = self._peer, command.group
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_outcome(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and peer.now() < deadline:
                 self._submit(group, command.tasks, command.items, deadline, reply)
                 return
             reply(outcome, index)
 
-        peer.proposer.propose(command, deadline, answered)
+        peer.proposer.propose(command, deadline, on_outcome)
         peer.attempts.claim_with_submission(command.tasks)
 
     def _retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
         peer = self._peer
-        lost = peer.machine.groups.unsuccessful(group, MAX_RETRIES_PER_COMMAND)
-        if not lost:
+        unsuccessful = peer.machine.groups.unsuccessful(group, MAX_RETRIES_PER_COMMAND)
+        if not unsuccessful:
             reply(_nothing_to_retry(peer, group), peer.machine.index)
             return
-        again = [one for member in lost if (one := _retry_command(peer, member)) is not None]
+        retries = [retry for member in unsuccessful if (retry := _retry_command(peer, member)) is not None]
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_outcome(outcome: Outcome, index: int) -> None:
             is_stale = isinstance(outcome, Done) and "stale_lookup" in outcome.value
             if is_stale and peer.now() < deadline:
                 self._retry(group, deadline, reply)
                 return
             reply(outcome, index)
 
-        peer.proposer.propose(RetryGroup(group, tuple(again)), deadline, answered)
+        peer.proposer.propose(RetryGroup(group, tuple(retries)), deadline, on_outcome)
 
 
 def _is_key_in_state(peer: Surroundings, group: NewGroup) -> bool:
-    """Whether the state here knows the key."""
     if not group.key:
         return False
     machine = peer.machine
@@ -154,8 +153,8 @@ def _retry_command(peer: Surroundings, member: TaskId) -> RetryTask | None:
     record = peer.find(member)
     if record is None:
         return None
-    stub = peer.machine.tombstones.get(member)
-    is_known = stub is not None and stub.packed
+    tombstone = peer.machine.tombstones.get(member)
+    is_known = tombstone is not None and tombstone.packed
     found, _missing = look_up_ended(peer, record.after)
     return RetryTask(member, b"" if is_known else msgspec.msgpack.encode(record), peer.machine.index, found)
 

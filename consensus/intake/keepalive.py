@@ -1,10 +1,11 @@
-"""The life signs of outside clients on their way into the log.
+"""Batch the keepalives of client sessions into few log operations.
 
-Laws:
-- While one operation is under way, all that come meanwhile share the next: a thousand clients cost the log no more than
-  one that is never silent.
-- Each is answered within its own deadline, and nobody's deadline costs another his answer: an operation lasts as long
-  as the most patient of those who share it.
+Invariants:
+
+- Keepalives that arrive while one operation is in flight share the next one, so a thousand clients cost no more
+  operations than one busy client.
+- Each keepalive is answered by its own deadline. The shared operation uses the latest deadline, so a short timeout does
+  not affect other clients.
 """
 
 from collections.abc import Callable
@@ -35,19 +36,19 @@ class PendingKeepalive(NamedTuple):
 
 
 class KeepaliveBatcher:
-    def __init__(self, peer: Surroundings, reach: Callable[[str], None]) -> None:
+    def __init__(self, peer: Surroundings, hit: Callable[[str], None]) -> None:
         self._peer = peer
-        self._hit = reach
+        self._hit = hit
         self._numbers = count()
         self._waiting: dict[int, PendingKeepalive] = {}
-        """For the next operation, in the order in which they came."""
+        """The keepalives for the next operation, in arrival order."""
         self._in_flight: dict[int, PendingKeepalive] = {}
-        """In the operation under way. Invariant: empty only if there is none."""
+        """The keepalives in the operation in flight. Empty only if there is no such operation."""
         self._in_flight_deadline = 0.0
         self._deadlines: list[tuple[float, int]] = []
 
     def renew(self, session: str, deadline: float, reply: Reply) -> None:
-        """`Refused("no_session")`: it has ended, and what hung on it is gone."""
+        """Renew a client session. The request is rejected with `no_session` if the session has ended."""
         if self._peer.reject_write_if_unavailable(reply):
             return
         number = next(self._numbers)
@@ -58,7 +59,7 @@ class KeepaliveBatcher:
             self._send()
 
     def step(self, now: float) -> None:
-        """Who leaves an operation that goes on cannot be told that nothing was done. The last hear how it ends."""
+        """Time out keepalives. An unsent one is rejected, and one that is in flight has an unknown outcome."""
         while self.wake_at() <= now:
             deadline, number = heappop(self._deadlines)
             if number in self._waiting:
@@ -72,18 +73,18 @@ class KeepaliveBatcher:
     def _send(self) -> None:
         self._hit("life.gather")
         self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_BATCH))}
-        self._in_flight_deadline = max(each.deadline for each in self._in_flight.values())
-        sessions = tuple(dict.fromkeys(each.session for each in self._in_flight.values()))
+        self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())
+        sessions = tuple(dict.fromkeys(keepalive.session for keepalive in self._in_flight.values()))
         self._peer.proposer.propose_reserved(RenewClientSessions(sessions), self._in_flight_deadline, self._on_outcome)
 
     def _on_outcome(self, outcome: Outcome, index: int) -> None:
-        asked, self._in_flight = self._in_flight, {}
-        self._deadlines = sorted((each.deadline, number) for number, each in self._waiting.items())
+        sent, self._in_flight = self._in_flight, {}
+        self._deadlines = sorted((keepalive.deadline, number) for number, keepalive in self._waiting.items())
         if self._waiting:
             self._send()
-        gone = frozenset(outcome.value) if isinstance(outcome, Done) else frozenset[str]()
-        for each in asked.values():
-            each.reply(_no_session(each.session) if each.session in gone else outcome, index)
+        expired = frozenset(outcome.value) if isinstance(outcome, Done) else frozenset[str]()
+        for keepalive in sent.values():
+            keepalive.reply(_no_session(keepalive.session) if keepalive.session in expired else outcome, index)
 
 
 def _no_session(session: str) -> Refused:

@@ -1,8 +1,8 @@
-"""Submissions and retries: what only history knows is looked up here and put into the operation.
+"""Submit and retry tasks, adding the data that the state machine needs from the history.
 
-Law: `apply` never reads history. A used key, an ended dependency or an ended task to be retried is looked up at an
-index, and the operation carries that index; the state refuses it as `stale_lookup` if something it should have seen
-left the stubs since, and we look again.
+Invariant: `apply` never reads the history. This module looks up idempotency keys, finished dependencies and tasks to
+retry, and the command carries the log index of the lookup. If a newer tombstone has expired since then, the state
+machine rejects the command with `stale_lookup` and the lookup is repeated.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ from quorate.consensus.replica.ticker import Ticker
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 MAX_DEFERRED = 1_000
-"""Submissions that may wait for the history of this peer to be complete."""
+"""The maximum number of requests that can wait for the history backfill."""
 
 
 class Surroundings(Protocol):
@@ -56,26 +56,27 @@ class TaskSubmitter:
         if not self._deferred:
             return
         if self._peer.history_complete:
-            parked, self._deferred = self._deferred, []
-            for item in parked:
+            deferred, self._deferred = self._deferred, []
+            for item in deferred:
                 item.proceed()
             return
-        late = [item for item in self._deferred if item.deadline <= now]
+        expired = [item for item in self._deferred if item.deadline <= now]
         self._deferred = [item for item in self._deferred if item.deadline > now]
         self._peer.ticker.request_tick()
-        for item in late:
+        for item in expired:
             item.reply(_HISTORY_INCOMPLETE, 0)
 
     def wake_at(self) -> float:
         return min([item.deadline for item in self._deferred]) if self._deferred else float("inf")
 
-    def with_history(self, deadline: float, reply: Reply, go: Callable[[], None]) -> None:
+    def with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
+        """Call `proceed` once the local history is complete, or reject the request at its deadline."""
         if self._peer.history_complete:
-            go()
+            proceed()
         elif len(self._deferred) >= MAX_DEFERRED:
             reply(_HISTORY_INCOMPLETE, 0)
         else:
-            self._deferred.append(DeferredRequest(deadline, go, reply))
+            self._deferred.append(DeferredRequest(deadline, proceed, reply))
             self._peer.ticker.request_tick()
 
     # --- submissions
@@ -88,53 +89,53 @@ class TaskSubmitter:
         self._peer.attempts.claim_with_submission(tasks)
 
     def _look_up_and_submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
-        looked = look_up_submission(self._peer, tasks)
-        if isinstance(looked, Refused) or looked.missing or looked.duplicates:
-            # What history knows of a key may have been forgotten, which this replica has yet to hear.
+        lookup = look_up_submission(self._peer, tasks)
+        if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
+            # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
             self._after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
         else:
             self._submit_looked_up(tasks, deadline, reply)
 
     def _submit_looked_up(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
-        looked = look_up_submission(self._peer, tasks)
-        if isinstance(looked, Refused):
-            reply(looked, 0)
+        lookup = look_up_submission(self._peer, tasks)
+        if isinstance(lookup, Refused):
+            reply(lookup, 0)
             return
-        if looked.missing:
-            detail = f"there is no task {looked.missing} to wait for, or it ended so long ago that it is forgotten"
+        if lookup.missing:
+            detail = f"there is no task {lookup.missing} to wait for, or it ended so long ago that it is forgotten"
             reply(Refused("unknown_dependency", detail, "after"), 0)
             return
-        if not looked.new_tasks:
-            # History may know more than the state, which after a restart begins at a snapshot.
-            reflects = max(self._peer.machine.index, self._peer.ports.history.readable_index())
-            reply(Done([looked.duplicates[task.id] for task in tasks]), reflects)
+        if not lookup.new_tasks:
+            # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
+            known_index = max(self._peer.machine.index, self._peer.ports.history.readable_index())
+            reply(Done([lookup.duplicates[task.id] for task in tasks]), known_index)
             return
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_outcome(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._peer.now() < deadline:
                 self._look_up_and_submit(tasks, deadline, reply)
                 return
             if isinstance(outcome, Done):
-                ids = dict(zip((task.id for task in looked.new_tasks), outcome.value, strict=True))
-                outcome = Done([looked.duplicates.get(task.id) or ids[task.id] for task in tasks])
+                ids = dict(zip((task.id for task in lookup.new_tasks), outcome.value, strict=True))
+                outcome = Done([lookup.duplicates.get(task.id) or ids[task.id] for task in tasks])
             reply(outcome, index)
 
-        submit = Submit(looked.new_tasks, self._peer.machine.index, looked.found)
-        self._peer.proposer.propose(submit, deadline, answered)
-        self._peer.attempts.claim_with_submission(looked.new_tasks)
+        submit = Submit(lookup.new_tasks, self._peer.machine.index, lookup.found)
+        self._peer.proposer.propose(submit, deadline, on_outcome)
+        self._peer.attempts.claim_with_submission(lookup.new_tasks)
 
-    def _after_read(self, deadline: float, reply: Reply, go: Callable[[], None]) -> None:
-        """What this replica does not know may only not have reached it yet."""
+    def _after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
+        """Call `proceed` after a linearizable read has brought this replica up to date."""
 
-        def confirmed(index: int | None) -> None:
+        def on_read(index: int | None) -> None:
             if index is None:
                 reply(_READ_FAILED, 0)
             else:
-                go()
+                proceed()
 
-        self._peer.read(deadline, confirmed)
+        self._peer.read(deadline, on_read)
 
-    # --- a fresh round for a failed task
+    # --- manual retries
 
     def retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
         self.with_history(deadline, reply, lambda: self._look_up_and_retry(task, key, deadline, reply))
@@ -151,19 +152,19 @@ class TaskSubmitter:
             reply(Refused("not_found", f"there is no task {task}"), 0)
             return
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_outcome(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._peer.now() < deadline:
                 self._look_up_and_retry(task, key, deadline, reply)
                 return
             reply(outcome, index)
 
-        stub = self._peer.machine.tombstones.get(task)
-        known = task in self._peer.machine.tasks or (stub is not None and stub.packed)
+        tombstone = self._peer.machine.tombstones.get(task)
+        known = task in self._peer.machine.tasks or (tombstone is not None and tombstone.packed)
         data = b"" if known else msgspec.msgpack.encode(record)
-        found, _missing = look_up_ended(self._peer, record.after)  # what is missing, the state refuses by name
-        again = RetryTask(task, data, self._peer.machine.index, found)
-        command = IdempotentCommand(key, msgspec.msgpack.encode(again)) if key else again
-        self._peer.proposer.propose(command, deadline, answered)
+        found, _missing = look_up_ended(self._peer, record.after)  # `apply` reports missing tasks.
+        retry = RetryTask(task, data, self._peer.machine.index, found)
+        command = IdempotentCommand(key, msgspec.msgpack.encode(retry)) if key else retry
+        self._peer.proposer.propose(command, deadline, on_outcome)
 
 
 _HISTORY_INCOMPLETE = Refused(

@@ -1,1 +1,1 @@
-"""What peers do that see each other and reach no majority (`DESIGN.md`)."""
+"""Accept and run tasks in a minority partition (an island), and reconcile afterwards. See `DESIGN.md`."""

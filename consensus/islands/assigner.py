@@ -1,7 +1,7 @@
-"""The leader of an island says who runs what of its outboxes.
+"""Choose which peer of a minority partition runs each outbox task. The island's leader runs this code.
 
-Law: while it leads and is heard, each key is given to one peer at a time. It decides nothing for the cluster: another
-leader, or a lost message, means that something runs twice, which its handler was declared to bear.
+Invariant: a reachable leader assigns each idempotency key to one peer at a time. This is best effort: a leader change
+or lost message can cause a duplicate run, which handlers must tolerate in order to opt in.
 """
 
 from collections.abc import Collection, Sequence
@@ -12,13 +12,13 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import TaskId
 
 MAX_KEYS = 50_000
-"""Keys; older ones may be given again."""
+"""The number of idempotency keys remembered. Older keys can be assigned again."""
 DUPLICATE: PeerId = ""
-"""Another outbox of the island has accepted the same key, and has it run."""
+"""The assignment for a task whose idempotency key another outbox is already running."""
 
 
 class RunnerCapacity(NamedTuple):
-    """What a peer would take now."""
+    """The free slots and handlers of a peer."""
 
     free_slots: int
     handlers: Collection[str]
@@ -32,46 +32,50 @@ class KeyOwner(NamedTuple):
 class IslandAssigner:
     def __init__(self) -> None:
         self._key_owners: dict[tuple[str, str], KeyOwner] = {}
-        """By namespace and key, the oldest first."""
+        """The owner of each (namespace, key), oldest first."""
         self._reserved: dict[PeerId, int] = {}
-        """Places given since the peer last said how many it has."""
+        """The slots assigned to each peer since it last reported its capacity."""
 
     def on_capacity_report(self, peer: PeerId) -> None:
         self._reserved.pop(peer, None)
 
     def assign(
-        self, owner: PeerId, wanted: Sequence[UnassignedTask], rooms: dict[PeerId, RunnerCapacity]
+        self, owner: PeerId, tasks: Sequence[UnassignedTask], capacities: dict[PeerId, RunnerCapacity]
     ) -> dict[TaskId, PeerId]:
-        """For each that finds a place, who runs it. `rooms`: of the peers that are seen."""
-        found: dict[TaskId, PeerId] = {}
-        for want in wanted:
-            key = (want.namespace, want.key)
+        """Return a runner for each task that fits on a reachable peer."""
+        runners: dict[TaskId, PeerId] = {}
+        for task in tasks:
+            key = (task.namespace, task.key)
             earlier = self._key_owners.get(key)
-            if earlier is not None and earlier.task != want.task and (earlier.owner in rooms or owner == earlier.owner):
-                found[want.task] = DUPLICATE
+            if (
+                earlier is not None
+                and earlier.task != task.task
+                and (earlier.owner in capacities or owner == earlier.owner)
+            ):
+                runners[task.task] = DUPLICATE
                 continue
-            runner = self._choose_runner(owner, want.handler, rooms)
+            runner = self._choose_runner(owner, task.handler, capacities)
             if runner is None:
                 continue
-            found[want.task] = runner
+            runners[task.task] = runner
             self._reserved[runner] = self._reserved.get(runner, 0) + 1
             self._key_owners.pop(key, None)
-            self._key_owners[key] = KeyOwner(owner, want.task)
+            self._key_owners[key] = KeyOwner(owner, task.task)
             if len(self._key_owners) > MAX_KEYS:
                 del self._key_owners[next(iter(self._key_owners))]
-        return found
+        return runners
 
-    def _choose_runner(self, owner: PeerId, handler: str, rooms: dict[PeerId, RunnerCapacity]) -> PeerId | None:
-        """Who has the most places; among equals the owner, which needs not be told."""
+    def _choose_runner(self, owner: PeerId, handler: str, capacities: dict[PeerId, RunnerCapacity]) -> PeerId | None:
+        """Return the peer with the most free slots. Ties go to the owner, which saves a message."""
         free = {
-            peer: room.free_slots - self._reserved.get(peer, 0)
-            for peer, room in rooms.items()
-            if handler in room.handlers
+            peer: capacity.free_slots - self._reserved.get(peer, 0)
+            for peer, capacity in capacities.items()
+            if handler in capacity.handlers
         }
-        able = [peer for peer, places in free.items() if places > 0]
-        return min(able, key=lambda peer: (-free[peer], peer != owner, peer), default=None)
+        eligible = [peer for peer, slots in free.items() if slots > 0]
+        return min(eligible, key=lambda peer: (-free[peer], peer != owner, peer), default=None)
 
     def reset(self) -> None:
-        """The island is no more."""
+        """Discard all assignments when the partition ends."""
         self._key_owners.clear()
         self._reserved.clear()

@@ -1,9 +1,10 @@
-"""The outbox of this peer on an island: each task that may run is lent to one peer, this one or another.
+"""Track which peer runs each task of this peer's outbox during a partition.
 
-Laws:
-- A letter stays where it was accepted; what is lent comes back as a deed, or as not done.
-- Who is silent, has died, or does not hold what it was lent is passed over, and the task is offered again.
-- What an island cannot judge waits for the cluster: dependencies, times, resources, places and throttles.
+Invariants:
+
+- An outbox entry stays on the peer that accepted it. The runner returns a result or reports that it did not finish.
+- A task is reassigned if its runner goes silent, restarts or stops listing the task in its heartbeats.
+- Tasks with dependencies, start times, resource requests, placement constraints or throttles wait for the cluster.
 """
 
 from collections import deque
@@ -18,18 +19,18 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_REQUESTED = 128
-"""Tasks for which a place is sought at once."""
+"""The maximum number of tasks in one assignment request."""
 DUPLICATE_HOLD_S = 10.0
-"""After the cut the outbox that has had the same key run comes first."""
+"""How long a duplicate waits after the partition heals, so that the outbox that ran its key delivers first."""
 DELIVERY_TIMEOUT_S = 1.0
-"""By then what was lent stands in the next hail of who has it."""
+"""The time after which an assigned task must appear in its runner's heartbeats."""
 
 
 class IslandAssignment(NamedTuple):
     task: NewTask
     runner: PeerId
     incarnation: int
-    """Of the runner, when it was heard last before."""
+    """The runner's incarnation when the task was assigned."""
     at: float
 
 
@@ -40,80 +41,86 @@ class OutboxAssignments:
         self._unassigned: dict[TaskId, NewTask] = {}
         self.active: dict[TaskId, IslandAssignment] = {}
         self._duplicates: dict[TaskId, float] = {}
-        """Until when the letter waits for that of another outbox."""
+        """The time until which each duplicate task is held back."""
 
     def enqueue(self, tasks: Iterable[NewTask]) -> None:
         self._queue.extend([task for task in tasks if can_run_offline(task)])
 
     def begin(self, tasks: Iterable[NewTask]) -> None:
-        """A cut: what the outbox holds."""
+        """Queue the outbox's tasks at the start of a partition."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates.clear()
         self.enqueue([task for task in tasks if task.id not in self.active])
 
     def end(self, now: float) -> None:
-        """Nothing new is begun."""
+        """Drop unassigned tasks at the end of a partition."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates = dict.fromkeys(self._duplicates, now + DUPLICATE_HOLD_S)
 
     def holds_back(self, task: TaskId, now: float) -> bool:
-        """Whether it must not go to the cluster yet."""
+        """Return whether the outbox must delay sending a task to the cluster."""
         return task in self.active or self._duplicates.get(task, 0.0) > now
 
-    def unassigned(self, is_wanted: Callable[[NewTask], bool], most: int = MAX_REQUESTED) -> tuple[UnassignedTask, ...]:
-        """Those that want a place. `is_wanted`: still, and now."""
-        for task in [task for task in self._unassigned.values() if not is_wanted(task)]:
+    def unassigned(
+        self, is_runnable: Callable[[NewTask], bool], limit: int = MAX_REQUESTED
+    ) -> tuple[UnassignedTask, ...]:
+        """Return up to `limit` runnable tasks that need a runner."""
+        for task in [task for task in self._unassigned.values() if not is_runnable(task)]:
             del self._unassigned[task.id]
-        while self._queue and len(self._unassigned) < most:
+        while self._queue and len(self._unassigned) < limit:
             task = self._queue.popleft()
-            if is_wanted(task):
+            if is_runnable(task):
                 self._unassigned[task.id] = task
-        return tuple([UnassignedTask(one.id, one.namespace, one.key, one.handler) for one in self._unassigned.values()])
+        return tuple(
+            [UnassignedTask(item.id, item.namespace, item.key, item.handler) for item in self._unassigned.values()]
+        )
 
-    def assign(self, given: Mapping[TaskId, PeerId], lives: Mapping[PeerId, int], now: float) -> list[IslandAssignment]:
-        """As the leader says; those that are to be handed over. `lives`: of the peers that are seen."""
-        fresh = []
-        for task_id, runner in given.items():
+    def assign(
+        self, runners: Mapping[TaskId, PeerId], incarnations: Mapping[PeerId, int], now: float
+    ) -> list[IslandAssignment]:
+        """Record the leader's choices and return the new assignments. `incarnations` lists the reachable peers."""
+        created = []
+        for task_id, runner in runners.items():
             task = self._unassigned.get(task_id)
-            if task is None or (runner != DUPLICATE and runner not in lives):
+            if task is None or (runner != DUPLICATE and runner not in incarnations):
                 continue
             del self._unassigned[task_id]
             if runner == DUPLICATE:
                 self._duplicates[task_id] = float("inf")
                 continue
-            loan = self.active[task_id] = IslandAssignment(task, runner, lives[runner], now)
-            fresh.append(loan)
-        return fresh
+            assignment = self.active[task_id] = IslandAssignment(task, runner, incarnations[runner], now)
+            created.append(assignment)
+        return created
 
-    def adopt(self, task: NewTask, runner: PeerId, life: int, now: float) -> None:
-        """A peer says that it has it."""
-        self.active.setdefault(task.id, IslandAssignment(task, runner, life, now))
+    def adopt(self, task: NewTask, runner: PeerId, incarnation: int, now: float) -> None:
+        """Record an assignment that a runner reported in its heartbeat."""
+        self.active.setdefault(task.id, IslandAssignment(task, runner, incarnation, now))
 
     def complete(self, task: TaskId) -> None:
-        """It was done."""
+        """Remove the assignment of a task whose result is stored."""
         self.active.pop(task, None)
 
     def requeue(self, task: TaskId) -> None:
-        """It was not done: others may, unless it was passed over already."""
-        loan = self.active.pop(task, None)
-        if loan is not None:
-            self._queue.append(loan.task)
+        """Queue an unfinished task again, unless that has already happened."""
+        assignment = self.active.pop(task, None)
+        if assignment is not None:
+            self._queue.append(assignment.task)
 
-    def requeue_lost(self, heard: Mapping[PeerId, LastHeartbeat], now: float) -> None:
-        """Loans of which nothing is to be expected any more."""
-        for loan in list(self.active.values()):
-            if loan.runner != self._me and _is_lost(loan, heard.get(loan.runner), now):
-                del self.active[loan.task.id]
-                self._queue.appendleft(loan.task)
+    def requeue_lost(self, latest: Mapping[PeerId, LastHeartbeat], now: float) -> None:
+        """Requeue tasks whose runner has gone silent, restarted or never received them."""
+        for assignment in list(self.active.values()):
+            if assignment.runner != self._me and _is_lost(assignment, latest.get(assignment.runner), now):
+                del self.active[assignment.task.id]
+                self._queue.appendleft(assignment.task)
 
 
-def _is_lost(loan: IslandAssignment, heard: LastHeartbeat | None, now: float) -> bool:
+def _is_lost(assignment: IslandAssignment, latest: LastHeartbeat | None, now: float) -> bool:
     if (
-        heard is None
-        or now - max(heard.at, loan.at) > HEARTBEAT_TIMEOUT_S
-        or heard.heartbeat.incarnation != loan.incarnation
+        latest is None
+        or now - max(latest.at, assignment.at) > HEARTBEAT_TIMEOUT_S
+        or latest.heartbeat.incarnation != assignment.incarnation
     ):
         return True
-    return heard.at > loan.at + DELIVERY_TIMEOUT_S and loan.task.id not in heard.heartbeat.holds
+    return latest.at > assignment.at + DELIVERY_TIMEOUT_S and assignment.task.id not in latest.heartbeat.holds

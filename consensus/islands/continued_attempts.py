@@ -1,9 +1,10 @@
-"""What the log had granted before the cut, and its terms let go on (`on_partition: finish`, `continue`).
+"""Track attempts that were claimed before a partition and keep running (`on_partition: finish` or `continue`).
 
-Laws:
-- Its handler was told that the session is lost, at the same moment as all others.
-- Its result is a deed, whatever fence it has: the log decides when it hears of it. What did not come to a result is
-  given back, or ends, under the fence, as ever.
+Invariants:
+
+- Their handlers are notified of the lost lease at the same time as all other handlers.
+- A success is stored as an offline result and reconciled later. An attempt without a result is requeued or failed under
+  its fencing token as usual.
 """
 
 from collections.abc import Callable, Mapping
@@ -20,10 +21,12 @@ from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, HlcTi
 from quorate.scheduling.policy.retry import next_retry_ms
 
 AttemptKey = tuple[TaskId, int]
-"""A task and the fence of its attempt."""
+"""A task ID and the fencing token of its attempt."""
 
 
 class ContinuationHost(Protocol):
+    """The operations of `Island` that continued attempts use."""
+
     @property
     def active(self) -> bool: ...
 
@@ -34,10 +37,10 @@ class ContinuationHost(Protocol):
 
     def stamp(self) -> HlcTimestamp: ...
 
-    def enqueue(self, order: OfflineJob) -> None:
-        """To be run here."""
+    def enqueue(self, job: OfflineJob) -> None:
+        """Queue a job to run on this peer."""
 
-    def record_result(self, deed: OfflineResult, durable: Callable[[], None]) -> None: ...
+    def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None: ...
 
 
 class ContinuedAttempts:
@@ -45,35 +48,35 @@ class ContinuedAttempts:
         self._me = me
         self._island = island
         self.running: dict[AttemptKey, OnPartition] = {}
-        """Attempts that run on."""
+        """The `on_partition` mode of each attempt that outlived its lease."""
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
-        """The session of these attempts is trusted no more."""
+        """Start tracking the held attempts that opted to keep running."""
         tasks = self._island.machine.tasks
         for task, fence in held.items():
             record = tasks.get(task)
             if record is not None and record.fence == fence and on_partition(record) != "stop":
                 self.running[task, fence] = on_partition(record)
 
-    def on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> bool:
-        """Whether it is seen to here."""
+    def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
+        """Store the result of a continued attempt or retry it offline. Return False if neither applies."""
         mode = self.running.pop((task, fence), None)
         if mode is None:
             return False
         record = self._island.machine.tasks.get(task)
-        if isinstance(ending, Succeeded):
+        if isinstance(outcome, Succeeded):
             now = self._island.stamp()
-            began = now if record is None else record.started_stamp
-            staged = (StageTasks(ending.staged),) if ending.staged else ()
-            ops = (*staged, *ending.effects, SetResult(ending.result))
-            self._island.record_result(OfflineResult(task, None, fence, self._me, 1, began, now, ops), _noop)
+            started = now if record is None else record.started_stamp
+            staged = (StageTasks(outcome.staged),) if outcome.staged else ()
+            ops = (*staged, *outcome.effects, SetResult(outcome.result))
+            self._island.record_result(OfflineResult(task, None, fence, self._me, 1, started, now, ops), _noop)
             return True
-        if isinstance(ending, Failed) and mode == "continue" and record is not None and self._island.active:
-            return self._retry_offline(record, fence, ending)
+        if isinstance(outcome, Failed) and mode == "continue" and record is not None and self._island.active:
+            return self._retry_offline(record, fence, outcome)
         return False
 
     def _retry_offline(self, record: Task, fence: int, failed: Failed) -> bool:
-        """By its own retry rule, without a fence."""
+        """Schedule an unfenced retry if the task's retry policy allows one."""
         failures = record.failures + 1
         delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error, failed.kinds)
         if delay_ms is None or failed.said == "fail" or record.current_handler != record.handler:
@@ -95,11 +98,11 @@ class ContinuedAttempts:
             saved=self._island.machine.kv.resume_candidates(record.id),
             on_partition="continue",
         )
-        at = self._island.now() + delay_ms / 1000
-        order = OfflineJob(self._me, attempt, record.retry, None, fence, 1, failures, record.started_stamp, at)
-        self._island.enqueue(order)
+        not_before = self._island.now() + delay_ms / 1000
+        job = OfflineJob(self._me, attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
+        self._island.enqueue(job)
         return True
 
 
 def _noop() -> None:
-    """Nobody waits for it."""
+    """Do nothing."""

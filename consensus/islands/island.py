@@ -1,11 +1,11 @@
-"""This peer when it reaches no majority: from when on, with whom, and until when.
+"""Detect that this peer is in a minority partition (an island) and coordinate offline work.
 
-Laws:
-- An island begins when no majority was heard for `island_after_s`, unless the peers that see each other are one: then
-  there is an election. At that moment the session is trusted no more, and every handler that runs is told.
-- Nothing is run without the log before that, and nothing is begun once a leader is heard again, or a majority is there
-  that could elect one.
-- What was done is durable before anybody is told; the log hears it in order (`telling.py`).
+Invariants:
+
+- A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
+  It then distrusts its session and notifies all running handlers.
+- Offline attempts start only in island mode, which ends as soon as a leader or a majority of voters is reachable.
+- A result is durable before it is reported, and results are uploaded in order (see `upload.py`).
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -31,32 +31,25 @@ from quorate.scheduling.model.task import AttemptOutcome, HlcTimestamp, NewTask,
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 QUORUM_SUSPECT_S = 1.0
-"""Without a majority for so long a peer looks around for others like it."""
+"""The time without a quorum after which a peer starts sending island heartbeats."""
 
 
 class Attempting(Protocol):
-    """What the log has granted to this peer."""
-
     slots: int
 
     @property
     def held(self) -> int: ...
 
-    def requeue_unfinished(self, task: TaskId, fence: int) -> None:
-        """Without a result: it is given back."""
+    def requeue_unfinished(self, task: TaskId, fence: int) -> None: ...
 
 
 class Accepting(Protocol):
-    """The outbox of this peer."""
-
     def waiting_task(self, task: TaskId) -> NewTask | None: ...
 
     def waiting_tasks(self) -> Iterable[NewTask]: ...
 
 
 class Surroundings(Protocol):
-    """What an island needs of its peer."""
-
     ticker: Ticker
     settings: PeerSettings
     ports: Ports
@@ -79,11 +72,13 @@ class Surroundings(Protocol):
 
 
 class Island:
-    def __init__(self, peer: Surroundings, life: int) -> None:
+    """The island mode of one peer."""
+
+    def __init__(self, peer: Surroundings, incarnation: int) -> None:
         self.active = False
-        """This peer reaches no majority, and acts accordingly."""
+        """Whether this peer is in island mode."""
         self.members: tuple[PeerId, ...] = ()
-        """Then: the peers that see each other, this one included, as of the last look."""
+        """The mutually reachable peers at the last check, including this one. Empty outside island mode."""
         self._peer = peer
         self._me = peer.settings.me
         self._opened_at = peer.now()
@@ -93,53 +88,53 @@ class Island:
         self.continued = ContinuedAttempts(self._me, self)
         self._view = IslandView(self._me)
         self._runner = OfflineRunner(self._me, self, self._on_job_done)
-        self.exchange = IslandExchange(self._me, life, self, self._view, self._runner)
+        self.exchange = IslandExchange(self._me, incarnation, self, self._view, self._runner)
         self._stamp: HlcTimestamp = 0
         self._check_at = float("-inf")
 
-    # --- seen from the peer
+    # --- used by the other components of the peer
 
     @property
     def without_quorum_s(self) -> float:
-        """Seconds since a leader was heard or, leading, a majority; or since this life began."""
+        """The seconds since the last contact with a leader or quorum, or since startup."""
         return self._peer.now() - max(self._peer.raft.leader_contact, self._opened_at)
 
     @property
     def has_pending_work(self) -> bool:
-        """Something runs that may yet become a deed."""
+        """Whether any work that could produce an offline result is unfinished."""
         return bool(self._runner.jobs or self.continued.running or self.exchange.has_pending_work)
 
     def tasks(self) -> AbstractSet[TaskId]:
-        """Done here, or being done, and not told to the log."""
-        deeds, orders = self.offline_log.results, self._runner.jobs
-        return deeds.keys() | orders.keys() if deeds or orders else NO_TASKS
+        """Return the tasks that are running offline or have results to upload."""
+        results, jobs = self.offline_log.results, self._runner.jobs
+        return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
-        """Whether one of these must not go to the cluster now: it runs on the island, or its deed goes first."""
-        now, deeds = self._peer.now(), self.offline_log.results
-        return any(task in deeds or self.exchange.assignments.holds_back(task, now) for task in tasks)
+        """Return whether the outbox must delay these tasks, because one is running offline or has a result to upload."""
+        now, results = self._peer.now(), self.offline_log.results
+        return any(task in results or self.exchange.assignments.holds_back(task, now) for task in tasks)
 
     def on_accepted(self, tasks: Iterable[NewTask]) -> None:
-        """By the outbox, durably."""
+        """Queue tasks that the outbox has just stored for offline execution."""
         if self.active:
             self.exchange.assignments.enqueue(tasks)
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
-        """What ends from now on is noted in a branch. `held`: attempts that the log had granted, and their fences."""
+        """Open a partition episode. `held` maps this peer's running tasks to their fencing tokens."""
         self.offline_log.begin(self._peer.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         self.continued.on_lease_lost(held)
         self._peer.ticker.request_tick()
 
     def is_continued(self, task: TaskId, fence: int) -> bool:
-        """Whether it may end though its session was lost."""
+        """Return whether an attempt may keep running although its lease was lost."""
         return (task, fence) in self.continued.running
 
-    def on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> bool:
-        """Whether the end of this attempt is seen to here."""
+    def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
+        """Handle the outcome of an offline or continued attempt. Return False for any other attempt."""
         if fence == NO_FENCE:
-            self._runner.on_work_done(task, ending)
+            self._runner.on_work_done(task, outcome)
             return True
-        return self.continued.on_work_done(task, fence, ending)
+        return self.continued.on_work_done(task, fence, outcome)
 
     # --- steps
 
@@ -156,25 +151,25 @@ class Island:
         return min(self._check_at, self._runner.wake_at())
 
     def _check_quorum(self, now: float) -> None:
-        """Twice a second while something is wrong, else as soon as it could be."""
-        lonely_s, after_s = self.without_quorum_s, self._peer.settings.island_after_s
-        if lonely_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
+        """Enter or leave island mode, send heartbeats if needed, and schedule the next check."""
+        without_quorum_s, after_s = self.without_quorum_s, self._peer.settings.island_after_s
+        if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
             self._leave(now)
-        elif not self.active and lonely_s >= after_s and not self._can_elect(now):
+        elif not self.active and without_quorum_s >= after_s and not self._can_elect(now):
             self._enter(now)
-        if lonely_s < QUORUM_SUSPECT_S and not self.has_pending_work:
-            self._check_at = now + QUORUM_SUSPECT_S - lonely_s
+        if without_quorum_s < QUORUM_SUSPECT_S and not self.has_pending_work:
+            self._check_at = now + QUORUM_SUSPECT_S - without_quorum_s
             return
         if self.active:
             self.members = tuple(self._view.members(now))
             self.offline_log.record_members(self.members)
-        self.exchange.send_heartbeats(now, without_quorum=lonely_s >= QUORUM_SUSPECT_S)
+        self.exchange.send_heartbeats(now, without_quorum=without_quorum_s >= QUORUM_SUSPECT_S)
         self._check_at = now + HEARTBEAT_S
-        if not self.active and lonely_s < after_s:
-            self._check_at = min(self._check_at, now + after_s - lonely_s)
+        if not self.active and without_quorum_s < after_s:
+            self._check_at = min(self._check_at, now + after_s - without_quorum_s)
 
     def _can_elect(self, now: float) -> bool:
-        """The peers that see each other could agree on a leader; or this one belongs to no cluster."""
+        """Return True if the reachable peers form a quorum, or if this peer is not a cluster member."""
         raft = self._peer.raft
         if not raft.bootstrapped or raft.removed or not raft.voters:
             return True
@@ -192,7 +187,7 @@ class Island:
             self.exchange.end(now)
         self.offline_log.mark_healed(self._peer.ports.clock.wall_ms())
 
-    # --- what the parts ask
+    # --- used by the exchange, the runner and continued attempts
 
     @property
     def machine(self) -> StateMachine:
@@ -221,7 +216,7 @@ class Island:
         return () if info is None else info.handlers
 
     def free_slots(self) -> int:
-        """For work without the log."""
+        """Return the number of slots available for offline attempts."""
         if not self._peer.serving:
             return 0
         return max(0, min(self._peer.attempts.slots - self._peer.attempts.held, self.offline_log.capacity))
@@ -232,35 +227,34 @@ class Island:
         if task.deadline_ms and task.deadline_ms <= self._peer.ports.clock.wall_ms():
             return False
         pauses, queue = self._peer.machine.pauses, f"{task.namespace}/{task.queue}"
-        keeping = (("cluster", ""), ("namespace", task.namespace), ("queue", queue), ("handler", task.handler))
-        return not any(key in pauses for key in keeping)
+        scopes = (("cluster", ""), ("namespace", task.namespace), ("queue", queue), ("handler", task.handler))
+        return not any(key in pauses for key in scopes)
 
     def waiting_task(self, task: TaskId) -> NewTask | None:
         return None if task in self.offline_log.results else self._peer.outbox.waiting_task(task)
 
-    def enqueue(self, order: OfflineJob) -> None:
-        self._runner.enqueue(order)
+    def enqueue(self, job: OfflineJob) -> None:
+        self._runner.enqueue(job)
 
-    def record_result(self, deed: OfflineResult, durable: Callable[[], None]) -> None:
-        reach = self._peer.ports.failpoints.hit
-        reach("deed.note")
+    def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
+        hit = self._peer.ports.failpoints.hit
+        hit("deed.note")
 
         def written() -> None:
-            reach("deed.kept")
-            durable()
+            hit("deed.kept")
+            on_durable()
 
-        self.offline_log.append(deed, written)
+        self.offline_log.append(result, written)
         self._peer.ticker.request_tick()
 
-    def _on_job_done(self, order: OfflineJob, deed: OfflineResult | None) -> None:
-        """By the workers of this peer."""
-        if order.new is not None:
-            self.exchange.report_result(order.owner, order.new, deed)
-        elif deed is not None:
-            self.record_result(deed, _noop)
+    def _on_job_done(self, job: OfflineJob, result: OfflineResult | None) -> None:
+        if job.new is not None:
+            self.exchange.report_result(job.owner, job.new, result)
+        elif result is not None:
+            self.record_result(result, _noop)
         else:
-            self._peer.attempts.requeue_unfinished(order.task, order.fence)
+            self._peer.attempts.requeue_unfinished(job.task, job.fence)
 
 
 def _noop() -> None:
-    """Nobody waits for it."""
+    """Do nothing."""

@@ -1,10 +1,11 @@
-"""What this peer's islands did, on its own disk until the log has heard it.
+"""Store results produced during a partition on the local disk until they are uploaded.
 
-Laws:
-- A deed is durable before anybody is told of it, and goes when the cluster has taken the whole branch.
-- One branch is one cut: a file for each life of the peer that wrote in it, each a row of lines with a checksum. What
-  follows a damaged line is as if it had not been done: its task runs again.
-- A full diary takes nothing more; whoever begins something looks at `room` first.
+Invariants:
+
+- A result is durable before it is reported. It is deleted once the cluster has committed its whole partition episode.
+- An episode has one file of checksummed records per incarnation. Records after a corrupt one are ignored, and their
+  tasks run again.
+- The log is bounded. Callers check `capacity` before they start a task.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -25,7 +26,7 @@ HEADER_BYTES = 8
 
 
 class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One of a branch's file: a deed, or who was seen, or that the cut is over."""
+    """One record of an episode file: a result, the peers seen, or the time at which the partition healed."""
 
     result: OfflineResult | None = None
     seen: tuple[PeerId, ...] = ()
@@ -33,27 +34,27 @@ class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WritePosition(NamedTuple):
-    """Where the next line goes."""
+    """The file and offset of the next record."""
 
     name: str
     offset: int
 
 
 class EpisodeLog:
-    """One branch, as far as it has come. Wall clock times of this peer."""
+    """The results and upload progress of one partition episode. Times use this peer's wall clock."""
 
-    def __init__(self, cut_ms: int) -> None:
-        self.started_ms = cut_ms
+    def __init__(self, started_ms: int) -> None:
+        self.started_ms = started_ms
         self.healed_ms = 0
-        """0: the cut goes on."""
+        """The time at which the partition healed, or 0 if it is ongoing."""
         self.seen: set[PeerId] = set()
         self.results: list[OfflineResult] = []
         self.durable = 0
-        """Of the deeds, how many are on the disk."""
+        """The number of results that are on disk."""
         self.uploaded = 0
-        """Of the deeds, how many the log has heard, as far as this life knows."""
+        """The number of results that this incarnation knows to be committed."""
         self.closing = False
-        """The log is being told that nothing more follows."""
+        """Whether the final upload of the episode has been proposed."""
         self.size_bytes = 0
         self.files: list[str] = []
         self.position: WritePosition | None = None
@@ -65,155 +66,153 @@ class EpisodeLog:
 
 
 class DurableWriter(Protocol):
-    """What a diary needs of Raft, whose flushes it shares."""
+    """Writes to disk in the same flush sequence as the Raft log."""
 
     def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None: ...
 
 
 class OfflineLog:
-    def __init__(self, disk: Disk, writing: DurableWriter, heard_ms: Callable[[], int]) -> None:
-        """heard_ms: the latest cut of this peer of which the log knows; 0: none."""
-        self._writer = writing
-        self._last_uploaded_ms = heard_ms
+    def __init__(self, disk: Disk, writer: DurableWriter, last_uploaded_ms: Callable[[], int]) -> None:
+        """Load existing episodes. `last_uploaded_ms` returns the start of the latest uploaded episode, or 0."""
+        self._writer = writer
+        self._last_uploaded_ms = last_uploaded_ms
         self.episodes: dict[int, EpisodeLog] = {}
-        """By the time of the cut, the oldest first; the last one may go on."""
+        """Episodes by start time, oldest first. The last one may be ongoing."""
         self.results: dict[TaskId, OfflineResult] = {}
-        """The last one of each task, of all branches; durable."""
+        """The latest durable result of each task, across all episodes."""
         self._recorded: set[tuple[TaskId, PeerId, int]] = set()
         for name in disk.names():
             if name.startswith(PREFIX):
                 self._read(name, disk.read(name))
 
     def _read(self, name: str, data: bytes) -> None:
-        cut_ms = int(name.split("-")[1])
-        entries = self.episodes.setdefault(cut_ms, EpisodeLog(cut_ms))
-        entries.files.append(name)
-        for line, size in _read_records(data):
-            self._apply_record(entries, line, size)
-            if line.result is not None:
-                self._mark_durable(entries, line.result)
+        started_ms = int(name.split("-")[1])
+        episode = self.episodes.setdefault(started_ms, EpisodeLog(started_ms))
+        episode.files.append(name)
+        for record, size in _read_records(data):
+            self._apply_record(episode, record, size)
+            if record.result is not None:
+                self._mark_durable(episode, record.result)
 
     @property
     def size_bytes(self) -> int:
-        return sum([entries.size_bytes for entries in self.episodes.values()])
+        return sum([episode.size_bytes for episode in self.episodes.values()])
 
     @property
     def pending_upload(self) -> int:
-        """Deeds that the log has not heard."""
-        return sum([entries.durable - entries.uploaded for entries in self.episodes.values()])
+        """The number of results that have not been uploaded."""
+        return sum([episode.durable - episode.uploaded for episode in self.episodes.values()])
 
     @property
     def capacity(self) -> int:
-        """How many more deeds it takes."""
+        """The number of additional results that fit in the log."""
         if self.size_bytes >= MAX_BYTES:
             return 0
-        return max(0, MAX_RESULTS - sum([len(entries.results) for entries in self.episodes.values()]))
+        return max(0, MAX_RESULTS - sum([len(episode.results) for episode in self.episodes.values()]))
 
     @property
     def current(self) -> EpisodeLog | None:
-        """Where deeds go."""
+        """The episode that receives new results, if any."""
         last = next(reversed(self.episodes.values()), None)
         return None if last is None or last.closing else last
 
-    def begin(self, cut_ms: int) -> EpisodeLog:
-        """A cut. One that this peer slept through goes on: its branch was never healed."""
-        newest = self.current
-        if newest is None or newest.healed_ms:
-            # Whatever the wall clock says, they come one after the other: what the log heard of one that had the same
-            # name would count for this one.
-            cut_ms = max(cut_ms, next(reversed(self.episodes), 0) + 1, self._last_uploaded_ms() + 1)
-            newest = self.episodes[cut_ms] = EpisodeLog(cut_ms)
-        return newest
+    def begin(self, started_ms: int) -> EpisodeLog:
+        """Start an episode, or continue one that had not healed when the peer restarted."""
+        current = self.current
+        if current is None or current.healed_ms:
+            # The start time identifies the episode, so it must increase even if the wall clock goes backwards.
+            started_ms = max(started_ms, next(reversed(self.episodes), 0) + 1, self._last_uploaded_ms() + 1)
+            current = self.episodes[started_ms] = EpisodeLog(started_ms)
+        return current
 
-    def append(self, deed: OfflineResult, durable: Callable[[], None]) -> None:
-        """In the newest branch; one that comes when all of its own is told has one for itself. What was noted is not
-        noted again."""
-        known = (deed.task, deed.peer, deed.ended_stamp)
-        if known in self._recorded:
-            self._writer.write_durably([], durable)
+    def append(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
+        """Append a result to the current episode, starting one if necessary. Duplicates are ignored."""
+        key = (result.task, result.peer, result.ended_stamp)
+        if key in self._recorded:
+            self._writer.write_durably([], on_durable)
             return
-        self._recorded.add(known)
-        entries = self.current or self.begin(wall_ms_of(deed.started_stamp))
+        self._recorded.add(key)
+        episode = self.current or self.begin(wall_ms_of(result.started_stamp))
 
         def written() -> None:
-            self._mark_durable(entries, deed)
-            durable()
+            self._mark_durable(episode, result)
+            on_durable()
 
-        self._write(entries, OfflineRecord(deed, tuple(sorted(entries.seen)), entries.healed_ms), written)
+        self._write(episode, OfflineRecord(result, tuple(sorted(episode.seen)), episode.healed_ms), written)
 
-    def _mark_durable(self, entries: EpisodeLog, deed: OfflineResult) -> None:
-        entries.durable += 1
-        self.results[deed.task] = deed
-        self._recorded.add((deed.task, deed.peer, deed.ended_stamp))
+    def _mark_durable(self, episode: EpisodeLog, result: OfflineResult) -> None:
+        episode.durable += 1
+        self.results[result.task] = result
+        self._recorded.add((result.task, result.peer, result.ended_stamp))
 
     def record_members(self, peers: Collection[PeerId]) -> None:
-        """Who is on this island as well."""
-        newest = self.current
-        if newest is not None and not newest.seen.issuperset(peers):
-            self._write_metadata(newest, OfflineRecord(seen=tuple(sorted(peers))))
+        """Record the peers that share this partition."""
+        current = self.current
+        if current is not None and not current.seen.issuperset(peers):
+            self._write_metadata(current, OfflineRecord(seen=tuple(sorted(peers))))
 
     def mark_healed(self, wall_ms: int) -> None:
-        """The cut is over; what still runs may yet add to its branch."""
-        newest = self.current
-        if newest is not None and not newest.healed_ms:
-            self._write_metadata(newest, OfflineRecord(healed_ms=max(wall_ms, 1)))
+        """Record that the partition has healed. Attempts that are still running can add results afterwards."""
+        current = self.current
+        if current is not None and not current.healed_ms:
+            self._write_metadata(current, OfflineRecord(healed_ms=max(wall_ms, 1)))
 
-    def _write_metadata(self, entries: EpisodeLog, line: OfflineRecord) -> None:
-        """A branch in which nothing was done is no file: the first deed brings along what was remarked before."""
-        if entries.files:
-            self._write(entries, line, _noop)
+    def _write_metadata(self, episode: EpisodeLog, record: OfflineRecord) -> None:
+        """Write metadata, or keep it in memory until the episode's first result creates a file."""
+        if episode.files:
+            self._write(episode, record, _noop)
         else:
-            self._apply_record(entries, line, 0)
+            self._apply_record(episode, record, 0)
 
-    def delete(self, entries: EpisodeLog) -> None:
-        """The log has all of it, or there is nothing in it."""
-        del self.episodes[entries.started_ms]
-        for deed in entries.results:
-            self._recorded.discard((deed.task, deed.peer, deed.ended_stamp))
-            if self.results.get(deed.task) is deed:
-                del self.results[deed.task]
-        if entries.files:
-            self._writer.write_durably([Remove(name) for name in entries.files], _noop)
+    def delete(self, episode: EpisodeLog) -> None:
+        """Delete an episode that is empty or fully uploaded."""
+        del self.episodes[episode.started_ms]
+        for result in episode.results:
+            self._recorded.discard((result.task, result.peer, result.ended_stamp))
+            if self.results.get(result.task) is result:
+                del self.results[result.task]
+        if episode.files:
+            self._writer.write_durably([Remove(name) for name in episode.files], _noop)
 
-    def _write(self, entries: EpisodeLog, line: OfflineRecord, durable: Callable[[], None]) -> None:
-        payload = msgspec.msgpack.encode(line)
+    def _write(self, episode: EpisodeLog, record: OfflineRecord, on_durable: Callable[[], None]) -> None:
+        payload = msgspec.msgpack.encode(record)
         data = len(payload).to_bytes(4, "little") + crc32(payload).to_bytes(4, "little") + payload
         ops: list[DiskOp] = []
-        if entries.position is None:
-            # Never behind what an earlier life wrote: its end may be torn.
-            entries.position = WritePosition(f"{PREFIX}{entries.started_ms:015}-{len(entries.files):05}", 0)
-            entries.files.append(entries.position.name)
-            ops.append(Create(entries.position.name, 0))
-        name, at = entries.position
-        self._apply_record(entries, line, len(data))
-        entries.position = WritePosition(name, at + len(data))
-        self._writer.write_durably([*ops, Write(name, at, data), Sync(name)], durable)
+        if episode.position is None:
+            # Do not append to the file of an earlier incarnation, whose last record may be torn.
+            episode.position = WritePosition(f"{PREFIX}{episode.started_ms:015}-{len(episode.files):05}", 0)
+            episode.files.append(episode.position.name)
+            ops.append(Create(episode.position.name, 0))
+        name, offset = episode.position
+        self._apply_record(episode, record, len(data))
+        episode.position = WritePosition(name, offset + len(data))
+        self._writer.write_durably([*ops, Write(name, offset, data), Sync(name)], on_durable)
 
-    def _apply_record(self, entries: EpisodeLog, line: OfflineRecord, size: int) -> None:
-        entries.size_bytes += size
-        entries.seen.update(line.seen)
-        entries.healed_ms = line.healed_ms or entries.healed_ms
-        if line.result is not None:
-            entries.results.append(line.result)
+    def _apply_record(self, episode: EpisodeLog, record: OfflineRecord, size: int) -> None:
+        episode.size_bytes += size
+        episode.seen.update(record.seen)
+        episode.healed_ms = record.healed_ms or episode.healed_ms
+        if record.result is not None:
+            episode.results.append(record.result)
 
 
 def _read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
-    """Up to the first that is not whole."""
-    at = 0
-    while at + HEADER_BYTES <= len(data):
-        size = int.from_bytes(data[at : at + 4], "little")
-        payload = data[at + HEADER_BYTES : at + HEADER_BYTES + size]
-        if not size or len(payload) < size or crc32(payload) != int.from_bytes(data[at + 4 : at + 8], "little"):
+    """Yield each record with its size, stopping at the first incomplete or corrupt one."""
+    offset = 0
+    while offset + HEADER_BYTES <= len(data):
+        size = int.from_bytes(data[offset : offset + 4], "little")
+        payload = data[offset + HEADER_BYTES : offset + HEADER_BYTES + size]
+        if not size or len(payload) < size or crc32(payload) != int.from_bytes(data[offset + 4 : offset + 8], "little"):
             return
         try:
             yield _decode(payload), HEADER_BYTES + size
         except (msgspec.MsgspecError, ValueError):
             return
-        at += HEADER_BYTES + size
+        offset += HEADER_BYTES + size
 
 
 _decode = msgspec.msgpack.Decoder(OfflineRecord).decode
 
 
 def _noop() -> None:
-    """Nobody waits for it."""
+    """Do nothing."""

@@ -1,11 +1,12 @@
-"""The outbox: what this peer takes in while it reaches no majority, kept on its own disk until the cluster has it.
+"""The outbox: store submissions on the local disk while there is no quorum, and deliver them later.
 
-Laws:
-- What was accepted here is durable here, and nowhere else: it is lost with this disk, and its answer says so (202).
-- It goes to the cluster in the order in which it came, under keys of its own, so that however often it is sent it is
-  there once. Nothing is dropped in silence: what the cluster refuses stays, with its words, until somebody takes note.
-- What an island runs, or has run, waits until the cluster has heard of that (`islands/`).
-- A full outbox refuses. No number is given twice.
+Invariants:
+
+- An accepted entry is durable on this disk only, which the HTTP status 202 indicates.
+- Entries are delivered in order with idempotency keys, so resending creates no duplicates. A rejected entry is retained
+  with its reason until an operator deletes it.
+- A task that ran during the partition is held back until its result has been uploaded.
+- A full outbox rejects submissions. Entry numbers are never reused.
 """
 
 from collections import deque
@@ -23,20 +24,20 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 PREFIX = "outbox-"
 LAST = "outbox.last"
-"""The greatest number that was given out, once its letter is gone."""
+"""The file that preserves the highest entry number after that entry is deleted."""
 MAGIC = b"QRTOUTB1"
 MAX_WAITING = 10_000
-"""Requests."""
+"""The maximum number of undelivered entries."""
 MAX_BYTES = 64 << 20
 MAX_DELIVERED = 10_000
-"""Of those that the cluster has taken the last so many can be looked up, or fewer if they are large."""
+"""The maximum number of delivered entries retained for lookup."""
 MAX_DELIVERED_BYTES = MAX_BYTES // 4
 SAVE_BATCH = 16
 SEND_TIMEOUT_S = 10.0
 PAUSE_S = 0.5
-"""After a look, or a try, that came to nothing."""
+"""The delay before retrying when nothing could be delivered."""
 MAX_LEADER_SILENCE_S = 1.0
-"""Nothing is sent unless a leader, or a majority, was heard so lately."""
+"""Entries are sent only if a leader or quorum was heard from within this time."""
 TRANSIENT_REJECTIONS = frozenset(
     {
         "disk_full",
@@ -52,28 +53,28 @@ TRANSIENT_REJECTIONS = frozenset(
         "window",
     }
 )
-"""Refusals that say nothing of what was asked, only that it comes at a bad moment: much does after a long cut."""
+"""Rejection codes for temporary conditions, which are common after a long partition. Delivery is retried."""
 
 QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
-"""Its namespace has enough for now: what else is for it waits, and holds up no other's."""
+"""Rejection codes that delay only the entries of the affected namespace."""
 
 OutboxState = Literal["waiting", "taken", "refused", "unreadable"]
 
 
 class OutboxEntry(msgspec.Struct, array_like=True):
-    """One request in the outbox."""
+    """One submission in the outbox."""
 
     number: int
     accepted_ms: int
-    """By this peer's wall clock, as the following one."""
+    """The time of acceptance. Like `settled_ms`, it uses this peer's wall clock."""
     tasks: tuple[NewTask, ...]
-    """None any more once it is settled."""
+    """The submitted tasks. Cleared once the entry is delivered or rejected."""
     ids: tuple[TaskId, ...]
-    """Under which they were accepted here, and are known to the cluster unless their keys had been used elsewhere."""
+    """The provisional task IDs. They are final unless an idempotency key was also used elsewhere."""
     state: OutboxState = "waiting"
     settled_ms: int = 0
     task_ids: tuple[TaskId, ...] = ()
-    """In order: what they are in the cluster."""
+    """The final task IDs, in submission order."""
     reason: str = ""
 
 
@@ -92,10 +93,10 @@ class Submitting(Protocol):
 
 
 class Island(Protocol):
-    """What may run here before the cluster has it."""
+    """Callbacks for outbox tasks that may run offline before they are delivered."""
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
-        """Whether one of these must not go to the cluster now."""
+        """Return whether the delivery of these tasks must wait."""
 
     def on_accepted(self, tasks: Iterable[NewTask]) -> None: ...
 
@@ -124,21 +125,21 @@ class Outbox:
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self.entries: dict[int, OutboxEntry] = {}
-        """By number, the oldest first."""
+        """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
         self._waiting: list[int] = []
         self._tasks: dict[TaskId, NewTask] = {}
-        """Of the letters that wait."""
+        """The tasks of the undelivered entries."""
         self._reconciled: set[TaskId] = set()
-        """Of these, the ones that the cluster has heard of from the island that ran them."""
+        """Undelivered tasks that the cluster already has, because their offline results were uploaded."""
         self._sending = 0
-        """The number of the letter that is on its way; 0: none."""
+        """The number of the entry being delivered, or 0."""
         self._unsaved: deque[int] = deque()
-        """Settled, and still waiting on the disk."""
+        """Entries whose final state has not been written to disk yet."""
         self._saving = False
         self._pause_until = 0.0
         self._full_until: dict[str, float] = {}
-        """By namespace: when to ask again."""
+        """The retry time of each namespace that is over its quota."""
         self._last = 0
         if LAST in peer.ports.disk.names():
             self._last = int(peer.ports.disk.read(LAST))
@@ -149,20 +150,20 @@ class Outbox:
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
         number = int(name.removeprefix(PREFIX))
-        letter = _decode_entry(data) or OutboxEntry(number, 0, (), (), "unreadable", reason="its file is damaged")
-        self.entries[number], self._sizes[number] = letter, len(data)
+        entry = _decode_entry(data) or OutboxEntry(number, 0, (), (), "unreadable", reason="its file is damaged")
+        self.entries[number], self._sizes[number] = entry, len(data)
         self._last = max(self._last, number)
-        if letter.state == "waiting":
-            self._enqueue(letter)
+        if entry.state == "waiting":
+            self._enqueue(entry)
 
-    def _enqueue(self, letter: OutboxEntry) -> None:
-        self._waiting.append(letter.number)
+    def _enqueue(self, entry: OutboxEntry) -> None:
+        self._waiting.append(entry.number)
         self._peer.ticker.request_tick()
-        self._tasks.update({task.id: task for task in letter.tasks})
+        self._tasks.update({task.id: task for task in entry.tasks})
 
-    def _dequeue(self, letter: OutboxEntry) -> None:
-        self._waiting.remove(letter.number)
-        for task in letter.tasks:
+    def _dequeue(self, entry: OutboxEntry) -> None:
+        self._waiting.remove(entry.number)
+        for task in entry.tasks:
             del self._tasks[task.id]
             self._reconciled.discard(task.id)
 
@@ -170,7 +171,7 @@ class Outbox:
         return self._tasks.get(task)
 
     def waiting_tasks(self) -> list[NewTask]:
-        """In the order in which they came."""
+        """Return the undelivered tasks in arrival order."""
         return list(self._tasks.values())
 
     @property
@@ -181,46 +182,49 @@ class Outbox:
     def size_bytes(self) -> int:
         return sum(self._sizes.values())
 
-    # --- taking in ----------------------------------------------------------------------------------------------------
+    # --- accepting
     def accept(self, tasks: Sequence[NewTask], reply: Reply) -> None:
-        """`Done.value`: the number of the letter, as soon as it is durable here."""
+        """Store a submission, and reply with its entry number once it is durable."""
         if self._peer.reject_submission_if_unavailable(reply):
             return
-        known = self._find_duplicate(tasks)
-        if known is not None:
-            self._peer.raft.write_durably([], lambda: reply(Done([str(known)]), 0))
+        duplicate = self._find_duplicate(tasks)
+        if duplicate is not None:
+            self._peer.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
             return
         keyed = tuple([task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}") for task in tasks])
         ids = tuple([task.id for task in keyed])
-        letter = OutboxEntry(self._last + 1, self._peer.ports.clock.wall_ms(), keyed, ids)
-        data = _encode_entry(letter)
+        entry = OutboxEntry(self._last + 1, self._peer.ports.clock.wall_ms(), keyed, ids)
+        data = _encode_entry(entry)
         if len(self._waiting) >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
             detail = f"{len(self._waiting):,} requests wait in this peer's outbox, {self.size_bytes:,} bytes"
             reply(Refused("outbox_full", detail), 0)
             return
-        self._last = letter.number
-        self.entries[letter.number], self._sizes[letter.number] = letter, len(data)
+        self._last = entry.number
+        self.entries[entry.number], self._sizes[entry.number] = entry, len(data)
 
-        def durable() -> None:
-            self._enqueue(letter)
-            reply(Done([str(letter.number)]), 0)
-            self._peer.island.on_accepted(letter.tasks)
+        def on_durable() -> None:
+            self._enqueue(entry)
+            reply(Done([str(entry.number)]), 0)
+            self._peer.island.on_accepted(entry.tasks)
 
         self._peer.ports.failpoints.hit("letter.keep")
-        self._peer.raft.write_durably(_write_entry(letter.number, data), durable)
+        self._peer.raft.write_durably(_write_entry(entry.number, data), on_durable)
 
     def _find_duplicate(self, tasks: Sequence[NewTask]) -> int | None:
-        """The letter that is the same request, sent again under its keys."""
+        """Return the number of a waiting entry with the same idempotency keys and contents."""
         if not all(task.key for task in tasks):
             return None
-        wish = [(task.namespace, task.key, task.digest) for task in tasks]
+        fingerprint = [(task.namespace, task.key, task.digest) for task in tasks]
         for number in self._waiting:
-            theirs = self.entries[number].tasks
-            if theirs[0].key == tasks[0].key and [(one.namespace, one.key, one.digest) for one in theirs] == wish:
+            stored = self.entries[number].tasks
+            if (
+                stored[0].key == tasks[0].key
+                and [(other.namespace, other.key, other.digest) for other in stored] == fingerprint
+            ):
                 return number
         return None
 
-    # --- sending on ---------------------------------------------------------------------------------------------------
+    # --- delivering
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
             return
@@ -231,67 +235,69 @@ class Outbox:
         if number is None:
             self._pause_until = now + PAUSE_S
             return
-        letter = self.entries[number]
+        entry = self.entries[number]
         self._sending = number
 
-        def answered(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             self._sending = 0
             self._peer.ticker.request_tick()
             if isinstance(outcome, Refused) and outcome.reason in QUOTA_REJECTIONS:
-                self._back_off_namespaces(letter)
+                self._back_off_namespaces(entry)
             elif isinstance(outcome, Unknown) or (
                 isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
             ):
                 self._pause_until = self._peer.now() + PAUSE_S
             else:
-                self._settle(letter, outcome)
+                self._settle(entry, outcome)
 
-        self._peer.submitter.submit(letter.tasks, now + SEND_TIMEOUT_S, answered)
+        self._peer.submitter.submit(entry.tasks, now + SEND_TIMEOUT_S, on_outcome)
 
-    def _can_send(self, letter: OutboxEntry, now: float) -> bool:
-        if self._full_until and any(self._full_until.get(task.namespace, now) > now for task in letter.tasks):
+    def _can_send(self, entry: OutboxEntry, now: float) -> bool:
+        if self._full_until and any(self._full_until.get(task.namespace, now) > now for task in entry.tasks):
             return False
-        return not self._peer.island.holds_back(letter.ids)
+        return not self._peer.island.holds_back(entry.ids)
 
-    def _back_off_namespaces(self, letter: OutboxEntry) -> None:
+    def _back_off_namespaces(self, entry: OutboxEntry) -> None:
         now = self._peer.now()
         self._full_until = {name: until for name, until in self._full_until.items() if until > now}
-        self._full_until.update({task.namespace: now + PAUSE_S for task in letter.tasks})
+        self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
 
     def wake_at(self) -> float:
         return self._pause_until if self._waiting and not self._sending else float("inf")
 
     def mark_reconciled(self, tasks: Collection[TaskId]) -> None:
-        """The cluster has these, under their own ids: an island had run them, and it was told."""
+        """Record that these tasks reached the cluster as offline results, and mark fully covered entries as delivered."""
         self._reconciled.update([task for task in tasks if task in self._tasks])
         if not self._reconciled:
             return
         for number in list(self._waiting):
-            letter = self.entries[number]
-            if number != self._sending and self._reconciled.issuperset(letter.ids):
-                self._settle(letter, Done(list(letter.ids)))
+            entry = self.entries[number]
+            if number != self._sending and self._reconciled.issuperset(entry.ids):
+                self._settle(entry, Done(list(entry.ids)))
 
-    def _settle(self, letter: OutboxEntry, outcome: Done | Refused) -> None:
+    def _settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
         self._peer.ports.failpoints.hit("letter.taken")
-        self._dequeue(letter)
-        letter.tasks, letter.settled_ms = (), self._peer.ports.clock.wall_ms()
+        self._dequeue(entry)
+        entry.tasks, entry.settled_ms = (), self._peer.ports.clock.wall_ms()
         if isinstance(outcome, Done):
-            letter.state, letter.task_ids = "taken", tuple(map(TaskId, outcome.value))
+            entry.state, entry.task_ids = "taken", tuple(map(TaskId, outcome.value))
         else:
-            letter.state, letter.reason = "refused", f"{outcome.reason}: {outcome.detail}"
-        self._unsaved.append(letter.number)
+            entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
+        self._unsaved.append(entry.number)
         self._save()
 
     def _save(self) -> None:
-        """What became of letters, a few at a time: thousands are settled at once after a long cut, and the log shares
-        the disk. Until then a letter is sent again after a restart, and the answer is the same."""
+        """Persist final entry states in small batches, so that they do not delay the Raft log on the same disk.
+
+        If the peer crashes first, it resends the entry and gets the same outcome.
+        """
         if self._saving or not self._unsaved:
             return
         ops: list[DiskOp] = []
         for number in [self._unsaved.popleft() for _ in range(min(SAVE_BATCH, len(self._unsaved)))]:
-            letter = self.entries.get(number)
-            if letter is not None:
-                data = _encode_entry(letter)
+            entry = self.entries.get(number)
+            if entry is not None:
+                data = _encode_entry(entry)
                 self._sizes[number] = len(data)
                 ops += _write_entry(number, data)
         self._saving = True
@@ -302,30 +308,30 @@ class Outbox:
         self._save()
 
     def _prune_delivered(self) -> list[DiskOp]:
-        """Of those that were taken; what was refused waits for somebody to take note."""
-        taken = deque(number for number, letter in self.entries.items() if letter.state == "taken")
-        size, gone = sum([self._sizes[number] for number in taken]), []
-        while len(taken) > MAX_DELIVERED or size > MAX_DELIVERED_BYTES:
-            size -= self._sizes[taken[0]]
-            gone += self._delete(taken.popleft())
-        return gone
+        """Delete the oldest delivered entries beyond the retention limits. Rejected entries are retained."""
+        delivered = deque(number for number, entry in self.entries.items() if entry.state == "taken")
+        size, ops = sum([self._sizes[number] for number in delivered]), []
+        while len(delivered) > MAX_DELIVERED or size > MAX_DELIVERED_BYTES:
+            size -= self._sizes[delivered[0]]
+            ops += self._delete(delivered.popleft())
+        return ops
 
     def delete(self, number: int) -> bool:
-        """Somebody has taken note, or does not want it any more. False: there is none, or it is on its way."""
-        letter = self.entries.get(number)
-        if letter is None or self._sending == number:
+        """Delete an entry. Return False if it does not exist or is being stored, delivered or run."""
+        entry = self.entries.get(number)
+        if entry is None or self._sending == number:
             return False
-        if letter.state == "waiting":
-            if number not in self._waiting or self._peer.island.holds_back(letter.ids):
-                return False  # its answer is still to come, or an island deals with it
-            self._dequeue(letter)
+        if entry.state == "waiting":
+            if number not in self._waiting or self._peer.island.holds_back(entry.ids):
+                return False
+            self._dequeue(entry)
         self._peer.raft.write_durably(self._delete(number), _noop)
         return True
 
     def _delete(self, number: int) -> list[DiskOp]:
         del self.entries[number], self._sizes[number]
-        remembered = _write_atomically(LAST, str(number).encode()) if number == self._last else []
-        return [*remembered, Remove(_name(number))]
+        save_last = _write_atomically(LAST, str(number).encode()) if number == self._last else []
+        return [*save_last, Remove(_name(number))]
 
 
 def _name(number: int) -> str:
@@ -337,12 +343,11 @@ def _write_entry(number: int, data: bytes) -> list[DiskOp]:
 
 
 def _write_atomically(name: str, data: bytes) -> list[DiskOp]:
-    """As a whole or not at all."""
     return [Create(f"{name}.tmp", 0), Write(f"{name}.tmp", 0, data), Sync(f"{name}.tmp"), Rename(f"{name}.tmp", name)]
 
 
-def _encode_entry(letter: OutboxEntry) -> bytes:
-    payload = msgspec.msgpack.encode(letter)
+def _encode_entry(entry: OutboxEntry) -> bytes:
+    payload = msgspec.msgpack.encode(entry)
     return MAGIC + crc32(payload).to_bytes(4, "little") + payload
 
 
@@ -360,4 +365,4 @@ _decode = msgspec.msgpack.Decoder(OutboxEntry).decode
 
 
 def _noop() -> None:
-    """It is written down, and nobody waits for that."""
+    """Do nothing."""

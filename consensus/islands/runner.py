@@ -1,9 +1,10 @@
-"""What this peer runs without the log: tasks of the island's outboxes, and further attempts of what it held at the cut.
+"""Run attempts without a quorum: outbox tasks, and retries of tasks that were claimed before the partition.
 
-Laws:
-- These attempts have no fence, so every guard refuses them.
-- Each order is answered once: with a deed, or with nothing if it was not done.
-- When a majority is heard again nothing is begun any more; what runs may end.
+Invariants:
+
+- These attempts have no fencing token, so fenced resources reject their writes.
+- Each job is reported exactly once, with a result or as unfinished.
+- No attempt starts after the quorum returns, but running attempts may finish.
 """
 
 from collections.abc import Callable
@@ -29,26 +30,26 @@ from quorate.scheduling.policy.retry import next_retry_ms
 
 NO_FENCE = 0
 PREFETCH = 32
-"""Orders of others that may wait here for a place."""
+"""The number of jobs that may wait for a free slot."""
 
 
 class OfflineJob(msgspec.Struct):
-    """`owner`: whose outbox has accepted it; this peer itself for what the log had granted it."""
+    """A task to run offline. `owner` is the peer whose outbox holds it, or this peer for a claimed task."""
 
     owner: PeerId
     attempt: Attempt
-    """As it is begun, but for its number."""
+    """The template for each attempt. Only the attempt number changes."""
     retry: Retry | None
     new: NewTask | None
-    """None: the log knows the task."""
+    """The outbox task, or None if the task is already in the Raft log."""
     fence: int = NO_FENCE
-    """Of the attempt that the log had granted."""
+    """The fencing token of the attempt that was claimed before the partition."""
     attempts: int = 0
     failures: int = 0
-    """Attempts of this round that have failed, those before the cut included."""
+    """The number of failed attempts, including those before the partition."""
     started_stamp: HlcTimestamp = 0
     not_before: float = 0.0
-    """When the next attempt may begin."""
+    """The earliest monotonic time at which the next attempt can start."""
     running: bool = False
 
     @property
@@ -57,13 +58,15 @@ class OfflineJob(msgspec.Struct):
 
 
 class RunnerHost(Protocol):
+    """The operations of `Island` that the runner uses."""
+
     @property
     def ports(self) -> Ports: ...
 
     def now(self) -> float: ...
 
     def free_slots(self) -> int:
-        """That nothing runs in which the log has granted."""
+        """Return the number of slots that are not used by claimed attempts."""
 
     def stamp(self) -> HlcTimestamp: ...
 
@@ -72,7 +75,7 @@ JobCallback = Callable[[OfflineJob, OfflineResult | None], None]
 
 
 def job_for(owner: PeerId, task: NewTask) -> OfflineJob:
-    terms = task.options
+    options = task.options
     attempt = Attempt(
         task=task.id,
         handler=task.handler,
@@ -87,89 +90,89 @@ def job_for(owner: PeerId, task: NewTask) -> OfflineJob:
         principal=task.principal,
         labels=task.labels or {},
         trace=task.trace,
-        checkpoint_interval_ms=0 if terms is None else terms.checkpoint_interval_ms,
+        checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
         on_partition="continue",
     )
     return OfflineJob(owner, attempt, task.retry, task)
 
 
 class OfflineRunner:
-    def __init__(self, me: PeerId, peer: RunnerHost, report: JobCallback) -> None:
+    def __init__(self, me: PeerId, island: RunnerHost, report: JobCallback) -> None:
         self._me = me
-        self._island = peer
+        self._island = island
         self._report = report
         self.jobs: dict[TaskId, OfflineJob] = {}
-        """In the order in which they came."""
+        """Queued and running jobs, in arrival order."""
         self.running = 0
         self._wake_at = float("inf")
 
     @property
     def free_slots(self) -> int:
-        """How many more orders this peer would take."""
+        """The number of additional jobs that this peer can accept."""
         return max(0, self._island.free_slots() + PREFETCH - len(self.jobs))
 
-    def enqueue(self, order: OfflineJob) -> None:
-        self.jobs.setdefault(order.task, order)
+    def enqueue(self, job: OfflineJob) -> None:
+        self.jobs.setdefault(job.task, job)
 
     def step(self, now: float, *, on_island: bool) -> None:
         self._wake_at = float("inf")
         if not self.jobs:
             return
-        waiting = [order for order in self.jobs.values() if not order.running]
+        waiting = [job for job in self.jobs.values() if not job.running]
         if not on_island:
-            for order in waiting:
-                self._abandon(order)
+            for job in waiting:
+                self._abandon(job)
             return
         free = self._island.free_slots() - self.running
-        for order in waiting:
-            if order.not_before > now:
-                self._wake_at = min(self._wake_at, order.not_before)
+        for job in waiting:
+            if job.not_before > now:
+                self._wake_at = min(self._wake_at, job.not_before)
             elif free > 0:
                 free -= 1
-                self._start(order)
+                self._start(job)
 
-    def _start(self, order: OfflineJob) -> None:
-        order.running, order.attempts = True, order.attempts + 1
+    def _start(self, job: OfflineJob) -> None:
+        job.running, job.attempts = True, job.attempts + 1
         self.running += 1
-        order.started_stamp = order.started_stamp or self._island.stamp()
-        number = order.attempt.attempt if order.attempts == 1 else order.attempt.attempt + 1
-        order.attempt = msgspec.structs.replace(order.attempt, attempt=number)
-        self._island.ports.work.start(order.attempt)
+        job.started_stamp = job.started_stamp or self._island.stamp()
+        number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
+        job.attempt = msgspec.structs.replace(job.attempt, attempt=number)
+        self._island.ports.work.start(job.attempt)
 
-    def on_work_done(self, task: TaskId, ending: AttemptOutcome) -> None:
-        order = self.jobs.get(task)
-        if order is None or not order.running:
+    def on_work_done(self, task: TaskId, outcome: AttemptOutcome) -> None:
+        job = self.jobs.get(task)
+        if job is None or not job.running:
             return
-        order.running = False
+        job.running = False
         self.running -= 1
-        if isinstance(ending, Succeeded):
-            staged = (StageTasks(ending.staged),) if ending.staged else ()
-            self._complete(order, (*staged, *ending.effects, SetResult(ending.result)))
-        elif isinstance(ending, Failed):
-            order.failures += 1
+        if isinstance(outcome, Succeeded):
+            staged = (StageTasks(outcome.staged),) if outcome.staged else ()
+            self._complete(job, (*staged, *outcome.effects, SetResult(outcome.result)))
+        elif isinstance(outcome, Failed):
+            job.failures += 1
             delay_ms = None
-            if ending.said != "fail":
-                delay_ms = next_retry_ms(order.retry, task, order.failures, ending.error, ending.kinds)
+            if outcome.said != "fail":
+                delay_ms = next_retry_ms(job.retry, task, job.failures, outcome.error, outcome.kinds)
             if delay_ms is None:
-                self._complete(order, (SetError(ending.error, None),))
+                self._complete(job, (SetError(outcome.error, None),))
             else:
-                order.not_before = self._island.now() + delay_ms / 1000
-        elif isinstance(ending, Snoozed):
-            order.not_before = self._island.now() + ending.delay_ms / 1000
+                job.not_before = self._island.now() + delay_ms / 1000
+        elif isinstance(outcome, Snoozed):
+            job.not_before = self._island.now() + outcome.delay_ms / 1000
         else:
-            self._abandon(order)
+            self._abandon(job)
 
-    def _complete(self, order: OfflineJob, ops: tuple[FinishOp, ...]) -> None:
-        del self.jobs[order.task]
-        began, ended = order.started_stamp, self._island.stamp()
-        attempts = min(order.attempts, ATTEMPTS_MAX)
-        deed = OfflineResult(order.task, order.new, order.fence, self._me, attempts, began, ended, ops)
-        self._report(order, deed)
+    def _complete(self, job: OfflineJob, ops: tuple[FinishOp, ...]) -> None:
+        del self.jobs[job.task]
+        started, ended = job.started_stamp, self._island.stamp()
+        attempts = min(job.attempts, ATTEMPTS_MAX)
+        result = OfflineResult(job.task, job.new, job.fence, self._me, attempts, started, ended, ops)
+        self._report(job, result)
 
-    def _abandon(self, order: OfflineJob) -> None:
-        """Not done, and not to be done here any more."""
-        del self.jobs[order.task]
-        self._report(order, None)
+    def _abandon(self, job: OfflineJob) -> None:
+        """Drop a job and report it as unfinished."""
+        del self.jobs[job.task]
+        self._report(job, None)
 
     def wake_at(self) -> float:
         return self._wake_at

@@ -1,9 +1,10 @@
-"""After a cut: the log hears what this peer's islands did, branch by branch, in order.
+"""Upload offline results to the Raft log after a partition heals, one episode at a time and in order.
 
-Laws:
-- A deed is told until the log says what became of it; the state knows how far it has heard a branch, so that neither a
-  repetition nor a kill nor another cut makes anything happen twice.
-- A branch is dropped here when the log has all of it.
+Invariants:
+
+- A result is resent until it is committed. The state machine tracks the upload position of each episode, so resends,
+  crashes and further partitions never apply a result twice.
+- An episode is deleted locally once all of it is committed.
 """
 
 from collections.abc import Collection, Sequence
@@ -25,24 +26,22 @@ from quorate.consensus.replica.ticker import Ticker
 from quorate.scheduling.model.task import Task, TaskError, TaskId
 
 BATCH_RESULTS = 250
-"""Each costs every peer about a tenth of a millisecond, and no loop may stand still for long."""
+"""The maximum number of results per command. Each blocks every peer's event loop for about 0.1 ms."""
 BATCH_BYTES = 1 << 20
 MAX_RESULT_BYTES = MAX_OP_BYTES - (64 << 10)
-"""Beside it stand the branch and who tells of it."""
+"""The maximum size of one result, leaving space for the rest of the command."""
 UPLOAD_TIMEOUT_S = 10.0
 PAUSE_S = 0.5
 MAX_LEADER_SILENCE_S = 1.0
-"""Nothing is told unless a leader, or a majority, was heard so lately."""
+"""Uploads start only if a leader or quorum was heard from within this time."""
 
 
 class Settling(Protocol):
-    def mark_reconciled(self, tasks: Collection[TaskId]) -> None:
-        """The cluster has them under the very ids that were given here."""
+    def mark_reconciled(self, tasks: Collection[TaskId]) -> None: ...
 
 
 class Attempting(Protocol):
-    def on_reconciled(self, task: TaskId, fence: int) -> None:
-        """The log has heard how it ended."""
+    def on_reconciled(self, task: TaskId, fence: int) -> None: ...
 
 
 class Surroundings(Protocol):
@@ -74,108 +73,112 @@ class ResultUploader:
         self._in_flight = False
         self._pause_until = float("-inf")
         self.last_rejection = ""
-        """Why the log does not take the next deed, "" if it does."""
+        """The reason why the last upload was rejected, or ""."""
 
     def step(self, now: float) -> None:
-        diary = self._peer.island.offline_log
-        if self._in_flight or not diary.episodes or now < self._pause_until:
+        offline_log = self._peer.island.offline_log
+        if self._in_flight or not offline_log.episodes or now < self._pause_until:
             return
         raft = self._peer.raft
         if raft.leader is None or now - raft.leader_contact > MAX_LEADER_SILENCE_S or not self._peer.history_complete:
             self._pause_until = now + PAUSE_S
             return
-        for entries in list(diary.episodes.values()):
-            if self._upload(entries, now):
+        for episode in list(offline_log.episodes.values()):
+            if self._upload(episode, now):
                 return
         self._pause_until = now + PAUSE_S
 
     def wake_at(self) -> float:
         return self._pause_until if self._peer.island.offline_log.episodes and not self._in_flight else float("inf")
 
-    def _upload(self, entries: EpisodeLog, now: float) -> bool:
-        """What there is to tell of this branch now; False: nothing."""
+    def _upload(self, episode: EpisodeLog, now: float) -> bool:
+        """Propose the next batch of an episode. Return False if there is nothing to upload yet."""
         island = self._peer.island
-        is_over = entries is not island.offline_log.current or (bool(entries.healed_ms) and not island.has_pending_work)
-        if not entries.results:
+        is_over = episode is not island.offline_log.current or (bool(episode.healed_ms) and not island.has_pending_work)
+        if not episode.results:
             if is_over:
-                island.offline_log.delete(entries)
+                island.offline_log.delete(episode)
             return False
-        looked_at = self._peer.machine.index
-        told = self._batch(entries.results[entries.uploaded : entries.durable])
-        deeds = entries.results[entries.uploaded : entries.uploaded + len(told)]
-        last = is_over and entries.uploaded + len(deeds) == len(entries.results)
-        if not deeds and not last:
+        lookup_index = self._peer.machine.index
+        prepared = self._batch(episode.results[episode.uploaded : episode.durable])
+        results = episode.results[episode.uploaded : episode.uploaded + len(prepared)]
+        last = is_over and episode.uploaded + len(results) == len(episode.results)
+        if not results and not last:
             return False
-        entries.closing = last
+        episode.closing = last
         self._in_flight = True
 
-        def answered(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             self._peer.ports.failpoints.hit("deed.heard")
             self._in_flight = False
             self._peer.ticker.request_tick()
-            self._on_outcome(entries, deeds, outcome, last=last)
+            self._on_outcome(episode, results, outcome, last=last)
 
-        branch = entries.describe(self._peer.settings.me)
+        header = episode.describe(self._peer.settings.me)
         self._peer.ports.failpoints.hit("deed.tell")
         self._peer.proposer.propose(
-            Reconcile(branch, entries.uploaded, told, last, looked_at), now + UPLOAD_TIMEOUT_S, answered
+            Reconcile(header, episode.uploaded, prepared, last, lookup_index), now + UPLOAD_TIMEOUT_S, on_outcome
         )
         return True
 
-    def _on_outcome(self, entries: EpisodeLog, deeds: Sequence[OfflineResult], outcome: Outcome, *, last: bool) -> None:
+    def _on_outcome(
+        self, episode: EpisodeLog, results: Sequence[OfflineResult], outcome: Outcome, *, last: bool
+    ) -> None:
         if not isinstance(outcome, Done):
             if isinstance(outcome, Refused) and outcome.reason == "gap":
-                entries.uploaded = 0  # the cluster has forgotten what it heard
+                episode.uploaded = 0  # The cluster has discarded this episode's upload position.
             self.last_rejection = f"{outcome.reason}: {outcome.detail}" if isinstance(outcome, Refused) else ""
             self._pause_until = self._peer.now() + PAUSE_S
             return
         self.last_rejection = ""
-        heard = deeds[: len(outcome.value)]
-        entries.uploaded += len(heard)
-        became = dict(zip([deed.task for deed in heard], outcome.value, strict=True))
-        for deed in heard:
-            self._peer.attempts.on_reconciled(deed.task, deed.fence)
-        self._peer.outbox.mark_reconciled([task for task, word in became.items() if word == "taken"])
-        if last and len(heard) == len(deeds):
+        committed = results[: len(outcome.value)]
+        episode.uploaded += len(committed)
+        statuses = dict(zip([result.task for result in committed], outcome.value, strict=True))
+        for result in committed:
+            self._peer.attempts.on_reconciled(result.task, result.fence)
+        self._peer.outbox.mark_reconciled([task for task, status in statuses.items() if status == "taken"])
+        if last and len(committed) == len(results):
             self._peer.ports.failpoints.hit("branch.drop")
-            self._peer.island.offline_log.delete(entries)
+            self._peer.island.offline_log.delete(episode)
 
-    def _batch(self, deeds: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
-        """The first of them, looked up, as many as go into one operation; one at least."""
+    def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
+        """Prepare as many leading results as fit in one command, but at least one."""
         batch: list[OfflineResult] = []
         size = 0
-        for deed in deeds[:BATCH_RESULTS]:
-            told = self._attach_history(deed)
-            own = len(msgspec.msgpack.encode(told))
-            if own > MAX_RESULT_BYTES:  # what was staged has to go into one operation, here as in the cluster
-                told = msgspec.structs.replace(told, ops=(_staging_error("too_large", f"it takes {own:,} bytes"),))
-            size += own
+        for result in results[:BATCH_RESULTS]:
+            prepared = self._attach_history(result)
+            result_bytes = len(msgspec.msgpack.encode(prepared))
+            if result_bytes > MAX_RESULT_BYTES:  # Staged effects must fit in one command, as they must online.
+                prepared = msgspec.structs.replace(
+                    prepared, ops=(_staging_error("too_large", f"it takes {result_bytes:,} bytes"),)
+                )
+            size += result_bytes
             if batch and size > BATCH_BYTES:
                 break
-            batch.append(told)
+            batch.append(prepared)
         return tuple(batch)
 
-    def _attach_history(self, deed: OfflineResult) -> OfflineResult:
-        """With what only history knows of it."""
-        record = find_finished(self._peer, deed.task, deed.new)
+    def _attach_history(self, result: OfflineResult) -> OfflineResult:
+        """Return the result with the history records that the state machine needs to reconcile it."""
+        record = find_finished(self._peer, result.task, result.new)
         packed = b"" if record is None else msgspec.msgpack.encode(record)
-        return msgspec.structs.replace(deed, ops=self._resolve_staged(deed.ops), record=packed)
+        return msgspec.structs.replace(result, ops=self._resolve_staged(result.ops), record=packed)
 
     def _resolve_staged(self, ops: tuple[FinishOp, ...]) -> tuple[FinishOp, ...]:
         if not any(isinstance(op, StageTasks) for op in ops):
             return ops
-        made: list[FinishOp] = []
+        resolved: list[FinishOp] = []
         for op in ops:
             if isinstance(op, StageTasks):
-                looked = look_up_submission(self._peer, op.tasks)
-                if isinstance(looked, Refused):
-                    return (_staging_error(looked.reason, looked.detail),)
-                made.append(StageTasks(looked.new_tasks, self._peer.machine.index, looked.found))
+                lookup = look_up_submission(self._peer, op.tasks)
+                if isinstance(lookup, Refused):
+                    return (_staging_error(lookup.reason, lookup.detail),)
+                resolved.append(StageTasks(lookup.new_tasks, self._peer.machine.index, lookup.found))
             else:
-                made.append(op)
-        return tuple(made)
+                resolved.append(op)
+        return tuple(resolved)
 
 
 def _staging_error(reason: str, detail: str) -> SetError:
-    """The end of an attempt whose staged submission cannot be taken in."""
+    """Build the error for an attempt whose staged submission was rejected."""
     return SetError(TaskError("StagedRefused", f"a staged submission was refused: {reason}: {detail}", reason), None)

@@ -1,7 +1,6 @@
-"""Whom this peer sees while it reaches no majority, and who leads the island.
+"""Determine the members and the leader of a minority partition from heartbeats.
 
-Law: two peers see each other if each has heard the other lately and says so; a line that carries one way only joins
-nobody.
+Invariant: two peers share an island only if each has recently heard the other. A one-way link does not count.
 """
 
 from collections.abc import Collection
@@ -12,7 +11,7 @@ from quorate.consensus.protocol.ports import PeerId
 
 HEARTBEAT_S = 0.5
 HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S + 0.1
-"""Whoever was not heard for so long is not there."""
+"""The time without a heartbeat after which a peer counts as unreachable."""
 
 
 class LastHeartbeat(NamedTuple):
@@ -25,20 +24,23 @@ class IslandView:
         self._me = me
         self.latest: dict[PeerId, LastHeartbeat] = {}
 
-    def on_heartbeat(self, peer: PeerId, hail: IslandHeartbeat, now: float) -> None:
-        self.latest[peer] = LastHeartbeat(now, hail)
+    def on_heartbeat(self, peer: PeerId, heartbeat: IslandHeartbeat, now: float) -> None:
+        self.latest[peer] = LastHeartbeat(now, heartbeat)
 
     def recent_peers(self, now: float) -> list[PeerId]:
-        """Who was heard, whatever it hears itself."""
-        return sorted([peer for peer, heard in self.latest.items() if now - heard.at <= HEARTBEAT_TIMEOUT_S])
+        """Return the peers with a recent heartbeat, whether or not they can hear this peer."""
+        return sorted([peer for peer, latest in self.latest.items() if now - latest.at <= HEARTBEAT_TIMEOUT_S])
 
     def members(self, now: float) -> list[PeerId]:
-        """The peers that see this one, and reach no majority either; this one included. The first of them leads."""
+        """Return this peer and the mutually reachable peers without a quorum, sorted.
+
+        The first is the island's leader.
+        """
         seen = [peer for peer in self.recent_peers(now) if self._is_mutual(self.latest[peer].heartbeat)]
         return sorted([self._me, *seen])
 
-    def _is_mutual(self, hail: IslandHeartbeat) -> bool:
-        return hail.without_quorum and self._me in hail.sees
+    def _is_mutual(self, heartbeat: IslandHeartbeat) -> bool:
+        return heartbeat.without_quorum and self._me in heartbeat.sees
 
     def remove(self, gone: Collection[PeerId]) -> None:
         for peer in gone:

@@ -1,11 +1,12 @@
-"""What a leader stamps on its entries: the two times of the cluster.
+"""The two timestamps that a leader puts on each log entry, and clock skew detection.
 
-Laws:
-- `elapsed` goes on from the last entry in the leader's log, by the leader's own monotonic clock: never faster than
-  real time, whoever leads.
-- `stamp` is a hybrid logical clock: never behind any stamp applied, close to the wall clock otherwise.
-- A leader whose wall clock is further than `max_skew_ms` from the voters' median does not stamp but hands leadership
-  on. While nobody can take over, one that is ahead stamps by that median.
+Invariants:
+
+- `elapsed` is the cluster's monotonic time. Each leader continues it from the last entry using its own monotonic clock,
+  so it never runs faster than real time.
+- `stamp` is a hybrid logical clock (HLC). It never goes backwards and otherwise follows the wall clock.
+- A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership. If no peer can take
+  over, a leader that is ahead uses the median instead.
 """
 
 from quorate.consensus.protocol.ports import Clock, PeerId
@@ -15,9 +16,7 @@ SAMPLE_TTL_S = 10.0
 
 
 class LeaderClock:
-    """Built when leadership is confirmed (an entry of the current term is applied), with the times of the state at
-    that moment.
-    """
+    """The clock of one leadership term. It starts from the state's times once all earlier entries are applied."""
 
     def __init__(self, clock: Clock, elapsed: int, stamp: int, now: float) -> None:
         self._clock = clock
@@ -29,19 +28,21 @@ class LeaderClock:
         return self._elapsed + int((now - self._since) * 1000)
 
     def stamp(self, ahead_ms: int) -> int:
-        """`ahead_ms`: by how much the wall clock is known to be wrong."""
+        """Return the next HLC timestamp, correcting a wall clock that is `ahead_ms` fast."""
         self._stamp = hlc.next_stamp(self._stamp, self._clock.wall_ms() - ahead_ms)
         return self._stamp
 
 
 def origin_ms(wall_ms: int, now: float) -> int:
-    """What a wall clock showed when our monotonic clock began: it changes only when that wall clock is set."""
+    """Return a wall clock's offset from the local monotonic clock. The offset changes when the wall clock is set."""
     return wall_ms - int(now * 1000)
 
 
 class SkewTracker:
-    """The other voters' wall clocks as the leader hears them (transit time included, hence a bound in seconds, not
-    milliseconds). They are kept by its monotonic clock, so that a jump of its own wall clock shows at once.
+    """Tracks the wall clocks of the other voters.
+
+    Samples include network latency, so they suit thresholds of seconds. They are stored relative to the monotonic
+    clock, which exposes a jump of the local wall clock immediately.
     """
 
     def __init__(self) -> None:
@@ -51,16 +52,17 @@ class SkewTracker:
         self._origins[peer] = (now, origin_ms(wall_ms, now))
 
     def recent_origins(self, now: float) -> list[int]:
-        """Of the voters heard not long ago."""
+        """Return the clock offsets of the voters that reported recently."""
         return [origin for at, origin in self._origins.values() if now - at < SAMPLE_TTL_S]
 
     def is_known(self, now: float, voters: int) -> bool:
-        """A majority was heard, us included."""
+        """Return whether there are samples for a majority, counting this peer."""
         return 1 + len(self.recent_origins(now)) > voters // 2
 
     def own_from_median_ms(self, wall_ms: int, now: float, voters: int) -> int:
-        """How far this peer's wall clock is ahead of the voters' median; 0 when less than a majority was heard. Of an
-        even number the lower median counts: a stamp that ran ahead can never be taken back.
+        """Return how far this peer's wall clock is ahead of the median, or 0 without samples from a majority.
+
+        For an even count the lower median is used, because a timestamp in the future cannot be undone.
         """
         own = origin_ms(wall_ms, now)
         origins = sorted([own, *self.recent_origins(now)])
@@ -69,7 +71,7 @@ class SkewTracker:
         return own - origins[(len(origins) - 1) // 2]
 
     def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:
-        """The same of another; 0 when it was not heard lately."""
+        """Return how far another peer's wall clock is ahead of the median, or 0 without a recent sample."""
         at, origin = self._origins.get(peer, (float("-inf"), 0))
         if now - at >= SAMPLE_TTL_S:
             return 0

@@ -1,12 +1,12 @@
-"""The occasions of recurring tasks: reckoned by the leader, decided by the state.
+"""Fire cron schedules: the leader computes due occurrences and proposes a `FireSchedule` command for each.
 
-Laws:
-- Only a leader looks at its wall clock and its table of zones, and what it finds goes as data into a `Fire`. So peers
-  with different tables have equal states, and an occasion is decided once whatever leaders do.
-- Nothing is reckoned by a clock that may not stamp: a proposal outlives the leadership in which it was made.
-- One proposal for a schedule at a time, and at most `AT_ONCE` in all: what is due meanwhile waits its turn.
-- What cannot be reckoned (a zone this peer does not know) is said in the schedule, which then stands still until some
-  leader can.
+Invariants:
+
+- Only the leader reads its wall clock and time zone database, and the command carries the result. Replicas stay equal
+  even if their databases differ, and each occurrence is processed once.
+- A leader with an untrusted clock computes nothing, because a proposal can outlive its term.
+- There is at most one proposal in flight per schedule, and at most `MAX_IN_FLIGHT` in total.
+- If the next occurrence cannot be computed, the schedule records the problem and stalls until a leader can compute it.
 """
 
 from functools import lru_cache
@@ -28,25 +28,22 @@ from quorate.scheduling.model.task import TaskId
 MAX_IN_FLIGHT = 100
 PROPOSAL_TIMEOUT_S = 10.0
 INITIAL_BACKOFF_S = 1.0
-"""Before an occasion that was refused (its namespace is closed, a limit is reached) is proposed again. Those of other
-schedules do not wait for it ..."""
+"""The delay before retrying a rejected occurrence, for example after a quota error. Other schedules are unaffected."""
 MAX_BACKOFF_S = 60.0
-"""... because it rests twice as long each time, up to this."""
+"""The upper bound of the backoff, which doubles after each rejection."""
 STALLED_RETRY_S = 10.0
-"""Between two looks at what stands still because no leader so far could reckon on (it did not know the zone, say)."""
+"""The interval for retrying stalled schedules, such as those with an unknown time zone."""
 POLL_S = 0.25
-"""Between two looks at what is due while some of it rests, or the leader cannot tell the time."""
+"""The polling interval while a schedule is backing off or the leader's clock is untrusted."""
 
 _parse_cached = lru_cache(maxsize=1_000)(parse_rule)
 
 
 class UnknownZoneError(ValueError):
-    """This peer's table has no such zone."""
+    """The time zone is not in this peer's database."""
 
 
 class Surroundings(Protocol):
-    """What occasions need of their peer."""
-
     machine: StateMachine
     ports: Ports
     proposer: Proposer
@@ -58,12 +55,14 @@ class Surroundings(Protocol):
 
 
 class CronScheduler:
+    """Proposes the due occurrences of schedules while this peer is the leader."""
+
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self._in_flight: set[Address] = set()
-        """Proposed and not yet answered."""
+        """The schedules that have an unanswered proposal."""
         self._backoffs: dict[Address, tuple[float, float]] = {}
-        """Refused when last proposed: until when it is left alone, and for how long that is."""
+        """The end and duration of the backoff of each schedule whose last proposal was rejected."""
         self._poll_at = 0.0
         self._retry_stalled_at = 0.0
         self._now = 0.0
@@ -81,7 +80,7 @@ class CronScheduler:
         if not self._peer.leading.is_clock_trusted():
             self._poll_at = now + POLL_S
             return
-        wall_ms = self._peer.leading.wall_ms()  # as just compared with the others
+        wall_ms = self._peer.leading.wall_ms()  # The clock check may have changed the skew correction.
         due = []
         for schedule in self._peer.machine.schedules.due(wall_ms):
             if schedule.address not in self._in_flight and self._backoff_until(schedule.address) <= now:
@@ -91,12 +90,12 @@ class CronScheduler:
         if self._backoffs:
             self._poll_at = now + POLL_S
             records = self._peer.machine.schedules.records
-            self._backoffs = {address: rest for address, rest in self._backoffs.items() if address in records}
+            self._backoffs = {address: backoff for address, backoff in self._backoffs.items() if address in records}
         for schedule in due:
             self._propose(schedule, wall_ms, now)
 
     def wake_at(self) -> float:
-        """When the next occasion comes. What is proposed already steps us when it is answered."""
+        """Return the time of the next occurrence. A proposal in flight triggers its own step when it is answered."""
         due_ms = self._peer.machine.schedules.next_ms()
         if not self._peer.raft.leading:
             return float("inf")
@@ -111,31 +110,33 @@ class CronScheduler:
         return max(self._now + max(0, wait_ms) / 1000, self._poll_at)
 
     def _backoff_until(self, address: Address) -> float:
-        rest = self._backoffs.get(address)
-        return 0.0 if rest is None else rest[0]
+        backoff = self._backoffs.get(address)
+        return 0.0 if backoff is None else backoff[0]
 
     def _back_off(self, address: Address) -> None:
         _, last_s = self._backoffs.get(address, (0.0, INITIAL_BACKOFF_S / 2))
-        rest_s = min(2 * last_s, MAX_BACKOFF_S)
-        self._backoffs[address] = (self._now + rest_s, rest_s)
+        backoff_s = min(2 * last_s, MAX_BACKOFF_S)
+        self._backoffs[address] = (self._now + backoff_s, backoff_s)
         self._poll_at = self._now + POLL_S
 
     def _propose(self, schedule: ScheduleRecord, wall_ms: int, now: float) -> None:
         address = schedule.address
         self._in_flight.add(address)
 
-        def answered(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             self._in_flight.discard(address)
             if isinstance(outcome, Refused) and outcome.reason != "decided":
                 self._back_off(address)
             else:
                 self._backoffs.pop(address, None)
 
-        self._peer.proposer.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, answered)
+        self._peer.proposer.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _retry_stalled(self, now: float) -> None:
-        """What nobody could reckon on goes on from its last occasion, if this peer can; what was missed meanwhile is
-        caught up like after any other outage."""
+        """Restart stalled schedules from their last occurrence.
+
+        Missed occurrences are caught up as after any outage.
+        """
         for schedule in self._peer.machine.schedules.stuck():
             next_ms = self._next_after_last(schedule)
             if next_ms is None or schedule.address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
@@ -143,11 +144,11 @@ class CronScheduler:
             address = schedule.address
             self._in_flight.add(address)
 
-            def answered(_outcome: Outcome, _index: int, address: Address = address) -> None:
+            def on_outcome(_outcome: Outcome, _index: int, address: Address = address) -> None:
                 self._in_flight.discard(address)
 
-            revival = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._peer.new_id())
-            self._peer.proposer.propose(revival, now + PROPOSAL_TIMEOUT_S, answered)
+            command = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._peer.new_id())
+            self._peer.proposer.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
         zone = self._peer.ports.zones(schedule.spec.zone)
@@ -157,19 +158,19 @@ class CronScheduler:
             return None
 
     def _build_command(self, schedule: ScheduleRecord, wall_ms: int) -> FireSchedule:
-        asked, (namespace, name) = schedule.spec, schedule.address
+        spec, (namespace, name) = schedule.spec, schedule.address
         try:
-            rule: ScheduleRule = _parse_cached(asked.rule)
-            zone = self._peer.ports.zones(asked.zone)
+            rule: ScheduleRule = _parse_cached(spec.rule)
+            zone = self._peer.ports.zones(spec.zone)
             if zone is None:
-                raise UnknownZoneError(f"peer {self._peer.proposer.me} knows no time zone {asked.zone!r}")
-            decision = decide(asked, rule, zone, schedule.next_ms, wall_ms)
+                raise UnknownZoneError(f"peer {self._peer.proposer.me} knows no time zone {spec.zone!r}")
+            decision = decide(spec, rule, zone, schedule.next_ms, wall_ms)
         except ValueError as error:
             due_ms, problem = schedule.next_ms, f"what follows cannot be reckoned: {error}"[:500]
             return FireSchedule(
                 namespace, name, schedule.generation, due_ms, due_ms, 0, self._peer.new_id(), problem=problem
             )
-        late_ms = jitter_ms(schedule.full_name, decision.fires_ms, asked.jitter_ms)
+        delay_ms = jitter_ms(schedule.full_name, decision.fires_ms, spec.jitter_ms)
         task = self._peer.new_id()
         return FireSchedule(
             namespace,
@@ -179,7 +180,7 @@ class CronScheduler:
             decision.fires_ms,
             decision.next_ms,
             task,
-            not_before_ms=decision.fires_ms + late_ms if late_ms else 0,
+            not_before_ms=decision.fires_ms + delay_ms if delay_ms else 0,
             missed=decision.missed,
             head_start_ms=self._peer.priority_offsets.for_occurrence(schedule, task, self._peer.machine, wall_ms),
         )

@@ -1,7 +1,6 @@
-"""How fit a peer is to lead: how long its disk takes to flush, how late its loop is.
+"""Measure the disk latency and event-loop lag that decide whether a peer is fit to lead.
 
-Law: a figure is the best of what happened since it was told last, so that one long flush or one late turn says nothing:
-only a disk or a loop that is slow all the time has bad figures.
+Invariant: a report contains the best value of its interval, so only sustained slowness counts.
 """
 
 from collections.abc import Sequence
@@ -12,16 +11,14 @@ from quorate.consensus.protocol.ports import Clock, Disk, DiskOp
 
 
 class LeaderHealth(msgspec.Struct, frozen=True):
-    """`flush_ms`: the quickest flush, or the age of one that is still under way. `late_ms`: by how much the loop missed
-    its second.
-    """
+    """The fastest recent flush (or the age of an unfinished one) and the event-loop lag, in milliseconds."""
 
     flush_ms: int = 0
     loop_lag_ms: int = 0
 
 
 class TimedDisk:
-    """`disk`, with an eye on how long it takes. One batch is under way at a time (`raft/gate.py`)."""
+    """A `Disk` wrapper that times flushes. It relies on `FlushGate` submitting one batch at a time."""
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
         self._disk = disk
@@ -53,8 +50,8 @@ class TimedDisk:
                 self._fastest_s = took_s
 
     def take_flush_ms(self, now: float) -> int:
-        """Since this was asked last."""
-        quickest_s, self._fastest_s = self._fastest_s, None
-        if quickest_s is None:
-            quickest_s = 0.0 if self._since is None else now - self._since
-        return int(quickest_s * 1000)
+        """Return the fastest flush since the previous call, or the age of the current flush if none has completed."""
+        fastest_s, self._fastest_s = self._fastest_s, None
+        if fastest_s is None:
+            fastest_s = 0.0 if self._since is None else now - self._since
+        return int(fastest_s * 1000)

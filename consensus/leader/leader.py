@@ -1,10 +1,11 @@
-"""What a peer does while it leads: gathers everybody's operations, stamps them, proposes one entry after the other.
+"""The leader's write path: collect operations from all peers, batch them, timestamp them and append them to the log.
 
-Laws:
-- Nothing is taken before leadership is confirmed (an entry of this term committed and applied here), so what was not
-  taken is surely in no log, and is given back at once.
-- One entry is proposed while none is on its way to the disk: what comes meanwhile becomes the next one.
-- A leader whose wall clock is off does not stamp but hands leadership on.
+Invariants:
+
+- The leader accepts operations only after applying an entry of its own term. It rejects earlier ones immediately, and
+  they are in no log.
+- At most one entry is being flushed. Operations that arrive in the meantime form the next entry.
+- A leader whose wall clock is skewed transfers leadership instead of timestamping entries.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -28,8 +29,6 @@ NEVER = float("inf")
 
 
 class Surroundings(Protocol):
-    """What leading needs of its peer."""
-
     settings: PeerSettings
     ports: Ports
     machine: StateMachine
@@ -46,6 +45,8 @@ class Surroundings(Protocol):
 
 
 class Leader:
+    """Builds log entries while this peer is the leader, and tracks the current leader otherwise."""
+
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self._me = peer.settings.me
@@ -53,24 +54,24 @@ class Leader:
         self._batch = OpBatch()
         self.leader: PeerId | None = None
         self.term = -1
-        """Who led, and in which term, when this was looked at last."""
+        """The term in which `leader` was last observed."""
         self.due = NEVER
-        """When a timer of the state is due, and nothing else brings about the next entry."""
+        """The time at which an empty entry must be appended to fire a state machine timer."""
         self._clock: LeaderClock | None = None
-        """None: not leading, or not yet confirmed."""
+        """The clock of this term, or None unless this peer is a confirmed leader."""
         self._skew = SkewTracker()
         self.skew_ms = 0
-        """This peer's wall clock minus the voters' median: as we measure it while leading, else as we were told."""
+        """This peer's wall clock minus the voters' median, as measured by the leader."""
         self._limits_term = 0
         self._limits: Limits | None = None
-        """Those of the state that were compared last with the cluster file's."""
+        """The replicated limits that were last compared with the cluster file."""
         self._replication_lag: dict[PeerId, int] = {}
         self.transfer_policy = TransferPolicy(peer, self._is_clock_in_sync)
 
     def on_leader_change(self, leader: PeerId | None, term: int) -> None:
-        """Somebody else leads than before, or nobody; or the way to the leader may be another."""
+        """React to a change of the leader, the term or the connection to the leader."""
         self.leader, self.term = leader, term
-        # An unreachable one is not tried again and again: the connection that comes up is an input of its own.
+        # Do not poll an unreachable leader. Reconnecting triggers this method again.
         reached = leader is not None and self._peer.raft.is_reachable(leader)
         self._peer.proposer.set_leader(leader if reached else None, term)
         if self._peer.raft.leading:
@@ -82,11 +83,11 @@ class Leader:
             self._reject(self._batch.drain(), "not_leader")
 
     def on_connection_change(self) -> None:
-        """A connection came up or broke."""
+        """Make the next step call `on_leader_change`."""
         self.term = -1
 
     def step(self, now: float) -> None:
-        """In every step while this peer leads."""
+        """Do the periodic work of a leader."""
         if self._clock is None:
             self._begin_term(now)
         if self._clock is not None and self._peer.machine.limits is not self._limits:
@@ -97,14 +98,14 @@ class Leader:
         raft, machine = self._peer.raft, self._peer.machine
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
-        # Everything of earlier leaders is applied, hence the state's times are those of the last entry in our log.
+        # All earlier entries are applied, so the state has the times of the last entry in the log.
         clock = LeaderClock(self._peer.ports.clock, machine.elapsed, machine.stamp, now)
         self._hit("lead.stamp")
         if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
             self._clock, self._limits = clock, None
 
     def _sync_limits(self, now: float) -> None:
-        """Limits are data in the log: the leader's cluster file is what counts, once a term."""
+        """Replicate the limits in the leader's cluster file, at most once per term."""
         limits, term = self._peer.settings.limits, self._peer.raft.term
         self._limits = self._peer.machine.limits
         if self._limits_term == term or self._limits == limits:
@@ -112,7 +113,7 @@ class Leader:
         self._limits_term = term
         self._peer.proposer.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, _ignore)
 
-    # --- taking in ---------------------------------------------------------------------------------------------------
+    # --- accepting operations
 
     def accept_local(self, unsent: Sequence[PendingOp], now: float) -> None:
         if self._clock is None:
@@ -121,8 +122,8 @@ class Leader:
         self._hit("batch.take")
         refused = []
         for pending in unsent:
-            waiting = QueuedOp(self._me, pending.number, pending.data)
-            taken = self._batch.add_reserved(waiting) if pending.reserved else self._batch.add(waiting)
+            queued = QueuedOp(self._me, pending.number, pending.data)
+            taken = self._batch.add_reserved(queued) if pending.reserved else self._batch.add(queued)
             self._peer.proposer.mark_sent(pending, now)
             if not taken:
                 refused.append(pending.number)
@@ -136,10 +137,13 @@ class Leader:
             return
         self._hit("batch.take")
         add = self._batch.add_reserved if message.reserved else self._batch.add
-        self._reject([waiting for waiting in ops if not add(waiting)], "full")
+        self._reject([queued for queued in ops if not add(queued)], "full")
 
     def _decode_ops(self, peer: PeerId, message: Forward) -> list[QueuedOp]:
-        """A peer speaks in its own name only; the rest is counted and dropped."""
+        """Decode forwarded operations.
+
+        Count and drop those that are malformed or name another peer as their origin.
+        """
         ops: list[QueuedOp] = []
         for raw in message.ops:
             try:
@@ -153,36 +157,37 @@ class Leader:
             ops.append(QueuedOp(peer, op.number, bytes(raw)))
         return ops
 
-    def _reject(self, ops: Iterable[QueuedOp], why: str) -> None:
+    def _reject(self, ops: Iterable[QueuedOp], reason: str) -> None:
         numbers: dict[PeerId, list[int]] = {}
-        for waiting in ops:
-            numbers.setdefault(waiting.origin, []).append(waiting.number)
-        for origin, given_back in numbers.items():
+        for queued in ops:
+            numbers.setdefault(queued.origin, []).append(queued.number)
+        for origin, rejected in numbers.items():
             self._hit("batch.give_back")
             if origin == self._me:
-                self._peer.proposer.on_rejected(given_back, why, self._peer.now())
+                self._peer.proposer.on_rejected(rejected, reason, self._peer.now())
             else:
-                self._peer.send(origin, ForwardRejected(given_back, why))
+                self._peer.send(origin, ForwardRejected(rejected, reason))
 
-    # --- proposing ---------------------------------------------------------------------------------------------------
+    # --- appending entries
 
     def append_batch(self, now: float) -> bool:
-        """The next entry, if there is something for it. True: it is in the log. Not while one is on its way to the
-        disk; a slice of a snapshot that is holds nothing up.
+        """Append an entry if operations or timers are waiting, and return whether one was appended.
+
+        This waits for the previous entry to be flushed, but not for snapshot writes.
         """
         clock, raft = self._clock, self._peer.raft
-        self.due = NEVER  # what is on its way (an entry, a handover) steps us when it is over
+        self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
-        is_wanted = self._batch.waiting or (raft.applied_index == raft.last_index and self._is_due(clock, now))
-        if not is_wanted or self._transfer_if_skewed():
+        is_needed = self._batch.waiting or (raft.applied_index == raft.last_index and self._is_due(clock, now))
+        if not is_needed or self._transfer_if_skewed():
             return False
         ops = self._batch.take()
         self._hit("batch.propose")
         return raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops))
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
-        """Whether a timer of the state is due; if not, notes when one will be."""
+        """Return whether a state machine timer is due. If none is, set `due` to the next one."""
         elapsed_due, wall_due = self._peer.machine.next_due()
         wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
         if wall_due is not None:
@@ -195,7 +200,7 @@ class Leader:
     # --- wall clocks -------------------------------------------------------------------------------------------------
 
     def wall_ms(self) -> int:
-        """The time of day by which this peer stamps, or would: its own, unless that is known to be ahead."""
+        """Return the local wall clock, or the voters' median if the local clock is too far ahead."""
         return self._peer.ports.clock.wall_ms() - self._ahead_ms
 
     @property
@@ -203,22 +208,22 @@ class Leader:
         return self.skew_ms if self.skew_ms > self._peer.settings.max_skew_ms else 0
 
     def is_clock_trusted(self) -> bool:
-        """Whether an entry could be stamped now. If its wall clock is why not, this leader hands on."""
+        """Return whether this peer can timestamp an entry now. Start a leadership transfer if its clock is skewed."""
         return self._clock is not None and self._peer.raft.accepting and not self._transfer_if_skewed()
 
     def _transfer_if_skewed(self) -> bool:
         peer = self._peer
-        now = peer.now()  # not that of the step, which may have been long: the two clocks are read together
+        now = peer.now()  # Read both clocks together, because the step may have started a while ago.
         self.skew_ms = self._skew.own_from_median_ms(peer.ports.clock.wall_ms(), now, len(peer.raft.voters))
         return abs(self.skew_ms) > peer.settings.max_skew_ms and self.transfer_policy.transfer(now, "its clock is off")
 
     def _is_clock_in_sync(self, other: PeerId) -> bool:
         peer = self._peer
-        off_ms = self._skew.from_median_ms(other, peer.ports.clock.wall_ms(), peer.now(), len(peer.raft.voters))
-        return abs(off_ms) <= peer.settings.max_skew_ms
+        skew_ms = self._skew.from_median_ms(other, peer.ports.clock.wall_ms(), peer.now(), len(peer.raft.voters))
+        return abs(skew_ms) <= peer.settings.max_skew_ms
 
     def _can_stamp(self, now: float) -> bool:
-        """Not before a majority has said what time it is: a stamp is for ever."""
+        """Require clock samples from a majority, because a wrong timestamp is permanent."""
         return self._skew.is_known(now, len(self._peer.raft.voters)) and not self._transfer_if_skewed()
 
     def on_status_report(self, peer: PeerId, message: StatusReport) -> None:
@@ -238,9 +243,9 @@ class Leader:
 
     @property
     def replication_lag(self) -> Mapping[PeerId, int]:
-        """How many entries each member lacks: as we see it while leading, else as we were told last."""
+        """The number of entries by which each member trails the leader, as last reported by the leader."""
         return self._peer.raft.replication_lag() if self._peer.raft.leading else self._replication_lag
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """It is proposed again in the next term if it is still needed."""
+    """Ignore the outcome. The next leader proposes the limits again if necessary."""

@@ -1,4 +1,4 @@
-"""What each peer tells the leader every second: what time it is there, and how fit it is to lead."""
+"""Report this peer's wall clock, disk latency and event-loop lag to the leader once per second."""
 
 from typing import Protocol
 
@@ -13,8 +13,6 @@ REPORT_INTERVAL_S = 1.0
 
 
 class Surroundings(Protocol):
-    """What this needs of its peer."""
-
     settings: PeerSettings
     ports: Ports
     raft: Raft
@@ -23,28 +21,28 @@ class Surroundings(Protocol):
 
 
 class StatusReporter:
-    def __init__(self, peer: Surroundings, disk: TimedDisk, succession: TransferPolicy) -> None:
+    def __init__(self, peer: Surroundings, disk: TimedDisk, transfer_policy: TransferPolicy) -> None:
         self._peer = peer
         self._disk = disk
-        self._transfer_policy = succession
+        self._transfer_policy = transfer_policy
         self._leader: PeerId | None = None
         self._due = float("-inf")
         self._next_at = float("-inf")
 
     def step(self, now: float) -> None:
-        """To the leader, and at once to a new one: it stamps nothing before it has heard what time it is."""
+        """Send a report when one is due or the leader has changed. A new leader needs reports before it can write."""
         leader = self._peer.raft.leader
         if now < self._next_at and leader == self._leader:
             return
-        late_s = now - self._due if now >= self._due > 0 else 0.0
+        lag_s = now - self._due if now >= self._due > 0 else 0.0
         self._leader, self._due, self._next_at = leader, now + REPORT_INTERVAL_S, now + REPORT_INTERVAL_S
         if leader is None:
             return
-        fitness = LeaderHealth(self._disk.take_flush_ms(now), int(late_s * 1000))
+        health = LeaderHealth(self._disk.take_flush_ms(now), int(lag_s * 1000))
         if leader == self._peer.settings.me:
-            self._transfer_policy.record_health(leader, fitness, now)
+            self._transfer_policy.record_health(leader, health, now)
         elif not self._peer.send(
-            leader, StatusReport(self._peer.ports.clock.wall_ms(), fitness.flush_ms, fitness.loop_lag_ms)
+            leader, StatusReport(self._peer.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms)
         ):
             self._next_at = now + self._peer.settings.heartbeat_s
 

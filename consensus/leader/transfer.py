@@ -1,17 +1,14 @@
-"""Who should lead: decided by whoever does, and carried out by handing on.
+"""Decide when to transfer leadership and to whom, automatically or on an operator's request.
 
-Laws:
-- Who leaves hands on at once. Everything else can wait: nobody hands on of his own accord before he has led for
-  `rest_s`, so that leadership changes at most once in that time, whatever the reasons do.
-- A disk or loop counts as slow when all its figures were bad for some seconds, and hands on only to one with much
-  better figures: where everybody is slow, everybody stays where he is.
+Invariants:
 
-Leadership goes to another peer because somebody asks for it, through whichever peer he asks.
-
-Laws:
-- It is done when this peer hears the new leader, not before. A successor that cannot take over soon is refused by the
-  leader, and nothing has changed.
-- A leader is asked once: while he hands on nobody can write, and asking again would begin that anew.
+- A stopping or draining leader transfers immediately. Transfers for health or region wait for `min_tenure_s`, which
+  prevents flapping.
+- A leader counts as slow only after several seconds of bad reports, and transfers only to a much healthier peer. If all
+  peers are slow, it stays.
+- A manual transfer succeeds when the requesting peer sees the new leader. The leader rejects a target that cannot take
+  over quickly.
+- A manual transfer is sent to each leader once, because every attempt blocks writes.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,27 +27,25 @@ from quorate.consensus.replica.ticker import Ticker
 
 CHECK_INTERVAL_S = 1.0
 LEAVING_RETRY_S = 3.0
-"""Until one who leaves tries again: while he does nobody can write."""
+"""The interval between transfer attempts of a departing leader. Each attempt blocks writes."""
 STABLE_S = 4.0
-"""So long figures must have been good, or bad, to count."""
+"""How long a peer must stay healthy or slow before that affects a transfer."""
 REPORT_TTL_S = 3.0
-"""Figures come every second; what was heard longer ago is forgotten."""
+"""The age at which a status report is ignored. Reports arrive every second."""
 MIN_IMPROVEMENT = 4.0
 MAX_SUCCESSOR_LAG = 1_000
-"""Entries that a successor may lack: while he catches up nobody can write."""
+"""The maximum replication lag of a successor, in entries. Writes are blocked while it catches up."""
 
 
 class HealthSample(NamedTuple):
     slowness: float
-    """The worse of its two figures, as a share of what counts as slow."""
+    """The worse of disk latency and event-loop lag, relative to its threshold. 1 or more is slow."""
     since: float
-    """Its burden has been on the same side of 1 since then."""
+    """The time since which the peer has been continuously healthy or continuously slow."""
     at: float
 
 
 class PolicyDependencies(Protocol):
-    """What this needs of its peer."""
-
     settings: PeerSettings
     machine: StateMachine
     raft: Raft
@@ -60,9 +55,10 @@ class PolicyDependencies(Protocol):
 
 
 class TransferPolicy:
-    def __init__(self, peer: PolicyDependencies, keeps_time: Callable[[PeerId], bool]) -> None:
-        """`keeps_time`: false of one whose wall clock is off, and who would therefore hand on at once."""
-        self._is_clock_in_sync = keeps_time
+    """Transfers leadership away from a leader that is departing, slow or in a less preferred region."""
+
+    def __init__(self, peer: PolicyDependencies, is_clock_in_sync: Callable[[PeerId], bool]) -> None:
+        self._is_clock_in_sync = is_clock_in_sync
         self._peer = peer
         self._rules = peer.settings.leadership
         self._samples: dict[PeerId, HealthSample] = {}
@@ -70,22 +66,22 @@ class TransferPolicy:
         self._check_at = float("-inf")
         self._was_leaving = False
         self.last_transfer = ""
-        """Why leadership was handed on last by this peer, and to whom."""
+        """The target and reason of this peer's last transfer."""
 
-    def record_health(self, peer: PeerId, fitness: LeaderHealth, now: float) -> None:
-        """Every second, of each peer and of ourselves."""
+    def record_health(self, peer: PeerId, health: LeaderHealth, now: float) -> None:
+        """Record a status report from any peer, including this one."""
         rules, before = self._rules, self._samples.get(peer)
-        burden = max(fitness.flush_ms / rules.slow_flush_ms, fitness.loop_lag_ms / rules.loop_lag_ms)
-        goes_on = before is not None and now - before.at < REPORT_TTL_S and (before.slowness < 1) == (burden < 1)
-        self._samples[peer] = HealthSample(burden, before.since if before is not None and goes_on else now, now)
+        slowness = max(health.flush_ms / rules.slow_flush_ms, health.loop_lag_ms / rules.loop_lag_ms)
+        unchanged = before is not None and now - before.at < REPORT_TTL_S and (before.slowness < 1) == (slowness < 1)
+        self._samples[peer] = HealthSample(slowness, before.since if before is not None and unchanged else now, now)
 
     def reset(self) -> None:
-        """Somebody else leads, or nobody."""
+        """Reset the tenure timer when this peer is not the leader."""
         self._leads_since = None
         self._check_at = float("-inf")
 
     def step(self, now: float) -> None:
-        """While this peer leads."""
+        """Start a transfer if one is warranted. Call this only on the leader."""
         leaving = self._peer.leaving
         if now < self._check_at and leaving == self._was_leaving:
             return
@@ -99,75 +95,77 @@ class TransferPolicy:
         elif now - self._leads_since >= self._rules.min_tenure_s:
             self._transfer_if_better_exists(now)
 
-    def transfer(self, now: float, why: str) -> bool:
-        """To the fittest there is. False: nobody can take over, or a successor is being told already."""
-        able = list(filter(self._is_clock_in_sync, self.candidates())) or self.candidates()
-        return self._transfer_to_best([peer for peer in able if not self._is_slow(peer, now)] or able, why)
+    def transfer(self, now: float, reason: str) -> bool:
+        """Transfer leadership to the best candidate. Return False if there is none or a transfer is in progress."""
+        candidates = list(filter(self._is_clock_in_sync, self.candidates())) or self.candidates()
+        return self._transfer_to_best(
+            [peer for peer in candidates if not self._is_slow(peer, now)] or candidates, reason
+        )
 
     def candidates(self) -> list[PeerId]:
-        """Voters that could take over without keeping writes waiting for long."""
+        """Return the connected, undrained voters that are nearly caught up."""
         raft, machine = self._peer.raft, self._peer.machine
         connected = [peer for peer in raft.connected_peers() if raft.is_voter(peer) and not is_drained(machine, peer)]
         return [peer for peer in connected if raft.last_index - raft.match_index(peer) <= MAX_SUCCESSOR_LAG]
 
     def _transfer_if_better_exists(self, now: float) -> None:
         me = self._peer.settings.me
-        mine = self._samples.get(me)
-        if mine is None:
+        own = self._samples.get(me)
+        if own is None:
             return
-        if mine.slowness >= 1:
-            if now - mine.since >= STABLE_S:
-                most = mine.slowness / MIN_IMPROVEMENT
-                fitter = [
-                    peer for peer in self._healthy_candidates(now, STABLE_S) if self._samples[peer].slowness <= most
+        if own.slowness >= 1:
+            if now - own.since >= STABLE_S:
+                threshold = own.slowness / MIN_IMPROVEMENT
+                healthier = [
+                    peer
+                    for peer in self._healthy_candidates(now, STABLE_S)
+                    if self._samples[peer].slowness <= threshold
                 ]
-                self._transfer_to_best(fitter, "its disk or its loop is slow")
+                self._transfer_to_best(healthier, "its disk or its loop is slow")
             return
-        place = self._region_rank(me)
-        nearer = [
-            peer for peer in self._healthy_candidates(now, self._rules.min_tenure_s) if self._region_rank(peer) < place
+        rank = self._region_rank(me)
+        preferred = [
+            peer for peer in self._healthy_candidates(now, self._rules.min_tenure_s) if self._region_rank(peer) < rank
         ]
-        self._transfer_to_best(nearer, "another region is preferred")
+        self._transfer_to_best(preferred, "another region is preferred")
 
     def _healthy_candidates(self, now: float, for_s: float) -> list[PeerId]:
-        """Those that could take over and have been fit for so long."""
-        heard = self._samples
+        """Return the candidates that have been healthy for at least `for_s` seconds."""
+        samples = self._samples
         return [
             peer
             for peer in filter(self._is_clock_in_sync, self.candidates())
-            if peer in heard and not self._is_slow(peer, now) and now - heard[peer].since >= for_s
+            if peer in samples and not self._is_slow(peer, now) and now - samples[peer].since >= for_s
         ]
 
     def _is_slow(self, peer: PeerId, now: float) -> bool:
-        """Or silent."""
-        heard = self._samples.get(peer)
-        return heard is None or heard.slowness >= 1 or now - heard.at >= REPORT_TTL_S
+        """Return whether a peer is slow or has stopped reporting."""
+        sample = self._samples.get(peer)
+        return sample is None or sample.slowness >= 1 or now - sample.at >= REPORT_TTL_S
 
     def _region_rank(self, peer: PeerId) -> int:
-        """Of its region among the preferred ones; less is better."""
+        """Return the position of a peer's region in the preference list. Lower is better."""
         session, regions = self._peer.machine.sessions.get(peer), self._rules.regions
         region = "" if session is None else session.info.region
         return regions.index(region) if region in regions else len(regions)
 
-    def _transfer_to_best(self, peers: Iterable[PeerId], why: str) -> bool:
-        """Of the best region the one that lacks least of the log."""
+    def _transfer_to_best(self, peers: Iterable[PeerId], reason: str) -> bool:
+        """Transfer to the most up-to-date peer in the most preferred region."""
         raft = self._peer.raft
         best = min(peers, key=lambda peer: (self._region_rank(peer), -raft.match_index(peer)), default=None)
         if best is None or not raft.transfer(best):
             return False
-        self.last_transfer = f"to {best}: {why}"
+        self.last_transfer = f"to {best}: {reason}"
         return True
 
 
 MAX_PENDING = 64
-"""Requests that may wait at once."""
+"""The maximum number of pending transfer requests per peer."""
 RESEND_S = 0.1
-"""Pause before a peer is asked again that did not lead yet, or does no more."""
+"""The delay before retrying a request that reached a peer that was not the leader."""
 
 
 class Surroundings(Protocol):
-    """What this needs of its peer."""
-
     ticker: Ticker
     settings: PeerSettings
     machine: StateMachine
@@ -179,27 +177,32 @@ class Surroundings(Protocol):
 
 
 class PendingTransfer:
-    def __init__(self, to: PeerId, before: PeerId | None, deadline: float, reply: Reply) -> None:
+    def __init__(self, to: PeerId, previous_leader: PeerId | None, deadline: float, reply: Reply) -> None:
         self.to = to
-        """"": to whoever is fittest."""
-        self.previous_leader = before
-        """Who led when it was asked for."""
+        """The target peer, or "" for the best candidate."""
+        self.previous_leader = previous_leader
+        """The leader at the time of the request."""
         self.deadline = deadline
         self.reply = reply
         self.sent_to: tuple[PeerId, int] | None = None
-        """Leader and term that were asked."""
+        """The leader and term to which the request was sent."""
         self.check_at = float("-inf")
 
 
 class ManualTransfers:
-    def __init__(self, peer: Surroundings, succession: TransferPolicy) -> None:
+    """Forwards an operator's transfer request to the leader and waits for the new leader."""
+
+    def __init__(self, peer: Surroundings, policy: TransferPolicy) -> None:
         self._peer = peer
-        self._policy = succession
+        self._policy = policy
         self._pending: dict[int, PendingTransfer] = {}
         self._number = 0
 
     def request(self, to: PeerId, deadline: float, reply: Reply) -> None:
-        """`to`: "" for whoever is fittest. `Done.value`: who leads now."""
+        """Request a transfer to the peer `to`, or to the best candidate if it is empty.
+
+        The result is the new leader.
+        """
         if len(self._pending) >= MAX_PENDING:
             reply(Refused("overloaded", f"{MAX_PENDING} transfers are waiting here already"), 0)
             return
@@ -211,47 +214,47 @@ class ManualTransfers:
         if not self._pending:
             return
         self._peer.ticker.request_tick()
-        for number, wish in list(self._pending.items()):
-            outcome = self._advance(number, wish, now)
+        for number, pending in list(self._pending.items()):
+            outcome = self._advance(number, pending, now)
             if outcome is not None and self._pending.pop(number, None) is not None:
-                wish.reply(outcome, self._peer.raft.applied_index)
+                pending.reply(outcome, self._peer.raft.applied_index)
 
     def wake_at(self) -> float:
         if not self._pending:
             return float("inf")
-        if self._peer.raft.leader is None:  # there is nobody to ask, and whoever comes to lead steps this peer
-            return min([wish.deadline for wish in self._pending.values()])
-        return min([min(wish.check_at, wish.deadline) for wish in self._pending.values()])
+        if self._peer.raft.leader is None:  # The election of a leader triggers a step.
+            return min([pending.deadline for pending in self._pending.values()])
+        return min([min(pending.check_at, pending.deadline) for pending in self._pending.values()])
 
-    def _advance(self, number: int, wish: PendingTransfer, now: float) -> Outcome | None:
+    def _advance(self, number: int, pending: PendingTransfer, now: float) -> Outcome | None:
         raft = self._peer.raft
         leader, term = raft.leader, raft.term
-        wish.previous_leader = wish.previous_leader or leader
-        if leader is not None and (leader == wish.to or (not wish.to and leader != wish.previous_leader)):
+        pending.previous_leader = pending.previous_leader or leader
+        if leader is not None and (leader == pending.to or (not pending.to and leader != pending.previous_leader)):
             return Done([leader])
-        if now >= wish.deadline:
-            return Unknown("nobody has taken over yet") if wish.sent_to else Refused("no_quorum", "nobody leads")
-        if leader is None or now < wish.check_at:
+        if now >= pending.deadline:
+            return Unknown("nobody has taken over yet") if pending.sent_to else Refused("no_quorum", "nobody leads")
+        if leader is None or now < pending.check_at:
             return None
-        if wish.sent_to == (leader, term):
+        if pending.sent_to == (leader, term):
             return Unknown(f"{leader} was asked to hand on and still leads")
-        wish.check_at = now + 2 * self._peer.settings.election_max_s
-        wish.sent_to = (leader, term)
+        pending.check_at = now + 2 * self._peer.settings.election_max_s
+        pending.sent_to = (leader, term)
         if leader != self._peer.settings.me:
-            self._peer.send(leader, TransferLeader(number, wish.to))
+            self._peer.send(leader, TransferLeader(number, pending.to))
             return None
-        why = self._begin(wish.to, now)
-        return Refused("cannot_take_over", why, "to") if why else None
+        reason = self._begin(pending.to, now)
+        return Refused("cannot_take_over", reason, "to") if reason else None
 
-    # --- the leader's side
+    # --- on the leader
 
-    def on_request(self, frm: PeerId, message: TransferLeader) -> None:
-        leads = self._peer.raft.leading
-        why = self._begin(message.to, self._peer.now()) if leads else ""
-        self._peer.send(frm, TransferLeaderReply(message.number, leads, why))
+    def on_request(self, sender: PeerId, message: TransferLeader) -> None:
+        is_leader = self._peer.raft.leading
+        reason = self._begin(message.to, self._peer.now()) if is_leader else ""
+        self._peer.send(sender, TransferLeaderReply(message.number, is_leader, reason))
 
     def _begin(self, to: PeerId, now: float) -> str:
-        """Why not; "": it has begun."""
+        """Start a transfer. Return "" on success, or the reason why it is not possible."""
         raft = self._peer.raft
         if not raft.accepting:
             return "leadership is being handed on already"
@@ -265,12 +268,12 @@ class ManualTransfers:
             return f"{to} is drained; resume it first"
         return f"{to} lacks too much of the log" if raft.is_voter(to) else f"{to} does not vote yet"
 
-    def on_reply(self, frm: PeerId, message: TransferLeaderReply) -> None:
-        wish = self._pending.get(message.number)
-        if wish is None or wish.sent_to is None or wish.sent_to[0] != frm:
+    def on_reply(self, sender: PeerId, message: TransferLeaderReply) -> None:
+        pending = self._pending.get(message.number)
+        if pending is None or pending.sent_to is None or pending.sent_to[0] != sender:
             return
         if not message.is_leader:
-            wish.sent_to, wish.check_at = None, self._peer.now() + RESEND_S
+            pending.sent_to, pending.check_at = None, self._peer.now() + RESEND_S
         elif message.reason:
             del self._pending[message.number]
-            wish.reply(Refused("cannot_take_over", message.reason, "to"), 0)
+            pending.reply(Refused("cannot_take_over", message.reason, "to"), 0)

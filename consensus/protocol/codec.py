@@ -1,6 +1,6 @@
-"""How messages, operations and entries become bytes, and back.
+"""Encode and decode peer messages, operations and log entries.
 
-Law: what is sent or logged is encoded here and nowhere else; decoding raises `Malformed` and nothing else.
+Invariant: this module encodes everything that is sent or logged. Decoding raises only `MalformedMessageError`.
 """
 
 from collections.abc import Sequence
@@ -13,17 +13,17 @@ from quorate.consensus.protocol.messages import Message
 
 
 class MalformedMessageError(ValueError):
-    """Bytes that are not what they should be."""
+    """The bytes are not a valid message or operation."""
 
 
 GROUP = 0
-"""The Raft group a frame belongs to; there is one so far, and the number is on the wire for the day there are more."""
+"""The Raft group of a frame. Only one group exists; the field reserves space for more."""
 
 _encoder = msgspec.msgpack.Encoder()
 _frames: msgspec.msgpack.Decoder[tuple[int, Message]] = msgspec.msgpack.Decoder(tuple[int, Message])
 _ops = msgspec.msgpack.Decoder(Op)
 _DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
-"""What decoding raises on bytes that are not what they should be (ValueError: invalid UTF-8)."""
+"""The exceptions that msgspec raises for invalid input. `ValueError` covers invalid UTF-8."""
 
 
 def encode_message(message: Message) -> bytes:
@@ -41,7 +41,7 @@ def decode_message(frame: bytes) -> Message:
 
 
 def encode_op(peer: str, incarnation: int, number: int, floor: int, command: Command, level: int) -> bytes:
-    """`level`: of the cluster. Raises levels.NotYet."""
+    """Encode a command for the cluster's feature level. Raise `FeatureLevelError` if it needs a higher level."""
     return _encoder.encode(Op(peer, incarnation, number, floor, levels.encode(command, level)))
 
 

@@ -1,7 +1,7 @@
-"""What `apply` tells: one event per change, in order, the same on every peer.
+"""The events that the state machine emits, one per change.
 
-Law: an event's address is (log index, n-th of the entry); whoever keeps events (stream, waiters, history) keeps that
-address.
+Invariant: every peer emits the same events in the same order. An event is identified everywhere by its log index and
+its position within the entry.
 """
 
 import msgspec
@@ -10,8 +10,10 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 
 class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A task came to `state`. `kind` as in `Moment.kind`. `record`: the task as it stands in the table (live, do not
-    keep) or, when it ended, its last record (yours to keep)."""
+    """A task changed. `kind` is a timeline event kind.
+
+    `record` is the state machine's mutable record, so do not retain it unless the task has ended.
+    """
 
     kind: str
     task: TaskId
@@ -29,8 +31,7 @@ class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """kind: `opened`, `renewed` (only when info changed), `closed` (in peace), `expired`, `replaced` (by a newer
-    incarnation)."""
+    """A peer's session was `opened`, `renewed` with a new descriptor, `closed`, `expired`, or `replaced` by a restart."""
 
     kind: str
     peer: str
@@ -39,8 +40,11 @@ class SessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PeerFailureEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Of a peer. kind: `assessed`, `recovered` (all it was running runs again or has ended), `returned` (it has a
-    session again). number: of the record."""
+    """The peer failure record `number` changed.
+
+    `kind` is `assessed`, `recovered` (all affected tasks have restarted or ended) or `returned` (the peer has a new
+    session).
+    """
 
     kind: str
     number: int
@@ -50,7 +54,7 @@ class PeerFailureEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class GroupEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """kind: `submitted`, `cancelling`, `undoing`, `parked` (a person has to decide), `resumed`, `ended`, `reopened`."""
+    """A task group changed phase, for example because it was submitted, began compensating or ended."""
 
     kind: str
     group: TaskId
@@ -62,7 +66,7 @@ class GroupEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BreakerEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """kind: `opened`, `half_open`, `closed`, `reset` (by a person). breaker: `handler` or `peer`."""
+    """A `handler` or `peer` circuit breaker changed state. `kind` is `opened`, `half_open`, `closed` or `reset`."""
 
     kind: str
     breaker: str
@@ -71,8 +75,10 @@ class BreakerEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RolloutEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """kind: `started`, `changed`, `promoted`, `rolled_back`, `deleted`. rollout: its kind. principal: empty if its own
-    rule did it, or nobody had logged in."""
+    """A rollout was `started`, `changed`, `promoted`, `rolled_back` or `deleted`.
+
+    `rollout` is the rollout's kind. `principal` is empty for automatic and unauthenticated changes.
+    """
 
     kind: str
     rollout: str
@@ -84,9 +90,11 @@ class RolloutEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class OccurrenceEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Occasions of a recurring task that created no task. kind: `skipped` (one of an earlier occasion was in the way,
-    or the task could not be taken in), `missed` (nobody fired it in time, and it is not caught up). occasion_ms: the
-    occasion that was decided, 0 for one that was triggered; of those missed, the first."""
+    """Occurrences of a schedule created no task.
+
+    `kind` is `skipped` (because of overlap or a rejected submission) or `missed` (not fired in time and not caught up).
+    The occurrence time is that of the first affected occurrence, or 0 for a manual trigger.
+    """
 
     kind: str
     namespace: str
@@ -97,7 +105,7 @@ class OccurrenceEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ClientSessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Of an outside client. kind: `opened`, `closed` (in peace), `expired`."""
+    """A client session was `opened`, `closed` or `expired`."""
 
     kind: str
     session: str
@@ -106,11 +114,10 @@ class ClientSessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class LockEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Somebody's place at a lock, a semaphore, an election ...
+    """A holder or waiter of a lock, semaphore, election or membership changed.
 
-    kind: `granted`, `proclaimed` (its data changed), and the ends `released`, `lost` (its session or attempt is gone),
-    `given_up` (its time to wait was over), `overdue` (its time to hold was), `deadlock`, `broken` (by a person).
-    `request`: what was asked for together has one number; `last`: this is the last of it.
+    `kind` is `granted`, `proclaimed` (its data changed) or the reason why it ended, such as `released`, `lost` or
+    `deadlock`. Locks that were requested together share one `request` number, and `last` marks the final one.
     """
 
     kind: str
@@ -129,9 +136,11 @@ class LockEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BarrierEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A round at a barrier or a latch is over, for all its parties at once: `passed`, `broken`, `timed_out`, `cleared`
-    (what had passed once for all is forgotten). Or a vote: `accepted`, `rejected`, `undecided`. number: of the round or
-    vote. present: how many of the parties were there, or have voted."""
+    """A barrier generation, latch or vote ended.
+
+    `kind` is `passed`, `broken`, `timed_out` or `cleared` for a barrier or latch, and `accepted`, `rejected` or
+    `undecided` for a vote. `present` is the number of parties that arrived or voted.
+    """
 
     kind: str
     primitive: str
@@ -145,8 +154,7 @@ class BarrierEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ValueEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Of a kept value. kind: `put`, `deleted`, `expired` (its time was over, or its session ended). version: of what is
-    told of. value: JSON, empty if it is gone or large."""
+    """A key was `put`, `deleted` or `expired`. `value` is JSON, or empty if the value is large or was removed."""
 
     kind: str
     namespace: str
@@ -157,7 +165,7 @@ class ValueEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def primitive(self) -> str:
-        """As those have that are watched beside it."""
+        """The primitive name, so that watchers can filter this event like a `LockEvent`."""
         return "value"
 
 

@@ -1,7 +1,6 @@
-"""The places in the code where a process may die with consequences.
+"""Failpoints: named places at which the simulator can crash a peer.
 
-Law: every point is named here and reached by a call of `Points.reach` with that name; in production the call does
-nothing, in a simulated world it counts and may end the process on the spot.
+Invariant: every failpoint is listed here and triggered by `Failpoints.hit`. In production the call does nothing.
 """
 
 from collections.abc import Mapping
@@ -11,14 +10,14 @@ from typing import Protocol
 
 class Failpoints(Protocol):
     def hit(self, point: str) -> None:
-        """May never return: the process died here."""
+        """Pass a failpoint. In the simulator, the peer may crash here."""
 
 
 class NoFailpoints:
-    """Production: nothing happens at a point."""
+    """The production implementation, which ignores failpoints."""
 
     def hit(self, point: str) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 NO_FAILPOINTS = NoFailpoints()
@@ -113,4 +112,4 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         "divergence.verdict": "the state hashes of a majority are compared, nobody was told",
     }
 )
-"""Each point, and what is lost, or half done, when the process dies there."""
+"""Each failpoint, with the state that a crash there leaves behind."""

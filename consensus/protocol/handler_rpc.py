@@ -1,6 +1,6 @@
-"""What a running attempt asks of its peer while it runs: a kept value, or that a checkpoint be saved.
+"""The requests that a running handler can send to its peer, and the responses.
 
-Law: plain data both ways, so that a handler in a child process asks the same.
+Invariant: all messages are plain data, so they also work for handlers in child processes.
 """
 
 import msgspec
@@ -21,9 +21,9 @@ from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, Retry
 
 RPC_TIMEOUT_S = 10.0
-"""Within so many seconds there is an answer, if only that there is none."""
+"""The time within which every request is answered, possibly with a timeout."""
 GRANT_POLL_S = 1.0
-"""Whoever waits for his turn looks up so often, and can be told to stop."""
+"""The duration of one long poll for a lock. The handler checks for cancellation between polls."""
 
 
 class GetValue(msgspec.Struct, frozen=True, array_like=True, tag="get"):
@@ -32,21 +32,24 @@ class GetValue(msgspec.Struct, frozen=True, array_like=True, tag="get"):
 
 
 class ValueReply(msgspec.Struct, frozen=True, array_like=True, tag="found"):
-    """`value`: JSON; None, with version 0: nothing is kept there."""
+    """A JSON value and its version, or None and 0 if the key does not exist."""
 
     value: bytes | None
     version: Count
 
 
 class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="turn"):
-    """Answered when the request of this number has all it asked for (its fences), or after `TURN_S`, when it still
-    waits (nothing). Refused: how its place came to an end."""
+    """Long-poll for a lock request.
+
+    The result is the fencing tokens once all locks are granted, or empty after `GRANT_POLL_S`. A rejection says why the
+    request ended.
+    """
 
     request: Count
 
 
 class GetDefaults(msgspec.Struct, frozen=True, array_like=True, tag="defaults"):
-    """What fills in what a task leaves open that names this handler, namespace and configuration ("": none)."""
+    """Request the task defaults of a handler, a namespace and optionally a task config."""
 
     handler: str
     namespace: str
@@ -54,7 +57,7 @@ class GetDefaults(msgspec.Struct, frozen=True, array_like=True, tag="defaults"):
 
 
 class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"):
-    """As the peer's replica knows them. `retry`: the namespace's."""
+    """Task defaults from the local replica. `retry` is the namespace's retry policy."""
 
     declared: Declaration | None
     retry: Retry | None

@@ -1,10 +1,10 @@
-"""Feature levels: what the versions of Quorate may say to each other in the log.
+"""Feature levels, which let different versions of Quorate share a log during a rolling upgrade.
 
-Laws:
-- The cluster has one level, in its state, and it only rises. Nothing of a higher level reaches the log: a peer that did
-  not know it would refuse what the others carry out, and its state would differ from theirs.
-- What is new gets the next level. Every command, and every field that was added to one, is listed here at the first
-  level that knows it.
+Invariants:
+
+- The cluster's level is replicated state and only increases. Nothing from a higher level enters the log, because an
+  older peer would reject it and diverge.
+- Every command, and every field added to one, is listed here under the level that introduced it.
 """
 
 from collections.abc import Mapping, Set
@@ -24,11 +24,12 @@ Hints = Set[tuple[Kind, str]]
 
 
 class FeatureLevel(msgspec.Struct, frozen=True):
-    """What it has added: commands, and fields by the struct that has them. Where fields have no names on the wire they
-    are the last ones.
+    """The additions of one feature level. New fields of array-encoded structs must come last.
 
-    `hints`: fields without which a command still means what it meant before; who does not know them is not told.
-    `fields`: what says something in them has to wait until all know them.
+    Attributes:
+        commands: New commands.
+        fields: New fields by struct. A command that sets one is rejected below this level.
+        hints: New optional fields by struct. They are omitted below this level.
     """
 
     commands: tuple[Kind, ...]
@@ -82,24 +83,24 @@ class Since:
 
 
 OLDEST, NEWEST = min(LEVELS), max(LEVELS)
-"""The levels that this version knows: it works in any cluster whose level is one of them."""
+"""The range of feature levels that this version supports."""
 
 _KINDS = {kind: number for number, level in LEVELS.items() for kind in level.commands}
 _FIELDS: dict[Kind, dict[str, int]] = {}
-"""Those that came later, hints too."""
+"""The level that introduced each added field or hint."""
 for _number, _level in LEVELS.items():
     for _kind, _names in (*_level.fields.items(), *_level.hints.items()):
         _FIELDS.setdefault(_kind, {}).update(dict.fromkeys(_names, _number))
 _HINTS: Hints = {(kind, name) for level in LEVELS.values() for kind, names in level.hints.items() for name in names}
 
 canonical = msgspec.msgpack.Encoder(order="deterministic").encode
-"""The canonical encoding: dictionary keys in order."""
+"""Encode a value with sorted dictionary keys."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(commands.Command).decode
 
 
 class FeatureLevelError(Exception):
-    """Not every peer would understand it. `level`: from which on all do."""
+    """A command needs feature level `level`, which the cluster has not reached."""
 
     def __init__(self, level: int) -> None:
         super().__init__(f"feature level {level}")
@@ -107,7 +108,10 @@ class FeatureLevelError(Exception):
 
 
 def encode(command: commands.Command, level: int) -> bytes:
-    """As versions that know no more than `level` understand it. Raises NotYet. Below the newest level it takes time."""
+    """Encode a command for the given feature level, or raise `FeatureLevelError`.
+
+    Older levels are slower to encode.
+    """
     if level >= NEWEST:
         return _encode(command)
     known_from = _KINDS.get(type(command), NEWEST)
@@ -117,57 +121,56 @@ def encode(command: commands.Command, level: int) -> bytes:
 
 
 def encode_state_record(record: msgspec.Struct, level: int) -> bytes:
-    """A record of the state, in canonical form, as versions that know no more than `level` read it."""
+    """Encode a state record canonically, omitting unset fields that are newer than `level`."""
     if level < NEWEST and _has_newer_fields(type(record)):
         try:
             return canonical(_downgrade(record, level, frozenset()))
         except FeatureLevelError:
-            pass  # who does not know it has to say so, rather than lose it
+            pass  # Keep the field, so that an older version fails instead of losing data.
     return canonical(record)
 
 
 def _downgrade(value: Any, level: int, hints: Hints) -> Any:
-    """What msgspec encodes as it would the value, without newer fields. Raises NotYet if one that is no hint says
-    something."""
+    """Return an encodable copy without newer fields. Raise `FeatureLevelError` if a non-hint field would be lost."""
     if isinstance(value, commands.IdempotentCommand):
         return structs.replace(value, command=encode(_decode(value.command), level))
     if isinstance(value, msgspec.Struct):
         return _downgrade_struct(value, level, hints) if _has_newer_fields(type(value)) else value
     if isinstance(value, dict):
-        return {key: _downgrade(one, level, hints) for key, one in value.items()}
-    return [_downgrade(one, level, hints) for one in value] if isinstance(value, tuple | list) else value
+        return {key: _downgrade(item, level, hints) for key, item in value.items()}
+    return [_downgrade(item, level, hints) for item in value] if isinstance(value, tuple | list) else value
 
 
 def _downgrade_struct(value: msgspec.Struct, level: int, hints: Hints) -> Any:
     kind, config = type(value), value.__struct_config__
     newer, defaults = _FIELDS.get(kind, {}), _defaults(kind)
-    told = {} if config.tag is None else {config.tag_field: config.tag}
+    encoded = {} if config.tag is None else {config.tag_field: config.tag}
     for name in kind.__struct_fields__:
-        said = getattr(value, name)
-        is_default = name in defaults and said == defaults[name]
+        field_value = getattr(value, name)
+        is_default = name in defaults and field_value == defaults[name]
         if newer.get(name, OLDEST) > level:
             if not is_default and (kind, name) not in hints:
                 raise FeatureLevelError(newer[name])
         elif config.array_like or not is_default:
-            told[name] = _downgrade(said, level, hints)
-    return list(told.values()) if config.array_like else told
+            encoded[name] = _downgrade(field_value, level, hints)
+    return list(encoded.values()) if config.array_like else encoded
 
 
 @cache
 def _defaults(kind: Kind) -> dict[str, Any]:
     fields = structs.fields(kind)
-    made = {field.name: field.default_factory() for field in fields if callable(field.default_factory)}
-    return made | {field.name: field.default for field in fields if field.default is not msgspec.NODEFAULT}
+    from_factories = {field.name: field.default_factory() for field in fields if callable(field.default_factory)}
+    return from_factories | {field.name: field.default for field in fields if field.default is not msgspec.NODEFAULT}
 
 
 @cache
 def _has_newer_fields(kind: Kind) -> bool:
-    """Whether it, or anything in it, has fields that an older version does not know."""
+    """Return whether a struct, or any struct nested in it, has gained fields since the oldest level."""
     return not structs_in(kind, NEWEST).isdisjoint(_FIELDS)
 
 
 def structs_in(kind: Any, level: int) -> frozenset[Kind]:
-    """Of which its values are made up to that level, itself included."""
+    """Return the struct types that a type can contain at the given level, including the type itself."""
     found: dict[Kind, None] = {}
     waiting: list[Any] = [inspect.type_info(kind)]
     while waiting:

@@ -1,10 +1,11 @@
-"""Who belongs to the cluster, and who of them votes: the configuration, as it stands in the log.
+"""The Raft configuration: the members of the cluster and their roles.
 
-Laws:
-- In force is the newest one in the log, from the moment it is appended (Ongaro's thesis, section 4.1).
-- A voter is a peer id *and* a disk id: the same peer on another disk is another voter, which remembers none of the
-  votes of the first.
-- Of two that follow each other, the voters differ by one at most: any majority of the one meets any of the other.
+Invariants:
+
+- A configuration takes effect as soon as it is appended to the log (Raft thesis, section 4.1).
+- A voter is identified by peer ID and disk ID. A peer with a new disk is a different voter, because it has lost its
+  votes.
+- Consecutive configurations differ by at most one voter, so their majorities overlap.
 """
 
 import functools
@@ -16,40 +17,40 @@ import msgspec
 from quorate.consensus.protocol.ports import PeerId
 
 Role = Literal["voter", "learner", "nonvoter"]
-"""`learner`: catches up, and then votes by itself. `nonvoter`: follows and runs tasks, and never votes."""
+"""A `learner` is promoted to voter once it has caught up. A `nonvoter` replicates and runs tasks but never votes."""
 
 MAX_MEMBERS = 64
 MAX_VOTERS = 9
-"""More make every commit slower, and survive nothing that nine do not."""
+"""The maximum number of voters. More would slow down commits for little gain in availability."""
 
 
 class RaftMember(msgspec.Struct, frozen=True, array_like=True):
     disk: str
-    """Whose votes and acknowledgements count; "" while no disk of it ever voted."""
+    """The ID of the disk whose votes and acknowledgements count, or "" if the peer has never been a voter."""
     role: Role = "voter"
     address: str = ""
-    """`host:port` for other peers; "": as the cluster file says."""
+    """The Raft address as `host:port`, or "" to use the cluster file."""
 
 
 class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """`index`: of the entry that says so (0: the founding)."""
+    """The members as of log entry `index`. Index 0 is the bootstrap configuration."""
 
     index: int
     members: dict[PeerId, RaftMember]
 
     @functools.cached_property
     def voters(self) -> dict[PeerId, str]:
-        """The disk of each."""
+        """The disk ID of each voter."""
         return {peer: member.disk for peer, member in self.members.items() if member.role == "voter"}
 
     def is_voter(self, peer: PeerId, disk: str | None) -> bool:
-        """That peer, with that disk."""
+        """Return whether the peer is a voter with this disk."""
         member = self.members.get(peer)
         return member is not None and member.role == "voter" and member.disk == disk
 
 
 def initial_config(disks: Mapping[PeerId, str]) -> RaftConfig:
-    """Configuration 0. Whoever was not there ("" for its disk) learns first."""
+    """Build the bootstrap configuration. Absent peers, which have an empty disk ID, start as learners."""
     return RaftConfig(
         0, {peer: RaftMember(disk, "voter" if disk else "learner") for peer, disk in sorted(disks.items())}
     )
@@ -60,8 +61,7 @@ def majority_of(voters: Iterable[PeerId]) -> int:
 
 
 class ConfChange(msgspec.Struct, frozen=True, array_like=True):
-    """What somebody wants of one peer: to be a member in that role, or (None) none any more. `address`: "" leaves it as
-    it is."""
+    """The desired role of a peer, or None to remove it. An empty `address` keeps the current one."""
 
     peer: PeerId
     role: Role | None
@@ -69,7 +69,7 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ConfChangeRejection(msgspec.Struct, frozen=True, array_like=True):
-    """Why not. `reason`: a word for programs."""
+    """A rejected membership change, with a machine-readable `reason` and a human-readable `detail`."""
 
     reason: str
     detail: str
@@ -78,14 +78,12 @@ class ConfChangeRejection(msgspec.Struct, frozen=True, array_like=True):
 def apply_change(
     members: Mapping[PeerId, RaftMember], change: ConfChange
 ) -> dict[PeerId, RaftMember] | ConfChangeRejection:
-    """What follows next; equal to `members` if that is how it is already. A voter is a learner first: what it lacks is
-    seen to by the leader.
-    """
+    """Return the members after a change. A new voter starts as a learner, and the leader promotes it later."""
     peer, member = change.peer, members.get(change.peer)
     if change.role is None:
         if member is None:
             return ConfChangeRejection("unknown_peer", f"{peer!r} is not a member of this cluster")
-        after = {other: each for other, each in members.items() if other != peer}
+        after = {other: entry for other, entry in members.items() if other != peer}
     else:
         voted = member is not None and member.role == "voter"
         role: Role = "learner" if change.role == "voter" and not voted else change.role
@@ -94,10 +92,10 @@ def apply_change(
         after = {**members, peer: RaftMember(disk, role, address)}
     if len(after) > MAX_MEMBERS:
         return ConfChangeRejection("too_many", f"a cluster has at most {MAX_MEMBERS} peers")
-    if sum(each.role != "nonvoter" for each in after.values()) > MAX_VOTERS:
+    if sum(entry.role != "nonvoter" for entry in after.values()) > MAX_VOTERS:
         return ConfChangeRejection(
             "too_many", f"at most {MAX_VOTERS} peers vote; add it as one that does not: --nonvoter"
         )
-    if not any(each.role == "voter" for each in after.values()):
+    if not any(entry.role == "voter" for entry in after.values()):
         return ConfChangeRejection("last_voter", f"{peer!r} is the only one that votes; add another voter first")
     return after

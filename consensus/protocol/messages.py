@@ -1,7 +1,7 @@
-"""Every message between peers.
+"""The messages that peers exchange.
 
-Law: a frame is `[group, message]` in msgpack, at most `ports.MAX_FRAME_BYTES` long; nothing else crosses the wire
-after the hello. Frames of a kind unknown here are counted and dropped.
+Invariant: after the `Hello`, a connection carries only msgpack frames of the form `[group, message]`, each at most
+`MAX_FRAME_BYTES` long. Unknown messages are counted and dropped.
 """
 
 import msgspec
@@ -12,28 +12,28 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """First on every connection, both ways, within 5 s and 4 KiB; anything else closes it."""
+    """The handshake that both sides send first. It must arrive within 5 seconds and fit in 4 KiB."""
 
     version: int
     cluster: str
     bootstrap_id: str
-    """Founding id, "" while the folder is empty."""
+    """The ID assigned when the cluster was bootstrapped, or "" if the sender has not joined one."""
     peer: str
     disk: str
     incarnation: int
     disks: dict[str, str]
-    """Founding map if founded, else what this peer has heard so far (peer id -> disk id of empty folders)."""
+    """The disk ID of each initial voter or, before bootstrap, of each peer discovered so far."""
     wall_ms: int
     config: int = 0
-    """Index of the newest configuration in the log of this peer, ..."""
+    """The index of the latest configuration in the sender's log."""
     member: bool = False
-    """... and whether that one names it."""
+    """Whether that configuration includes the sender."""
     address: str = ""
-    """Where other peers reach it, `host:port`."""
+    """The sender's Raft address, as `host:port`."""
     levels: tuple[int, int] = (1, 1)
-    """The lowest and highest feature level that it knows."""
+    """The lowest and highest feature level that the sender supports."""
     level: int = 0
-    """Of its cluster; 0: not known yet."""
+    """The cluster's feature level, or 0 if the sender does not know it yet."""
 
 
 # --- Raft -------------------------------------------------------------------------------------------------------------
@@ -42,8 +42,10 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pv"):
     last_index: int
     last_term: int
     disk: str = ""
-    """Of the voter that is asked, as the candidate's configuration names it: it answers also where its own log does not
-    know yet that it votes."""
+    """The recipient's disk ID in the candidate's configuration.
+
+    It lets a voter answer before it learns of its promotion.
+    """
 
 
 class PreVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="pvr"):
@@ -57,7 +59,7 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="rv"):
     last_index: int
     last_term: int
     disk: str = ""
-    """As in `PreVote`."""
+    """See `PreVote.disk`."""
 
 
 class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="v"):
@@ -66,8 +68,9 @@ class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="v"):
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="a"):
-    """Entries after `prev_index`, or none (a heartbeat). `epoch`: of the leader's flight to this follower; `probe`:
-    of reads.
+    """Replicate the entries after `prev_index`, or send a heartbeat if there are none.
+
+    The follower echoes `epoch` (see `FollowerProgress`) and `probe` (the latest ReadIndex round).
     """
 
     term: int
@@ -77,26 +80,26 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="a"):
     epoch: int
     probe: int
     entries: list[tuple[bytes, int, int]]
-    """(command, index, term), as PySyncObj keeps them; consecutive, the first one after `prev_index`."""
+    """Consecutive (command, index, term) tuples, in PySyncObj's format."""
 
 
 class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar"):
     term: int
     ok: bool
     match: int
-    """ok: verified against this leader's log and flushed, up to here. Not ok: continue after this index."""
+    """If `ok`, the last index that matches the leader and is flushed. Otherwise, the index after which to resume."""
     voter: bool
-    """By the newest configuration in its log; otherwise it follows without counting."""
+    """Whether the follower is a voter in the latest configuration in its log."""
     epoch: int
     probe: int
     applied: int
     hash_index: int
-    """Last multiple of 1,000 at which `state_hash` was taken (0: none yet)."""
+    """The log index at which `state_hash` was computed, or 0 if there is none yet."""
     state_hash: bytes
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag="sc"):
-    """A slice of the leader's snapshot file, byte for byte. It says nothing about what is committed."""
+    """A byte range of the leader's snapshot file. It carries no commit index."""
 
     term: int
     index: int
@@ -112,19 +115,17 @@ class SnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag="sr"):
     term: int
     index: int
     received: int
-    """Next offset wanted; -1: installed (or not needed), flushed up to `index`."""
+    """The next offset that the follower needs, or -1 if it has everything up to `index` on disk."""
     voter: bool
     epoch: int
     probe: int
 
 
 class BootstrapStatus(msgspec.Struct, frozen=True, array_like=True, tag="h"):
-    """Founding, after the hello: what the sender has heard of everybody's disks so far, or the map it was founded
-    with.
-    """
+    """The disk IDs that the sender has discovered during bootstrap, or the ones it bootstrapped with."""
 
     bootstrap_id: str
-    """Founding id, "" while it is not founded."""
+    """The bootstrap ID, or "" before the sender has bootstrapped."""
     disk: str
     disks: dict[str, str]
 
@@ -140,21 +141,19 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag="ri"):
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag="rir"):
     request: int
     index: int
-    """0: not leader, ask again."""
+    """The confirmed read index, or 0 if the request must be retried."""
 
 
 # --- operations and history -------------------------------------------------------------------------------------------
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
-    """Encoded `Op`s for the leader's batch. `reserved`: renewals, completions and releases, never refused by
-    backpressure.
-    """
+    """Encoded operations for the leader to append. Renewals, completions and releases set `reserved`."""
 
     ops: list[msgspec.Raw]
     reserved: bool
 
 
 class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):
-    """Surely not put into any batch by this peer on this sending. why: `not_leader`, `full`, `malformed`."""
+    """The recipient did not queue these forwarded operations. `reason` is `not_leader`, `full` or `malformed`."""
 
     numbers: list[int]
     reason: str
@@ -166,17 +165,18 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
 
 
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
-    """Rows as msgpack Tasks; `upto_end`: every row up to here is included or was pruned by retention (0: the sender
-    has a gap of its own)."""
+    """Finished tasks, encoded as msgpack.
+
+    Every row up to `upto_end` is either included or past retention. An `upto_end` of 0 means that the sender's own
+    history is incomplete.
+    """
 
     rows: list[bytes]
     upto_end: int
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
-    """Once a second from every peer to the leader: its wall clock, for the skew of the cluster, and how fit it is to
-    lead (`fitness.py`).
-    """
+    """A peer's wall clock, disk latency and event-loop lag, sent to the leader once per second."""
 
     wall_ms: int
     flush_ms: int = 0
@@ -184,24 +184,25 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
 
 
 class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, tag="br"):
-    """The leader's answer. `median_skew_ms`: the receiver's wall clock minus the median of the voters' as the leader
-    sees them.
-    """
+    """The leader's reply. `median_skew_ms` is the recipient's wall clock minus the median of the voters' clocks."""
 
     median_skew_ms: int
     replication_lag: dict[str, int] = {}
-    """How many entries of the leader's log each member lacks."""
+    """The number of entries by which each member trails the leader."""
 
 
 class TransferLeader(msgspec.Struct, frozen=True, array_like=True, tag="ho"):
-    """To the leader: somebody wants `to` to lead, "" for whoever is fittest."""
+    """Ask the leader to transfer leadership to the peer `to`, or to the best candidate if `to` is empty."""
 
     number: int
     to: str
 
 
 class TransferLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="hor"):
-    """The answer. `why`: it does not, though it `leads`; "": it has begun."""
+    """The reply to `TransferLeader`.
+
+    If the sender is the leader, an empty `reason` means that the transfer has begun.
+    """
 
     number: int
     is_leader: bool
@@ -209,14 +210,14 @@ class TransferLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="hor
 
 
 class ConfChangeRequest(msgspec.Struct, frozen=True, array_like=True, tag="ac"):
-    """To the leader: somebody wants this. `number`: of the asking, by whom it is answered."""
+    """Ask the leader for a membership change. The reply repeats `number`."""
 
     number: int
     change: ConfChange
 
 
 class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
-    """It is so, by the committed entry `index`; or why not."""
+    """The index at which a membership change was committed, or the reason why it was rejected."""
 
     number: int
     index: int
@@ -224,30 +225,29 @@ class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
 
 
 class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):
-    """What a majority's state hash at `index` was; b"": no majority of equals, nobody may write."""
+    """The majority's state hash at `index`. An empty hash means that no majority agrees and writes must stop."""
 
     index: int
     state_hash: bytes
 
 
-# --- islands: peers that see each other and reach no majority ---------------------------------------------------------
+# --- islands (minority partitions)
 class IslandHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="il"):
-    """Twice a second, to everybody that might hear it."""
+    """Sent to all peers twice per second by a peer that has lost its quorum or still has offline work."""
 
     incarnation: int
-    """The sender's incarnation."""
     without_quorum: bool
-    """It reaches no majority; otherwise it only speaks of what it runs for the receiver."""
+    """Whether the sender has no quorum. If false, the heartbeat only reports `holds`."""
     sees: tuple[str, ...]
     free_slots: int
-    """How many more tasks it would take from others."""
+    """The number of additional tasks that the sender can accept."""
     handlers: tuple[str, ...]
     holds: tuple[TaskId, ...]
-    """Tasks of the receiver's outbox that it runs, or has run and was not yet thanked for."""
+    """Tasks from the recipient's outbox that the sender is running or whose results are unacknowledged."""
 
 
 class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
-    """A task that an outbox would have run."""
+    """An outbox task that needs a peer to run it."""
 
     task: TaskId
     namespace: str
@@ -256,32 +256,32 @@ class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap"):
-    """To the leader of the island."""
+    """Ask the island's leader to choose peers for outbox tasks."""
 
     tasks: tuple[UnassignedTask, ...]
 
 
 class AssignmentReply(msgspec.Struct, frozen=True, array_like=True, tag="ipl"):
-    """Its answer: who is to run what. "": another outbox has the same key, and has it run."""
+    """The peer chosen for each task, or "" if another outbox already runs a task with the same idempotency key."""
 
     runners: dict[TaskId, str]
 
 
 class AssignTask(msgspec.Struct, frozen=True, array_like=True, tag="iln"):
-    """From the outbox that accepted the task to the peer that is to run it."""
+    """Ask the recipient to run a task from the sender's outbox."""
 
     task: NewTask
 
 
 class IslandResult(msgspec.Struct, frozen=True, array_like=True, tag="irn"):
-    """The other way. `deed`: None: it was not done."""
+    """Return the result of an assigned task to its outbox. `result` is None if the task was not completed."""
 
     task: TaskId
     result: OfflineResult | None
 
 
 class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
-    """The deed is on the disk of the outbox."""
+    """Confirm that the outbox's peer has written an `IslandResult` to disk."""
 
     task: TaskId
 

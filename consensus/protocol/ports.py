@@ -1,8 +1,8 @@
-"""The ports: everything a `Peer` may touch outside itself.
+"""The interfaces through which a `Peer` reaches the outside world.
 
-Law: time, chance, bytes on a wire, bytes on a disk, running handlers and the history of ended tasks reach `consensus`
-through these protocols only. `node` implements them with the real world, `netsim` with a virtual one. No call here
-blocks for I/O, except the reads marked "at start" or "point look-up".
+Invariant: `consensus` gets time, randomness, networking, storage, workers and task history only through these
+protocols. `node` provides real implementations and `netsim` provides simulated ones. Only file reads and history
+lookups may block.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,19 +15,19 @@ from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.scheduling.model.task import Attempt, Task, TaskId
 
 PeerId = str
-"""The id of a peer in the cluster file: `[a-z0-9][a-z0-9-]{0,30}`."""
+"""A peer's ID from the cluster file, matching `[a-z0-9][a-z0-9-]{0,30}`."""
 
 
 class Clock(Protocol):
     def monotonic(self) -> float:
-        """Seconds on a clock that never steps and goes on while the machine sleeps (CLOCK_BOOTTIME)."""
+        """Return seconds on a clock that never jumps and keeps running during suspend (CLOCK_BOOTTIME)."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970 by the wall clock, which may step either way."""
+        """Return the Unix time in milliseconds. It can jump in either direction."""
 
 
 class Entropy(Protocol):
-    """The two draws everything random is made of, so that a seed decides them all."""
+    """The only source of randomness, so that one seed determines a simulation."""
 
     def random(self) -> float: ...
 
@@ -36,33 +36,30 @@ class Entropy(Protocol):
 
 class NetworkPort(Protocol):
     def send(self, to: PeerId, frame: bytes) -> bool:
-        """Queue a frame on the connection to `to`. False: no connection, or its queue is full; the frame is dropped.
+        """Queue a frame of at most `MAX_FRAME_BYTES`. Return False if there is no connection or its queue is full.
 
-        Frames of one connection arrive in order, each once, or the connection drops (TCP). Frames are at most
-        `MAX_FRAME_BYTES` long.
+        As with TCP, frames arrive once and in order unless the connection drops.
         """
 
     def set_peers(self, peers: Mapping[PeerId, str]) -> None:
-        """From now on connect to these, and to nobody else: connections with others are closed. The value is where a
-        peer was last known to be, `host:port`; "": only the cluster file says it.
-        """
+        """Connect to exactly these peers. Each value is the last known `host:port`, or "" to use the cluster file."""
 
 
 MAX_FRAME_BYTES = 16 * 1024 * 1024
 
 
-# --- disk: an ordered list of operations, executed as one batch by the flusher, then reported as flushed
+# --- disk operations, executed in order as one batch and then reported as flushed
 
 
 class Create(msgspec.Struct, frozen=True, tag=True):
-    """A new file of `size` zero bytes (an old one of that name is replaced)."""
+    """Create a file of `size` zero bytes, replacing any existing file."""
 
     name: str
     size: int
 
 
 class Write(msgspec.Struct, frozen=True, tag=True):
-    """Bytes at an offset of an existing or new file."""
+    """Write bytes at an offset, creating the file if necessary."""
 
     name: str
     offset: int
@@ -70,20 +67,20 @@ class Write(msgspec.Struct, frozen=True, tag=True):
 
 
 class Sync(msgspec.Struct, frozen=True, tag=True):
-    """Everything written to `name` so far, and the name, is durable before the next operation of the batch starts."""
+    """Make a file and its directory entry durable before the next operation starts."""
 
     name: str
 
 
 class Rename(msgspec.Struct, frozen=True, tag=True):
-    """Atomically; the folder is synced after it."""
+    """Rename a file atomically and sync the directory."""
 
     old: str
     new: str
 
 
 class Remove(msgspec.Struct, frozen=True, tag=True):
-    """No error if it is not there."""
+    """Delete a file if it exists."""
 
     name: str
 
@@ -92,91 +89,87 @@ DiskOp = Create | Write | Sync | Rename | Remove
 
 
 class Disk(Protocol):
-    """One flat folder. Names are plain file names."""
+    """A data directory without subdirectories."""
 
     def names(self) -> list[str]:
-        """At start: the files there, sorted."""
+        """Return the sorted file names. Used at startup."""
 
     def read(self, name: str) -> bytes:
-        """At start, or for sending a snapshot: a whole file. Raises OSError."""
+        """Read a whole file, or raise `OSError`. Used at startup."""
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
-        """A slice of a finished file (sending a snapshot). Raises OSError."""
+        """Read part of a completed file, or raise `OSError`. Used for snapshots."""
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
-        """Execute `ops` in order, make all of it durable, then the shell calls `peer.on_flushed(ticket)`.
+        """Execute `ops` in order and make them durable. The driver then calls `Peer.on_flushed(ticket)`.
 
-        Batches are executed one after the other in the order given; tickets rise. An error of any operation is fatal:
-        the shell calls `peer.on_disk_failed(error)` once and executes nothing more (a failed fsync is never retried).
+        Batches run in submission order, and tickets increase. Any error is fatal to the peer, because a failed fsync
+        cannot be retried safely.
         """
 
     def free_bytes(self) -> int:
-        """Free space of the folder's file system, as last looked up (at most 1 s old)."""
+        """Return the free space of the file system, cached for at most one second."""
 
 
 class WorkerPort(Protocol):
-    """The local workers."""
+    """The local workers that run handlers."""
 
     def start(self, attempt: Attempt) -> None:
-        """Run one attempt. Later, exactly once, the shell calls `peer.on_work_done(task, fence, ending)`; never from
-        inside this call."""
+        """Start an attempt. The driver calls `Peer.on_work_done` exactly once, and never from within this call."""
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        """Tell a running handler that its task was cancelled (`ctx.cancelled`); its result will be refused."""
+        """Signal `ctx.cancelled` to a running handler. Its result will be rejected."""
 
     def slots_for(self, handler: str) -> int:
-        """How many attempts are worth holding here at once, if the next is of this handler: those that threads run, and
-        ahead of them only what will soon find one."""
+        """Return how many attempts this peer should hold, running or prefetched, if the next one uses this handler."""
 
     def notify_lease_lost(self) -> None:
-        """Tell every running handler that its session can no longer be trusted (`ctx.lost`)."""
+        """Signal `ctx.lost` to every running handler."""
 
 
 class HistoryPort(Protocol):
-    """The local store of ended tasks (SQLite in `node`), written behind from applied events."""
+    """The local store of finished tasks, written asynchronously. `node` implements it with SQLite."""
 
     def append(self, index: int, rows: Sequence[Task]) -> None:
-        """Rows of tasks that ended at log index `index`, in order. Readable at once by `find*` (a bounded buffer),
-        durable later.
-        """
+        """Add the tasks that ended at log index `index`. They are readable immediately and become durable later."""
 
     def readable_index(self) -> int:
-        """Every row of an entry up to this index is found by `find*` and survives a restart."""
+        """Return the log index up to which all rows are durable."""
 
     def backlog(self) -> int:
-        """Rows appended but not yet durable."""
+        """Return the number of rows that are not yet durable."""
 
     def find(self, task: TaskId) -> Task | None:
-        """Point look-up by id."""
+        """Look up a task by ID."""
 
     def find_key(self, namespace: str, key: str) -> Task | None:
-        """Point look-up of the newest row with that idempotency key."""
+        """Look up the newest task with an idempotency key."""
 
     def advance(self, index: int) -> None:
-        """Nothing more will be appended for entries up to `index`: `readable_index()` may follow once it is durable."""
+        """Declare that all rows up to log index `index` have been appended, so that `readable_index` can advance."""
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
-        """For a peer that installed a snapshot: rows with `after_end < end_seq <= upto_end`, lowest first, up to about
-        `limit_bytes` of payload (at least one row if there is any)."""
+        """Return rows with `after_end < end_seq <= upto_end` in order, up to about `limit_bytes` but at least one."""
 
     def last_end(self) -> int:
-        """The greatest `end_seq` such that every row up to it is here (0: none)."""
+        """Return the highest `end_seq` up to which no row is missing, or 0."""
 
     def fill(self, rows: Sequence[Task]) -> None:
-        """Rows fetched from another peer for a gap; idempotent."""
+        """Insert backfilled rows. This is idempotent."""
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Rows with `end_seq` from first to last of each span are found no more from now on, and soon gone from the
-        disk. They count as being here. Idempotent; a crash may bring back what was not yet gone, until told again.
+        """Hide the rows in these inclusive `end_seq` ranges immediately, and delete them in the background.
+
+        Purged rows do not count as missing. The call is idempotent and must be repeated after a crash.
         """
 
 
 Zones = Callable[[str], tzinfo | None]
-"""The table of time zones, by IANA name; None: not known here. It may differ from peer to peer."""
+"""Looks up a time zone by IANA name and returns None if it is unknown. Results may differ between peers."""
 
 
 def only_utc(name: str) -> tzinfo | None:
-    """The least of tables."""
+    """Look up a time zone in a database that contains only UTC."""
     return UTC if name == "UTC" else None
 
 

@@ -1,4 +1,7 @@
-"""Raft for one peer: PySyncObj 0.3.17 as the engine, its holes closed (the table in ../DESIGN.md says where)."""
+"""Raft for one peer, built around PySyncObj 0.3.17.
+
+Labels such as S1 and L1 refer to the table of PySyncObj defects in `consensus/DESIGN.md`.
+"""
 
 from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.raft.core.identity import ForeignDataDirError

@@ -1,8 +1,9 @@
-"""Committed entries go to the state machine.
+"""Pass committed entries to the state machine.
 
-Laws:
-- Each once, in order, and none that is not flushed here.
-- An error while applying stops this peer for good: an entry never runs twice.
+Invariants:
+
+- Each entry is applied once, in order, and only after it is flushed locally.
+- An exception during `apply` stops the peer permanently, so an entry never runs twice.
 """
 
 from collections.abc import Callable
@@ -13,7 +14,7 @@ from quorate.consensus.raft.core.log import REGULAR
 
 class Applier:
     def __init__(
-        self, core: RaftContext, apply: Callable[[int, int, bytes], None], may_apply: Callable[[], bool]
+        self, core: RaftContext, apply: Callable[[int, int, bytes], None], can_apply: Callable[[], bool]
     ) -> None:
         self._settings = core.settings
         self._monotonic = core.clock.monotonic
@@ -22,17 +23,17 @@ class Applier:
         self._counters = core.counters
         self._hit = core.failpoints.hit
         self._apply = apply
-        self._can_apply = may_apply
+        self._can_apply = can_apply
         self.running: int | None = None
-        """Index of the entry that is being applied."""
+        """The index of the entry being applied. It stays set if `apply` raises."""
         self._position = (0, 0)
-        """Its index and term."""
+        """The index and term of the entry being applied."""
         self._engine = core.engine
         core.engine.when_applied(self._replicated)
 
     def apply_committed(self) -> None:
-        """For a heartbeat's time at most: others wait for this peer's word."""
-        state, settings, reach = self._state, self._settings, self._hit
+        """Apply committed entries for at most one heartbeat interval, so that the peer stays responsive."""
+        state, settings, hit = self._state, self._settings, self._hit
         index = state.applied_index
         last = min(state.commit_index, index + settings.apply_entries)
         left_bytes = settings.apply_bytes
@@ -41,17 +42,18 @@ class Applier:
             command, index, term = self._log.entry(index + 1)
             left_bytes -= len(command)
             self.running = index
-            reach("apply.before")
+            hit("apply.before")
             self._run(command, index, term)
-            reach("apply.after")
+            hit("apply.after")
             self.running = None
             self._counters.applied += 1
             if index < last and self._monotonic() > until:
                 return
 
     def _run(self, command: bytes, index: int, term: int) -> None:
-        """Counted before it runs: an exception stops the peer, it never runs an entry twice (S9). Only regular commands
-        run: there are no versions (S11), and the members change with the log (S7).
+        """Apply one entry, advancing the applied index first so that it cannot run twice (defect S9).
+
+        Only regular commands run. Version entries are unused (S11), and configurations take effect on append (S7).
         """
         self._state.applied_index = index
         if command[:1] == REGULAR:

@@ -1,12 +1,12 @@
-"""How a cluster begins, once.
+"""Bootstrap a new cluster exactly once.
 
-Laws:
-- An unfounded peer founds only when every listed peer has said that it is unfounded *and* that it has heard the very
-  same map of disks. A peer that has founded never says another map again, so no two maps can both be founded.
-- It joins a founding whose map names its own disk; if the map names another disk for it (it was wiped), or none, it
-  joins as a learner.
-- `found=True` is the operator's word: after a while, those that answered are enough if they are a majority.
-- Whoever is not listed in its own cluster file founds nothing: it waits until a cluster takes it in.
+Invariants:
+
+- A peer bootstraps only when every listed peer reports an empty data directory and the same map of disk IDs. A
+  bootstrapped peer never reports another map, so two maps cannot both succeed.
+- A peer joins an existing cluster as a voter if the map names its disk, and otherwise as a learner.
+- A forced bootstrap proceeds with a majority of the listed peers after a short wait.
+- A peer that is not listed in its own cluster file never bootstraps. It waits to be added.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ from quorate.consensus.raft.core.voters import role_in
 
 
 class Bootstrap:
-    """`listed`: the peers of the cluster file."""
+    """Agrees on the initial configuration with the peers `listed` in the cluster file."""
 
     def __init__(self, core: RaftContext, listed: tuple[PeerId, ...], *, force: bool) -> None:
         self._listed = listed
@@ -37,36 +37,36 @@ class Bootstrap:
         self._disks: dict[PeerId, str] = {identity.peer: identity.disk}
         self._claims: dict[PeerId, dict[PeerId, str]] = {}
         self.abandoned_by: PeerId = ""
-        """One that votes here, and whose disk has begun another cluster since: this one was given up."""
+        """A voter that has since forced a new cluster, which means that this cluster was abandoned."""
 
     @property
     def done(self) -> bool:
         return bool(self._voters.identity.founding)
 
     def disks(self) -> dict[PeerId, str]:
-        """The founding map, or what has been heard so far."""
+        """Return the bootstrap disk IDs, or the ones discovered so far."""
         return self._voters.identity.disks if self.done else dict(self._disks)
 
     def on_hello(self, hello: Hello) -> str | None:
-        """A reason if the two were founded apart."""
+        """Record a handshake. Return the reason to reject it if the sender was bootstrapped separately."""
         return self._record_status(hello.peer, hello.bootstrap_id, hello.disk, hello.disks)
 
-    def on_status(self, frm: PeerId, message: BootstrapStatus) -> None:
-        if message.disk == self._voters.disk_of(frm):
-            self._record_status(frm, message.bootstrap_id, message.disk, message.disks)
+    def on_status(self, sender: PeerId, message: BootstrapStatus) -> None:
+        if message.disk == self._voters.disk_of(sender):
+            self._record_status(sender, message.bootstrap_id, message.disk, message.disks)
 
-    def _record_status(self, peer: PeerId, founding: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
+    def _record_status(self, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
         own = self._voters.identity.founding
         if own:
-            if founding and founding != own:
+            if bootstrap_id and bootstrap_id != own:
                 if self._log.config.is_voter(peer, disk):
                     self.abandoned_by = peer
-                return f"{peer} belongs to founding {founding}, we to {own}: two clusters of one name"
-            if not founding:
+                return f"{peer} belongs to founding {bootstrap_id}, we to {own}: two clusters of one name"
+            if not bootstrap_id:
                 self._send_status(peer)
             return None
-        if founding:
-            self._join(founding, claimed)
+        if bootstrap_id:
+            self._join(bootstrap_id, claimed)
             return None
         self._claims[peer] = claimed
         if self._disks.get(peer) != disk:
@@ -83,7 +83,7 @@ class Bootstrap:
             self._send_status(peer)
 
     def disconnected(self, peer: PeerId) -> None:
-        """What it said may not hold any more."""
+        """Discard what a disconnected peer reported, because it may return with another disk."""
         if not self.done and peer in self._disks:
             del self._disks[peer]
             self._claims.pop(peer, None)
@@ -96,26 +96,26 @@ class Bootstrap:
             self._announce_at = now + 5 * self._settings.heartbeat_s
             for peer in self._others:
                 self._send_status(peer)
-        everybody = set(self._listed)
+        listed = set(self._listed)
         agreed = all(self._claims.get(peer) == self._disks for peer in self._others)
-        if self._disks.keys() == everybody and agreed:
+        if self._disks.keys() == listed and agreed:
             self._bootstrap_with(dict(self._disks))
             return
         waited = now - self._opened_at >= self._settings.bootstrap_wait_s
-        if self._force and waited and len(everybody & self._disks.keys()) >= majority_of(everybody):
-            self._bootstrap_with({peer: self._disks.get(peer, "") for peer in everybody})
+        if self._force and waited and len(listed & self._disks.keys()) >= majority_of(listed):
+            self._bootstrap_with({peer: self._disks.get(peer, "") for peer in listed})
 
     def _bootstrap_with(self, disks: dict[PeerId, str]) -> None:
         self._failpoints.hit("founding.claim")
         text = repr((self._voters.identity.cluster, sorted(disks.items())))
-        founding = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
-        self._join(founding, disks)
+        bootstrap_id = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+        self._join(bootstrap_id, disks)
 
-    def _join(self, founding: str, disks: dict[PeerId, str]) -> None:
+    def _join(self, bootstrap_id: str, disks: dict[PeerId, str]) -> None:
         self._failpoints.hit("founding.join")
         config = founding_config(disks)
         self._log.bootstrap(config)
-        self._voters.update(founding=founding, disks=disks, role=role_in(config, self._voters.identity))
+        self._voters.update(founding=bootstrap_id, disks=disks, role=role_in(config, self._voters.identity))
         for peer in self._others:
             self._send_status(peer)
 

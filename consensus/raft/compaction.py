@@ -1,11 +1,12 @@
-"""Taking snapshots, and dropping what they cover.
+"""Take snapshots and compact the log.
 
-Laws:
-- The cut is the state at one applied index; it is walked in slices beside applying, written aside, flushed, renamed.
-- After each slice the peer rests from it for a multiple of the time it took: the rest of its work goes on at nearly
-  full speed, however large the state and however slow the machine.
-- Only when the new file is durable are older files, segments and entries dropped, and never what a transfer still
-  needs.
+Invariants:
+
+- A snapshot captures the state at one applied index. It is written in chunks while entries continue to be applied, then
+  flushed and renamed.
+- The pause after each chunk is proportional to the time it took, so other work continues at nearly full speed.
+- Older snapshots, segments and entries are deleted only after the new snapshot is durable, and never while a transfer
+  needs them.
 """
 
 from collections.abc import Callable
@@ -17,68 +18,68 @@ from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter, s
 from quorate.consensus.storage.wal import WriteAheadLog
 
 PAUSE_FACTOR = 4
-"""So many times as long as a slice took, the next one waits: a snapshot has a fifth of the peer's time."""
+"""The pause after a chunk, as a multiple of its duration. A snapshot thus uses a fifth of the peer's time."""
 MAX_PAUSE_S = 0.1
-"""A slice that seems to have taken long was held up by others; the snapshot must end all the same."""
+"""The longest pause, so that a snapshot still finishes if the process was descheduled during a chunk."""
 CHUNKS_PER_WRITE = 4
-"""What else is to be flushed waits for each write beside it: few of them, and none of them large."""
+"""The number of chunks per disk write. Log flushes wait for these writes, so they must be few and small."""
 NEVER = float("inf")
 
 
 class SnapshotSource(Protocol):
-    """A consistent cut of the state at the index at which it was begun."""
+    """A consistent view of the state at the index at which the snapshot began."""
 
     def chunk(self, limit_bytes: int) -> bytes | None:
-        """The next slice of about that size; None: that was all."""
+        """Return the next chunk of about `limit_bytes`, or None at the end."""
 
 
 class _PendingSnapshot:
-    def __init__(self, header: SnapshotHeader, walk: SnapshotSource, now: float) -> None:
+    def __init__(self, header: SnapshotHeader, source: SnapshotSource, now: float) -> None:
         self.header = header
-        self.source = walk
+        self.source = source
         self.writer = SnapshotWriter()
         self.name = f"{snapshot_name(header.index)}.tmp"
         self.unwritten = [self.writer.begin(header)]
         self.next_at = now
-        """When the next slice is due, once what was written is durable."""
+        """The earliest time for the next chunk."""
 
 
 class Compaction:
     def __init__(
         self,
         core: RaftContext,
-        journal: WriteAheadLog,
-        begin_walk: Callable[[], SnapshotSource],
+        wal: WriteAheadLog,
+        begin_snapshot: Callable[[], SnapshotSource],
         needed: Callable[[], list[int]],
     ) -> None:
-        """`needed`: indexes of the snapshots that are being sent."""
+        """Create the compactor. `needed` returns the indexes of the snapshots that are being sent to followers."""
         self._cluster = core.cluster
         self._settings = core.settings
         self._monotonic = core.clock.monotonic
         self._state = core.state
         self._log = core.log
-        self._wal = journal
+        self._wal = wal
         self._gate = core.gate
         self._counters = core.counters
         self._failpoints = core.failpoints
-        self._begin_snapshot = begin_walk
+        self._begin_snapshot = begin_snapshot
         self._needed = needed
         self.in_progress: _PendingSnapshot | None = None
         self._requested = False
         self._is_written = True
         self._drop_due = True
         self.newest = (0, 0, 0)
-        """Index, term and size of the newest durable snapshot."""
+        """The index, term and size of the newest durable snapshot."""
         self._superseded: list[int] = []
-        """Older ones that a transfer held when they were superseded."""
+        """Older snapshots that have not been deleted yet."""
         self._written_before = 0
         self._due_index = self._due_bytes = 0
-        """When the next one is due: by the last applied entry, by all that was written to the journal."""
+        """The applied index and the number of WAL bytes at which the next snapshot is due."""
         self._held: list[int] = []
-        """Snapshots that somebody reads here."""
+        """Snapshots that a backup is reading."""
 
     def on_open(self, header: SnapshotHeader | None, size: int, backlog_bytes: int) -> None:
-        """What was found at start: the newest snapshot, and how much log lies after it."""
+        """Record the snapshot found at startup and the size of the log after it."""
         self._written_before = -backlog_bytes
         if header is not None:
             self.newest = (header.index, header.term, size)
@@ -86,16 +87,16 @@ class Compaction:
 
     @property
     def log_bytes(self) -> int:
-        """Journal written since the last snapshot, or since the start."""
+        """The number of WAL bytes written since the last snapshot."""
         return self._wal.written_bytes - self._written_before
 
     def wake_at(self) -> float:
-        """When the next slice is due; not before the last write is on the disk."""
-        taking = self.in_progress
-        return taking.next_at if taking is not None and self._is_written else NEVER
+        """Return when the next chunk is due, or infinity while the previous write is being flushed."""
+        pending = self.in_progress
+        return pending.next_at if pending is not None and self._is_written else NEVER
 
     def hold(self, index: int) -> Callable[[], None]:
-        """Keep that snapshot until what this returns is called."""
+        """Protect a snapshot from deletion until the returned function is called."""
         self._held.append(index)
 
         def release() -> None:
@@ -105,7 +106,7 @@ class Compaction:
         return release
 
     def request_snapshot(self) -> None:
-        """Take one at the next step, whatever the sizes."""
+        """Start a snapshot in the next step, regardless of the thresholds."""
         self._requested = True
         self._plan()
 
@@ -138,35 +139,35 @@ class Compaction:
         self._plan()
         self._failpoints.hit("snapshot.begin")
 
-    def _write(self, taking: _PendingSnapshot) -> None:
-        data = b"".join(taking.unwritten)
-        taking.unwritten = []
-        self._gate.write([Write(taking.name, taking.writer.size - len(data), data)])
+    def _write(self, pending: _PendingSnapshot) -> None:
+        data = b"".join(pending.unwritten)
+        pending.unwritten = []
+        self._gate.write([Write(pending.name, pending.writer.size - len(data), data)])
         self._is_written = False
         self._gate.when_durable(self._written)
 
     def _written(self) -> None:
         self._is_written = True
 
-    def _write_chunk(self, taking: _PendingSnapshot) -> None:
-        begun = self._monotonic()
-        chunk = taking.source.chunk(self._settings.snapshot_step_bytes)
+    def _write_chunk(self, pending: _PendingSnapshot) -> None:
+        started = self._monotonic()
+        chunk = pending.source.chunk(self._settings.snapshot_step_bytes)
         if chunk is None:
-            self._end(taking)
+            self._end(pending)
             return
         self._failpoints.hit("snapshot.chunk")
-        taking.unwritten.append(taking.writer.chunk(chunk))
-        if len(taking.unwritten) >= CHUNKS_PER_WRITE:
-            self._write(taking)
+        pending.unwritten.append(pending.writer.chunk(chunk))
+        if len(pending.unwritten) >= CHUNKS_PER_WRITE:
+            self._write(pending)
         now = self._monotonic()
-        taking.next_at = now + min(MAX_PAUSE_S, PAUSE_FACTOR * (now - begun))
+        pending.next_at = now + min(MAX_PAUSE_S, PAUSE_FACTOR * (now - started))
 
-    def _end(self, taking: _PendingSnapshot) -> None:
-        taking.unwritten.append(taking.writer.end())
-        self._write(taking)
-        header, size = taking.header, taking.writer.size
+    def _end(self, pending: _PendingSnapshot) -> None:
+        pending.unwritten.append(pending.writer.end())
+        self._write(pending)
+        header, size = pending.header, pending.writer.size
         self._failpoints.hit("snapshot.rename")
-        self._gate.write([Sync(taking.name), Rename(taking.name, snapshot_name(header.index))])
+        self._gate.write([Sync(pending.name), Rename(pending.name, snapshot_name(header.index))])
         self.in_progress = None
         self._gate.when_durable(lambda: self._on_taken(header, size))
 
@@ -176,15 +177,15 @@ class Compaction:
         self.on_durable(header, size)
 
     def abandon(self) -> None:
-        """The state was replaced while we walked it."""
+        """Discard the snapshot in progress, because the leader's snapshot has replaced the state."""
         if self.in_progress is not None:
             self._gate.write([Remove(self.in_progress.name)])
             self.in_progress = None
 
-    # --- dropping -----------------------------------------------------------------------------------------------------
+    # --- deleting old data
 
     def on_durable(self, header: SnapshotHeader, size: int) -> None:
-        """A snapshot stands on the disk: taken here, or received."""
+        """Record that a local or received snapshot is on disk."""
         if header.index <= self.newest[0]:
             return
         if self.newest[0]:
@@ -194,7 +195,7 @@ class Compaction:
         self._drop_due = True
 
     def _drop(self) -> None:
-        """What the newest snapshot covers and nobody needs any more."""
+        """Delete the unused snapshots, entries and segments that the newest snapshot covers."""
         in_use = [*self._needed(), *self._held]
         self._drop_due = bool(in_use)
         for index in [index for index in self._superseded if index not in in_use]:
@@ -211,11 +212,11 @@ class Compaction:
             self._gate.write(removals)
 
     def _compaction_floor(self, covered: int) -> int:
-        """The last entry that may go although a peer that lags a little might ask for it."""
+        """Return the last index to discard, retaining some entries for slightly lagging followers."""
         lowest = max(covered - self._settings.keep_entries, self._log.base_index)
-        room = self._settings.keep_bytes
+        remaining_bytes = self._settings.keep_bytes
         for index in range(min(covered, self._state.last_index), lowest, -1):
-            room -= len(self._log.entry(index)[0])
-            if room < 0:
+            remaining_bytes -= len(self._log.entry(index)[0])
+            if remaining_bytes < 0:
                 return index
         return lowest

@@ -1,4 +1,4 @@
-"""The parts of one Raft and how they are put together, once, after the folder has been read."""
+"""Build and connect the components of a Raft instance from the contents of its data directory."""
 
 from collections.abc import Callable, Mapping
 from typing import Protocol
@@ -52,7 +52,7 @@ MessageHandlers = Mapping[type, Callable[[PeerId, RaftMessage], object]]
 
 
 class RaftArguments(Protocol):
-    """What a Raft was constructed with."""
+    """The constructor arguments of `Raft`."""
 
     me: PeerId
     listed: tuple[PeerId, ...]
@@ -88,23 +88,23 @@ class RaftComponents(msgspec.Struct, frozen=True):
 
     @property
     def busy(self) -> bool:
-        """With what takes several steps."""
+        """Whether a snapshot, leadership transfer or member removal is in progress."""
         snapshots = self.snapshot_receiver.incoming is not None or self.compaction.in_progress is not None
         return snapshots or self.transfer.in_progress or bool(self.core.contacts.leaving)
 
     def wake_at(self) -> float:
-        """When what takes several steps goes on."""
+        """Return when the next multi-step operation needs to continue."""
         installing = self.core.clock.monotonic() if self.snapshot_receiver.ready else float("inf")
         return min(self.bootstrap.wake_at(), self.transfer.wake_at(), installing, self.compaction.wake_at())
 
-    def on_append_reply(self, frm: PeerId, message: AppendEntriesReply) -> None:
-        if self.replication.on_append_reply(frm, message):
-            self.hashes.record(frm, message.hash_index, message.state_hash)
+    def on_append_reply(self, sender: PeerId, message: AppendEntriesReply) -> None:
+        if self.replication.on_append_reply(sender, message):
+            self.hashes.record(sender, message.hash_index, message.state_hash)
 
 
 def message_handlers(parts: RaftComponents) -> MessageHandlers:
-    """Who takes which message."""
-    takers: dict[type, Callable[..., object]] = {
+    """Return the handler for each Raft message type."""
+    handlers: dict[type, Callable[..., object]] = {
         PreVote: parts.elections.on_pre_vote,
         PreVoteReply: parts.elections.on_pre_vote_reply,
         RequestVote: parts.elections.on_request_vote,
@@ -118,40 +118,40 @@ def message_handlers(parts: RaftComponents) -> MessageHandlers:
         ReadIndexReply: parts.read_index.on_reply,
         BootstrapStatus: parts.bootstrap.on_status,
     }
-    return takers
+    return handlers
 
 
-def assemble(given: RaftArguments, host: EngineHost, state: RaftState) -> tuple[RaftComponents, StartupRecovery]:
-    """Read the folder and build everything on it. Raises what reading raises."""
-    found = read_identity(given.disk, given.cluster, given.me)
-    identity = _next_identity(found, given)
-    folder = read_data_dir(given.disk, identity, fresh=found is None)
-    given.failpoints.hit("recover.replay")
-    journal = WriteAheadLog(
-        given.cluster, identity.disk, given.settings.segment_bytes, folder.log.tail, given.failpoints
+def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tuple[RaftComponents, StartupRecovery]:
+    """Read the data directory and build the components. See `Raft.open` for the exceptions."""
+    stored = read_identity(arguments.disk, arguments.cluster, arguments.me)
+    identity = _next_identity(stored, arguments)
+    contents = read_data_dir(arguments.disk, identity, fresh=stored is None)
+    arguments.failpoints.hit("recover.replay")
+    wal = WriteAheadLog(
+        arguments.cluster, identity.disk, arguments.settings.segment_bytes, contents.log.tail, arguments.failpoints
     )
-    if folder.reset and folder.snapshot is not None:
-        journal.reset(folder.snapshot.index, folder.snapshot.term)
-    log = RaftLog(journal, state, (folder.log.base_index, folder.log.base_term), folder.log.entries, folder.config)
-    covered = folder.snapshot.index if folder.snapshot else log.base_index
+    if contents.reset and contents.snapshot is not None:
+        wal.reset(contents.snapshot.index, contents.snapshot.term)
+    log = RaftLog(wal, state, (contents.log.base_index, contents.log.base_term), contents.log.entries, contents.config)
+    covered = contents.snapshot.index if contents.snapshot else log.base_index
     log.covered_to(covered)
-    parts = _connect(given, host, state, log, journal, identity)
-    parts.core.gate.write(folder.cleanup)
+    parts = _connect(arguments, host, state, log, wal, identity)
+    parts.core.gate.write(contents.cleanup)
     parts.core.engine.jump_to(covered)
     parts.core.contacts.begin(bootstrapped=bool(identity.founding))
-    backlog = sum(len(command) for command, index, _ in folder.log.entries if index > covered)
-    parts.compaction.on_open(folder.snapshot, folder.snapshot_bytes, backlog)
-    return parts, _recovery(given, folder, identity, state.last_index)
+    backlog = sum(len(command) for command, index, _ in contents.log.entries if index > covered)
+    parts.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)
+    return parts, _recovery(arguments, contents, identity, state.last_index)
 
 
-def _next_identity(found: DiskIdentity | None, given: RaftArguments) -> DiskIdentity:
-    if found is not None:
-        return msgspec.structs.replace(found, incarnation=found.incarnation + 1)
+def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> DiskIdentity:
+    if stored is not None:
+        return msgspec.structs.replace(stored, incarnation=stored.incarnation + 1)
     return DiskIdentity(
-        cluster=given.cluster,
-        peer=given.me,
-        disk=f"{given.entropy.getrandbits(128):032x}",
-        incarnation=_first_incarnation(given),
+        cluster=arguments.cluster,
+        peer=arguments.me,
+        disk=f"{arguments.entropy.getrandbits(128):032x}",
+        incarnation=_first_incarnation(arguments),
         founding="",
         disks={},
         role="",
@@ -160,93 +160,96 @@ def _next_identity(found: DiskIdentity | None, given: RaftArguments) -> DiskIden
     )
 
 
-def _first_incarnation(given: RaftArguments) -> int:
-    """Not 1: a wiped disk forgets how often its peer has lived, and the state still remembers what earlier lives were
-    answered under their numbers. Milliseconds and chance make the first life of a folder new, and later than all
-    before, also when a folder is replaced within a second. In bounds until the year 2109. Where the clock
-    was wrong, `consensus/execution/proctor.py` puts it right."""
-    return given.clock.wall_ms() << 6 | given.entropy.getrandbits(6)
+def _first_incarnation(arguments: RaftArguments) -> int:
+    """Derive the first incarnation of a new data directory from the wall clock and random bits.
+
+    It cannot start at 1, because the cluster remembers the incarnations from before a disk was wiped. The value stays
+    in range until the year 2109. `IncarnationAdvancer` corrects it if the clock was wrong.
+    """
+    return arguments.clock.wall_ms() << 6 | arguments.entropy.getrandbits(6)
 
 
 def _connect(
-    given: RaftArguments,
+    arguments: RaftArguments,
     host: EngineHost,
     state: RaftState,
     log: RaftLog,
-    journal: WriteAheadLog,
+    wal: WriteAheadLog,
     identity: DiskIdentity,
 ) -> RaftComponents:
-    wire = RaftWire(given.send)
-    roster = Roster(given.me, identity.disk, log.config)
+    wire = RaftWire(arguments.send)
+    roster = Roster(arguments.me, identity.disk, log.config)
     log.on_config = roster.adopt
-    # A journal whose folder cannot say whose it is would be refused: who we are comes first.
+    # Write the identity first, because a WAL without one prevents startup.
     first = write_identity(identity)
 
     def save(changed: DiskIdentity) -> None:
-        given.failpoints.hit("identity.save")
+        arguments.failpoints.hit("identity.save")
         gate.write(write_identity(changed))
 
-    standing = VoterEligibility(identity, log, roster, save)
-    gate = FlushGate(given.disk, journal, log, wire.send, given.failpoints, first, standing.record_flush)
+    voters = VoterEligibility(identity, log, roster, save)
+    gate = FlushGate(arguments.disk, wal, log, wire.send, arguments.failpoints, first, voters.record_flush)
     core = RaftContext(
-        cluster=given.cluster,
-        settings=given.settings,
-        clock=given.clock,
-        disk=given.disk,
+        cluster=arguments.cluster,
+        settings=arguments.settings,
+        clock=arguments.clock,
+        disk=arguments.disk,
         log=log,
-        engine=Engine(roster, given.settings, given.clock, given.entropy, log, state, host),
+        engine=Engine(roster, arguments.settings, arguments.clock, arguments.entropy, log, state, host),
         state=state,
         gate=gate,
         wire=wire,
         roster=roster,
-        contacts=Contacts(state, roster, given.listed, given.settings.election_max_s),
-        voters=standing,
+        contacts=Contacts(state, roster, arguments.listed, arguments.settings.election_max_s),
+        voters=voters,
         counters=RaftCounters(),
-        failpoints=given.failpoints,
+        failpoints=arguments.failpoints,
     )
     elections = ElectionManager(core)
-    following = RaftFollower(core, elections, given.state_hash)
-    sending = SnapshotSender(given.settings, given.disk, wire, lambda: compaction.newest, given.failpoints)
-    replication = Replication(core, elections, sending)
-    compaction = Compaction(core, journal, given.begin_snapshot, replication.snapshots_in_transfer)
-    handover = LeadershipTransfer(core, replication)
-    installer = SnapshotSink(
-        given.snapshot_sink.begin, given.snapshot_sink.feed, _then(compaction.abandon, given.snapshot_sink)
+    follower = RaftFollower(core, elections, arguments.state_hash)
+    snapshot_sender = SnapshotSender(
+        arguments.settings, arguments.disk, wire, lambda: compaction.newest, arguments.failpoints
+    )
+    replication = Replication(core, elections, snapshot_sender)
+    compaction = Compaction(core, wal, arguments.begin_snapshot, replication.snapshots_in_transfer)
+    transfer = LeadershipTransfer(core, replication)
+    sink = SnapshotSink(
+        arguments.snapshot_sink.begin, arguments.snapshot_sink.feed, _then(compaction.abandon, arguments.snapshot_sink)
     )
     return RaftComponents(
         core=core,
-        bootstrap=Bootstrap(core, given.listed, force=given.force_bootstrap),
+        bootstrap=Bootstrap(core, arguments.listed, force=arguments.force_bootstrap),
         elections=elections,
-        follower=following,
-        applier=Applier(core, given.apply, given.can_apply),
+        follower=follower,
+        applier=Applier(core, arguments.apply, arguments.can_apply),
         replication=replication,
-        read_index=ReadIndexTracker(core, given.entropy, replication),
+        read_index=ReadIndexTracker(core, arguments.entropy, replication),
         compaction=compaction,
-        snapshot_receiver=SnapshotReceiver(core, following, installer, compaction.on_durable),
-        transfer=handover,
-        confchange=ConfChanger(core, replication, handover),
-        hashes=StateHashCollector(roster, given.state_hash, given.on_hashes),
+        snapshot_receiver=SnapshotReceiver(core, follower, sink, compaction.on_durable),
+        transfer=transfer,
+        confchange=ConfChanger(core, replication, transfer),
+        hashes=StateHashCollector(roster, arguments.state_hash, arguments.on_hashes),
     )
 
 
-def _then(first: Callable[[], None], installer: SnapshotSink) -> Callable[[int, int], None]:
+def _then(first: Callable[[], None], sink: SnapshotSink) -> Callable[[int, int], None]:
     def finish(index: int, term: int) -> None:
         first()
-        installer.finish(index, term)
+        sink.finish(index, term)
 
     return finish
 
 
 def _recovery(
-    given: RaftArguments, folder: DataDirContents, identity: DiskIdentity, last_index: int
+    arguments: RaftArguments, contents: DataDirContents, identity: DiskIdentity, last_index: int
 ) -> StartupRecovery:
     kinds = {"": "learner", "voter": "restarted", "nonvoter": "restarted"}
     return StartupRecovery(
         kind=origin(identity) or (kinds.get(identity.role, identity.role) if identity.founding else "fresh"),
-        snapshot_index=folder.snapshot.index if folder.snapshot else 0,
-        snapshot_chunks=snapshot_chunks(given.disk, folder),
+        snapshot_index=contents.snapshot.index if contents.snapshot else 0,
+        snapshot_chunks=snapshot_chunks(arguments.disk, contents),
         last_index=last_index,
         incarnation=identity.incarnation,
-        dropped_tail_bytes=folder.log.dropped_bytes,
-        warning=folder.warning,
+        dropped_tail_bytes=contents.log.dropped_bytes,
+        warning=contents.warning,
     )

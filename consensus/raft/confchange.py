@@ -1,13 +1,14 @@
-"""Changes of the configuration, at the leader.
+"""Propose configuration changes on the leader.
 
-Laws:
-- One at a time: the next is proposed only when the last one is committed and so is an entry of the leader's own term
-  (Ongaro's thesis, section 4.1, and its correction of 2015: without the second, two leaders of two terms could each
-  change one thing).
-- Whoever is to vote learns first: it votes once it holds what was committed one election timeout ago (section 4.2.1).
-- A voter on another disk is out first, as a learner, and comes back in with the next change.
-- No change leaves voters of whom a majority does not answer.
-- A leader that has no vote any more hands on as soon as that is committed (section 4.2.2).
+Invariants:
+
+- A change is proposed only after the previous change and an entry of the leader's term are committed (Raft thesis,
+  section 4.1, with the 2015 correction).
+- A new voter starts as a learner. It is promoted once it has everything that was committed one election timeout ago
+  (section 4.2.1).
+- A voter with a new disk is demoted by one change and promoted by the next.
+- A change is rejected if a majority of the resulting voters is unreachable.
+- A leader that is no longer a voter transfers leadership once that change is committed (section 4.2.2).
 """
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from quorate.consensus.raft.transfer import LeadershipTransfer
 
 
 class ConfChanger:
-    def __init__(self, core: RaftContext, replication: Replication, handover: LeadershipTransfer) -> None:
+    def __init__(self, core: RaftContext, replication: Replication, transfer: LeadershipTransfer) -> None:
         self._core = core
         self._settings = core.settings
         self._engine = core.engine
@@ -32,9 +33,9 @@ class ConfChanger:
         self._voters = core.voters
         self._failpoints = core.failpoints
         self._replication = replication
-        self._transfer = handover
+        self._transfer = transfer
         self._goal = self._next_goal = 0
-        """What a learner must hold, and will have to from `_goal_until` on."""
+        """The index that a learner must reach now, and the one that applies from `_goal_until`."""
         self._goal_until = float("-inf")
         self._began_at = 0.0
 
@@ -43,12 +44,12 @@ class ConfChanger:
         self._began_at = now
 
     def step(self, now: float, commit_index: int) -> None:
-        """What the leader sees to by itself."""
+        """Promote learners that have caught up, and give up leadership if this peer is no longer a voter."""
         if now >= self._goal_until:
-            fresh = self._goal_until == float("-inf")
-            # A new leader may not know yet what is committed: all before its own first entry could be.
+            first_check = self._goal_until == float("-inf")
+            # A new leader may not know the commit index yet, so it assumes that all earlier entries are committed.
             committed = max(commit_index, self._state.first_of_term - 1)
-            self._goal = committed if fresh else self._next_goal
+            self._goal = committed if first_check else self._next_goal
             self._next_goal, self._goal_until = committed, now + self._settings.election_min_s
         if not self._roster.is_voter:
             if self.may_change(commit_index):
@@ -58,7 +59,6 @@ class ConfChanger:
             self._promote_learner(commit_index)
 
     def _promote_learner(self, commit_index: int) -> None:
-        """One that has learnt enough."""
         for peer, progress in self._replication.progress.items():
             if not progress.voter and self._has_caught_up(progress) and not self._roster.is_nonvoter(peer):
                 member = self._next_step(peer)
@@ -68,26 +68,25 @@ class ConfChanger:
                     return
 
     def may_change(self, commit_index: int) -> bool:
-        """The last change is committed, and so is an entry of this term."""
+        """Return whether the previous change and an entry of this term are committed."""
         return self._roster.config.index <= commit_index and commit_index >= self._state.first_of_term
 
     def _has_caught_up(self, progress: FollowerProgress) -> bool:
         return progress.connected and progress.confirmed and progress.match >= self._goal
 
     def _next_step(self, peer: PeerId) -> RaftMember | None:
-        """Towards a voter with the disk it has now."""
+        """Return the next membership record on the way to making a peer a voter with its current disk."""
         member, disk = self._roster.config.members[peer], self._voters.disk_of(peer)
         if disk is None or (member.role == "voter" and member.disk == disk):
             return None
         return replace(member, disk=disk, role="learner" if member.role == "voter" else "voter")
 
     def _transfer_leadership(self, now: float) -> None:
-        """We led without a vote until that was committed."""
         if not self._transfer.in_progress and not self._transfer.begin(None, now):
             self._engine.step_down()
 
     def request(self, change: ConfChange, commit_index: int, now: float) -> int | ConfChangeRejection | None:
-        """Index of the entry with which it is so once that is committed; None: not now, ask again."""
+        """Propose a change. Return its log index, a rejection, or None if the caller must retry later."""
         before = self._roster.config
         after = apply_change(before.members, change)
         if isinstance(after, ConfChangeRejection):
@@ -102,17 +101,17 @@ class ConfChanger:
         if not self.may_change(commit_index):
             return None
         voters = {peer for peer, member in after.items() if member.role == "voter"}
-        if voters != before.voters.keys() and (objection := self._lacks_majority(voters, now)):
-            young = now - self._began_at < self._settings.election_max_s
-            return None if young else objection
+        if voters != before.voters.keys() and (rejection := self._lacks_majority(voters, now)):
+            newly_elected = now - self._began_at < self._settings.election_max_s
+            return None if newly_elected else rejection
         self._failpoints.hit("member.change")
         self._propose(after)
         return self._roster.config.index
 
-    def _member_at(self, address: str, but: PeerId) -> PeerId | None:
-        """Which member is, as it says itself or, never heard, as the log says."""
+    def _member_at(self, address: str, excluded: PeerId) -> PeerId | None:
+        """Return the member that uses an address, according to its handshake or else the configuration."""
         for peer, member in self._roster.config.members.items():
-            if peer != but and address == (self._voters.addresses.get(peer) or member.address):
+            if peer != excluded and address == (self._voters.addresses.get(peer) or member.address):
                 return peer
         return None
 

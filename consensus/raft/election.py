@@ -1,10 +1,11 @@
-"""Votes: pre-vote before, and the receiving side of the engine's elections.
+"""Leader election with pre-vote.
 
-Laws:
-- Nobody campaigns before a majority said that it would vote for him (Raft thesis, section 9.6), and nobody says so
-  who has heard from a leader within the least election timeout.
-- A vote leaves when it is durable; one voter is counted once, and only with the disk the configuration names.
-- A higher term is always honoured.
+Invariants:
+
+- A peer campaigns only after winning a pre-vote (Raft thesis, section 9.6). A peer denies pre-votes for the minimum
+  election timeout after hearing from a leader.
+- A vote is sent only after it is durable. Each voter counts once, and only with the disk named in the configuration.
+- A higher term is always adopted.
 """
 
 from quorate.consensus.protocol.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
@@ -31,21 +32,21 @@ class ElectionManager:
         self._votes: tuple[int, set[PeerId]] = (0, set())
         self.heard_leader_at = float("-inf")
         self.withdrawn = False
-        """This peer campaigns no more in this life."""
+        """Whether this peer has stopped campaigning until its next restart."""
 
     # --- campaigning --------------------------------------------------------------------------------------------------
 
     def may_campaign(self) -> bool:
-        """Asked by the engine when its election timer has run out."""
+        """Return whether the engine may start an election now that its timer has expired."""
         return self._won_term == self._state.term + 1 and self._voters.can_campaign and not self.withdrawn
 
     def run_pre_vote(self, now: float) -> bool:
-        """The election timer has run out: whether a majority would vote for us. Asks them, time and again."""
+        """Start or retry the pre-vote, and return whether it has been won."""
         self._start_pre_vote(now)
         return self.may_campaign()
 
     def _start_pre_vote(self, now: float) -> None:
-        """Begin a round of pre-votes, once the last one is over."""
+        """Start a pre-vote round, unless the previous one is still open."""
         state = self._state
         if now < self._retry_at or not self._voters.can_campaign or self.withdrawn:
             return
@@ -58,7 +59,7 @@ class ElectionManager:
         self._count_round()
 
     def wake_at(self) -> float:
-        """While another leads, or nobody."""
+        """Return the next election timeout of a peer that is not the leader."""
         if self.withdrawn or not self._voters.can_campaign:
             return float("inf")
         election_at = self._state.election_at
@@ -69,75 +70,75 @@ class ElectionManager:
             self._won_term = self._round_term
 
     def heard_from_leader(self) -> None:
-        """Any message of the leader of our term: no election is due."""
+        """Reset the election timer and cancel any pre-vote."""
         self.heard_leader_at = now = self._clock.monotonic()
         self._state.election_at = now + self._engine.random_timeout()
         self._round_term = self._won_term = 0
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
-    def on_pre_vote(self, frm: PeerId, message: PreVote) -> None:
+    def on_pre_vote(self, sender: PeerId, message: PreVote) -> None:
         state = self._state
-        lately = self._clock.monotonic() - self.heard_leader_at < self._settings.election_min_s
+        leader_is_active = self._clock.monotonic() - self.heard_leader_at < self._settings.election_min_s
         granted = (
-            self._voters.should_answer(message.disk, frm)
+            self._voters.should_answer(message.disk, sender)
             and not state.leading
-            and not lately
+            and not leader_is_active
             and message.term > state.term
             and self._is_up_to_date(message)
         )
-        self._wire.send(frm, PreVoteReply(message.term, granted, state.term))
+        self._wire.send(sender, PreVoteReply(message.term, granted, state.term))
 
-    def on_pre_vote_reply(self, frm: PeerId, message: PreVoteReply) -> None:
+    def on_pre_vote_reply(self, sender: PeerId, message: PreVoteReply) -> None:
         if self.adopt_higher_term(message.term):
             return
-        if message.granted and message.proposed_term == self._round_term and frm in self._voters.eligible:
-            self._round.add(frm)
+        if message.granted and message.proposed_term == self._round_term and sender in self._voters.eligible:
+            self._round.add(sender)
             self._count_round()
 
-    def on_request_vote(self, frm: PeerId, message: RequestVote) -> None:
-        if not self._voters.should_answer(message.disk, frm):
-            self._wire.send(frm, RequestVoteReply(self._state.term, granted=False))
+    def on_request_vote(self, sender: PeerId, message: RequestVote) -> None:
+        if not self._voters.should_answer(message.disk, sender):
+            self._wire.send(sender, RequestVoteReply(self._state.term, granted=False))
             return
         self.adopt_higher_term(message.term)
         state = self._state
         granted = (
             message.term == state.term
             and not state.leading
-            and self._log.vote in (None, frm)
+            and self._log.vote in (None, sender)
             and self._is_up_to_date(message)
         )
         if granted:
             self._failpoints.hit("vote.grant")
-            self._engine.vote_for(frm)
+            self._engine.vote_for(sender)
             state.election_at = self._clock.monotonic() + self._engine.random_timeout()
-            self._gate.send(frm, RequestVoteReply(message.term, granted=True))
+            self._gate.send(sender, RequestVoteReply(message.term, granted=True))
         else:
-            self._wire.send(frm, RequestVoteReply(state.term, granted=False))
+            self._wire.send(sender, RequestVoteReply(state.term, granted=False))
 
-    def on_vote(self, frm: PeerId, message: RequestVoteReply) -> None:
+    def on_vote(self, sender: PeerId, message: RequestVoteReply) -> None:
         state = self._state
         if self.adopt_higher_term(message.term) or not message.granted or message.term != state.term:
             return
-        if self._engine.role != "candidate" or frm not in self._voters.eligible:
+        if self._engine.role != "candidate" or sender not in self._voters.eligible:
             return
         if self._votes[0] != state.term:
             self._votes = (state.term, set())
-        if frm not in self._votes[1]:
-            self._votes[1].add(frm)
+        if sender not in self._votes[1]:
+            self._votes[1].add(sender)
             self._failpoints.hit("vote.count")
             self._engine.count_vote()
 
-    def on_timeout_now(self, frm: PeerId, message: TimeoutNow) -> None:
-        """The leader hands on: campaign at once; a pre-vote would only meet the stickiness it is there for."""
+    def on_timeout_now(self, sender: PeerId, message: TimeoutNow) -> None:
+        """Campaign immediately for a leadership transfer, skipping the pre-vote that the followers would deny."""
         state = self._state
-        if message.term == state.term and frm == state.leader and self._voters.voter:
+        if message.term == state.term and sender == state.leader and self._voters.voter:
             self._failpoints.hit("handover.take")
             self._won_term = state.term + 1
             self._engine.call_election()
 
     def adopt_higher_term(self, term: int) -> bool:
-        """Adopt a higher term. True if it was one."""
+        """Adopt `term` if it is higher than the current term, and return whether it was."""
         if term <= self._state.term:
             return False
         self._failpoints.hit("term.adopt")
@@ -145,5 +146,5 @@ class ElectionManager:
         return True
 
     def _is_up_to_date(self, message: PreVote | RequestVote) -> bool:
-        """Raft section 5.4.1."""
+        """Return whether the candidate's log is at least as up to date as this one (Raft paper, section 5.4.1)."""
         return (message.last_term, message.last_index) >= (self._log.last_term, self._state.last_index)

@@ -1,10 +1,10 @@
-"""The receiving side of replication.
+"""The follower's side of log replication.
 
-Laws:
-- What matches is never cut (S2): only a real conflict, and never at or below the commit index.
-- The commit index moves only over entries verified against this leader's log (S1).
-- An acknowledgement says what is verified *and* flushed, in a term that is flushed; it is one value, not one message
-  per append.
+Invariants:
+
+- The log is truncated only at a real conflict, and never at or below the commit index (defect S2).
+- The commit index advances only over entries verified against the current leader's log (S1).
+- Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only in a flushed term.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.election import ElectionManager
 
 KEEPALIVE_AFTER_HEARTBEATS = 2
-"""Silent for so many heartbeats, a follower answers the next one though its disk has not finished."""
+"""After this many unanswered heartbeats, a follower responds even if its flush has not finished."""
 
 
 class RaftFollower:
@@ -42,41 +42,41 @@ class RaftFollower:
         self._acked_epoch = -1
         self._acked_at = float("-inf")
         self.ack_pending = False
-        """An acknowledgement, once there is something to say."""
+        """Whether the leader is owed an acknowledgement."""
         self._keepalive_due = False
-        """The leader has waited long enough for any word of ours."""
+        """Whether a response is due even without progress, so that check-quorum passes."""
 
-    def accept_leader(self, frm: PeerId, term: int) -> bool:
-        """Take `frm` for the leader of `term`, if it can be."""
+    def accept_leader(self, sender: PeerId, term: int) -> bool:
+        """Return whether `sender` is the valid leader of `term`, and reset the election timer if so."""
         state = self._state
-        known = frm == state.leader and term == state.term == self._term
-        if not known and not self._adopt_leader(frm, term):
+        known = sender == state.leader and term == state.term == self._term
+        if not known and not self._adopt_leader(sender, term):
             return False
         self._elections.heard_from_leader()
         return True
 
-    def _adopt_leader(self, frm: PeerId, term: int) -> bool:
-        """The first word of a leader. Resets what was verified when the term is new."""
+    def _adopt_leader(self, sender: PeerId, term: int) -> bool:
+        """Handle the first message from a leader. A new term resets the verified index."""
         state = self._state
         if term < state.term:
             self._counters.stale_terms += 1
-            self._wire.send(frm, self._reply(ok=False, match=0, epoch=0, probe=0))
+            self._wire.send(sender, self._reply(ok=False, match=0, epoch=0, probe=0))
             return False
         if term > state.term:
             self._failpoints.hit("term.adopt")
             self._engine.adopt_term(term)
-        if state.leading or state.leader not in (None, frm):
-            self._counters.two_leaders += 1  # election safety forbids it; believing neither is the safe answer
+        if state.leading or state.leader not in (None, sender):
+            self._counters.two_leaders += 1  # This violates election safety, so ignore the message.
             return False
-        self._engine.follow(frm)
+        self._engine.follow(sender)
         if self._term != term:
             self._term, self._verified, self._epoch = term, 0, 0
             self._probe = self._acked_probe = 0
             self._acked_epoch = -1
         return True
 
-    def on_append(self, frm: PeerId, message: AppendEntries) -> None:
-        if not self.accept_leader(frm, message.term):
+    def on_append(self, sender: PeerId, message: AppendEntries) -> None:
+        if not self.accept_leader(sender, message.term):
             return
         state, log, previous, entries = self._state, self._log, message.prev_index, message.entries
         if entries and not _is_consecutive(message):
@@ -87,10 +87,10 @@ class RaftFollower:
         if fresh_probe:
             self._probe = message.probe
         if previous > state.last_index:
-            self._reject(frm, state.last_index)
+            self._reject(sender, state.last_index)
             return
         if not log.matches(previous, message.prev_term):
-            self._reject(frm, max(min(previous - 1, state.committed), log.base_index))
+            self._reject(sender, max(min(previous - 1, state.committed), log.base_index))
             return
         if entries and not self._append_entries(message):
             return
@@ -104,7 +104,7 @@ class RaftFollower:
             self.ack_pending = True
 
     def _append_entries(self, message: AppendEntries) -> bool:
-        """Append what is new. False: the leader contradicts what is committed here."""
+        """Append the new entries. Return False if they conflict with committed entries."""
         log = self._log
         first = max(message.prev_index, log.base_index) + 1
         entries = message.entries[first - message.prev_index - 1 :]
@@ -124,22 +124,24 @@ class RaftFollower:
             log.add(command, index, term)
         return True
 
-    def on_snapshot_installed(self, frm: PeerId, index: int, term: int) -> None:
-        """A snapshot of this leader's log up to `index` is in place."""
-        if self._term == term and self._state.leader == frm:
+    def on_snapshot_installed(self, sender: PeerId, index: int, term: int) -> None:
+        """Mark the log as verified up to the index of a snapshot from the current leader."""
+        if self._term == term and self._state.leader == sender:
             self._verified = max(self._verified, index)
 
-    def _reject(self, frm: PeerId, go_on_after: int) -> None:
-        """One jump: to our end, or to what is surely common."""
+    def _reject(self, sender: PeerId, resume_after: int) -> None:
+        """Reject an append and tell the leader where to resume: the end of this log or the commit index."""
         self._counters.rejects += 1
         self.ack_pending = False
         self._failpoints.hit("send.reject")
-        reply = self._reply(ok=False, match=go_on_after, epoch=self._epoch, probe=self._probe)
-        self._gate.send(frm, reply)
+        reply = self._reply(ok=False, match=resume_after, epoch=self._epoch, probe=self._probe)
+        self._gate.send(sender, reply)
 
     def send_ack(self, now: float) -> None:
-        """Acknowledge what is owed, if it is durable. With news still on their way to the disk, only echo a fresh
-        probe, or answer a heartbeat with what is durable so far: a slow disk is no reason to take this peer for gone.
+        """Acknowledge the verified entries once they are flushed.
+
+        During a flush, respond only to a new read probe or an overdue heartbeat, reporting the flushed prefix. A slow
+        disk therefore does not make the follower look dead.
         """
         state = self._state
         leader = state.leader

@@ -1,15 +1,18 @@
-"""What a leader knows of one follower."""
+"""The leader's replication state for each follower."""
 
 from collections import deque
 
 
 class FollowerProgress:
-    """`match`: verified and flushed there. `next`: what goes out next.
+    """The replication progress of one follower.
 
-    `epoch` counts this leader's flights to it: a correction of `next`, or a new connection, begins a new one, and
-    answers to an older flight moves nothing (L1). `floor` is the first flight of this connection and term: answers to
-    older ones are leftovers and dropped. `confirmed`: the follower has accepted something of this flight, so that the
-    pipeline may fill.
+    Attributes:
+        match: The highest index that the follower has verified and flushed.
+        next: The next index to send.
+        epoch: Increases when `next` is corrected or the connection is replaced. Rejections from older epochs are
+            ignored (defect L1).
+        floor: The first epoch of this connection and term. All older replies are dropped.
+        confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
     """
 
     __slots__ = (
@@ -19,9 +22,9 @@ class FollowerProgress:
         "connected",
         "epoch",
         "floor",
+        "identity",
         "inflight",
         "inflight_bytes",
-        "identity",
         "match",
         "next",
         "probe_echoed",
@@ -38,14 +41,14 @@ class FollowerProgress:
         self.connected = False
         self.voter = False
         self.inflight: deque[tuple[int, int]] = deque()
-        """(last index, bytes) of each append that is not acknowledged."""
+        """The last index and the size of each unacknowledged append."""
         self.inflight_bytes = 0
         self.commit_sent = -1
         self.probe_sent = 0
         self.probe_echoed = 0
         self.applied = 0
         self.identity: tuple[str, int] | None = None
-        """Disk id and incarnation of the process these figures are about."""
+        """The disk ID and incarnation that this progress refers to."""
         self.transfer: SnapshotTransfer | None = None
 
     def new_epoch(self, next_index: int) -> None:
@@ -58,7 +61,7 @@ class FollowerProgress:
         self.probe_sent = 0
 
     def restart(self, last_index: int) -> None:
-        """A new connection or a new term: nothing is on its way."""
+        """Discard everything in flight after a new connection or term."""
         self.transfer = None
         self.new_epoch(max(self.match, last_index) + 1)
         self.floor = self.epoch
@@ -76,7 +79,7 @@ class FollowerProgress:
 
 
 class SnapshotTransfer:
-    """A snapshot on its way to the follower."""
+    """The progress of sending a snapshot to a follower."""
 
     __slots__ = ("acknowledged", "index", "moved_at", "name", "progressed_at", "sent", "size", "term")
 

@@ -1,9 +1,9 @@
-"""One peer's Raft: PySyncObj as the engine, everything around it ours. Raft: Ongaro and Ousterhout, 2014; Ongaro's
-thesis, 2014.
+"""The Raft node of one peer (Ongaro and Ousterhout, 2014; Ongaro's thesis, 2014).
 
-Laws:
-- Stepped from outside: inputs are plain calls, outputs the given callables and the disk port; nothing blocks.
-- Nothing is sent that depends on an unflushed promise.
+Invariants:
+
+- The node is driven from outside and never blocks. Inputs are method calls; outputs go to callbacks and the disk port.
+- No vote or acknowledgement is sent before the state it depends on is flushed.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -23,20 +23,23 @@ from quorate.consensus.raft.view import RaftView
 
 PROTOCOL = 1
 MAX_ENTRY_BYTES = MAX_FRAME_BYTES - 64 * 1024
-"""Room is left for the frame around it."""
+"""The maximum entry size, which leaves space for the enclosing frame."""
 NEVER = float("inf")
 
 
 class Raft(RaftView):
-    """`open()` once, then inputs and `step()`; `wake_at()` says when the next step is due though nothing happens.
+    """A Raft node. Call `open()` once, then `step()` after any input and at the time that `wake_at()` returns.
 
-    `apply(index, term, entry)`: each committed entry once, in order. `can_apply()`: False stops applying for now.
-    `begin_walk()`: a cut of the state as applied. `install_begin/feed/finish`: a snapshot takes the state's place.
-    `state_hash()`: (index, hash) last taken. `listed`: the peers of the cluster file, who found the cluster together.
-    `address`: where others reach this one, `host:port`.
+    `listed` names the peers that bootstrap the cluster, and `address` is this peer's `host:port`. The state machine is
+    attached through callbacks:
+
+    - `apply(index, term, entry)` receives each committed entry once, in order, while `can_apply()` is true.
+    - `begin_snapshot()` returns a consistent view of the applied state.
+    - `install_begin`, `install_feed` and `install_finish` replace the state with a snapshot.
+    - `state_hash()` returns the latest (index, hash), and `on_hashes` receives those of a majority.
     """
 
-    def __init__(  # noqa: PLR0913 - the ports of a state machine, each by its name
+    def __init__(  # noqa: PLR0913 - keyword-only ports and callbacks
         self,
         *,
         me: PeerId,
@@ -88,8 +91,14 @@ class Raft(RaftView):
     # --- opening ------------------------------------------------------------------------------------------------------
 
     def open(self) -> StartupRecovery:
-        """Read the folder. Raises ForeignFolder, ForeignJournal, DamagedJournal, MissingSnapshot, UnauditedEngine,
-        OSError.
+        """Load the data directory.
+
+        Raises:
+            ForeignDataDirError: The directory belongs to another peer or cluster.
+            ForeignWalError: A WAL segment belongs to another directory.
+            CorruptWalError: Flushed log data is corrupt or missing.
+            MissingSnapshotError: No valid snapshot covers the start of the log.
+            UnauditedEngineError: The wrong version of PySyncObj is installed.
         """
         parts, recovery = assemble(given=self, host=self, state=self)
         self._p, self._core = parts, parts.core
@@ -107,15 +116,15 @@ class Raft(RaftView):
 
     @property
     def can_send_hello(self) -> bool:
-        """This life's incarnation is durable: nothing, not even a hello, may be sent before."""
+        """Whether the new incarnation is durable. Nothing may be sent before that."""
         return self._identity_durable
 
     def advance_incarnation(self, incarnation: int, durable: Callable[[], object]) -> None:
-        """Later lives of this folder are numbered from there on."""
+        """Persist a higher incarnation, and call `durable` once it is on disk."""
         self._core.voters.update(incarnation=incarnation)
         self._core.gate.when_durable(durable)
 
-    # --- greetings and connections ------------------------------------------------------------------------------------
+    # --- handshakes and connections
 
     def hello(self) -> Hello:
         identity = self._p.core.voters.identity
@@ -134,23 +143,23 @@ class Raft(RaftView):
         )
 
     def on_hello(self, hello: Hello) -> str | None:
-        """None: talk to it. Otherwise the reason why not."""
+        """Return the reason to reject a connection, or None to accept it."""
         if hello.version != PROTOCOL:
             return f"{hello.peer} speaks protocol {hello.version}, this peer {PROTOCOL}"
         if hello.cluster != self.cluster:
             return f"{hello.peer} belongs to cluster {hello.cluster!r}, this peer to {self.cluster!r}"
         core = self._core
-        refusal = (
+        rejection = (
             core.contacts.check_hello(hello, self.commit_index)
             or core.voters.on_hello(hello)
             or self._p.bootstrap.on_hello(hello)
         )
-        if refusal is None and core.voters.update_address(hello):
+        if rejection is None and core.voters.update_address(hello):
             core.contacts.version += 1
-        return refusal
+        return rejection
 
     def connected(self, peer: PeerId) -> None:
-        """The outgoing connection to `peer` is usable; its hello has been accepted."""
+        """Record that the connection to `peer` is established and its handshake was accepted."""
         self._p.core.wire.connected.add(peer)
         self._p.replication.connected(peer)
         self._p.bootstrap.connected(peer)
@@ -161,13 +170,13 @@ class Raft(RaftView):
         self._p.read_index.disconnected(peer)
         self._p.bootstrap.disconnected(peer)
 
-    def when_members_change(self, tell: Callable[[], object]) -> None:
-        """Or anybody else with whom this peer wants to be connected."""
-        self._core.roster.when_changed(tell)
-        self._core.contacts.when_changed(tell)
+    def when_members_change(self, listener: Callable[[], object]) -> None:
+        """Register a callback for changes to the membership or to the set of peers to connect to."""
+        self._core.roster.when_changed(listener)
+        self._core.contacts.when_changed(listener)
 
     def is_reachable(self, peer: PeerId) -> bool:
-        """It is this one, or the connection to it is up."""
+        """Return whether `peer` is this peer or is connected."""
         return peer == self.me or peer in self._core.wire.connected
 
     def connected_peers(self) -> list[PeerId]:
@@ -175,25 +184,29 @@ class Raft(RaftView):
 
     # --- inputs -------------------------------------------------------------------------------------------------------
 
-    def receive(self, frm: PeerId, message: RaftMessage) -> None:
-        """A message of a peer whose hello was accepted."""
-        if frm not in self._core.contacts.peers:
+    def receive(self, sender: PeerId, message: RaftMessage) -> None:
+        """Handle a message from a peer that has completed the handshake."""
+        if sender not in self._core.contacts.peers:
             self._core.counters.strangers += 1
         elif self._bootstrapped or (
             self._identity_durable and (self._p.bootstrap.done or type(message) is BootstrapStatus)
         ):
-            self._handlers[type(message)](frm, message)
+            self._handlers[type(message)](sender, message)
 
     def flushed(self, ticket: int) -> None:
-        """The batch of that ticket is durable."""
+        """Record that a disk batch is durable."""
         if self._p.core.gate.flushed(ticket):
             self._p.core.counters.flushes += 1
             if self._p.follower.ack_pending:
                 self._p.follower.send_ack(self.clock.monotonic())
 
     def propose(self, entry: bytes) -> bool:
-        """Put an entry into the log; its index is then `last_index`. False: not leader, or handing over. Raises
-        ValueError if too large.
+        """Append an entry at `last_index`.
+
+        Return False if this peer is not the leader or is transferring leadership.
+
+        Raises:
+            ValueError: The entry exceeds `MAX_ENTRY_BYTES`.
         """
         if len(entry) > MAX_ENTRY_BYTES:
             raise ValueError(f"an entry has {len(entry)} bytes, at most {MAX_ENTRY_BYTES} are allowed")
@@ -206,34 +219,33 @@ class Raft(RaftView):
 
     @property
     def accepting(self) -> bool:
-        """It leads, and is not handing over: `propose` takes entries."""
+        """Whether this peer is the leader and accepts proposals."""
         return self.leading and not self._p.transfer.in_progress and not self._p.elections.withdrawn
 
     def read_index(self, reply: IndexReply) -> None:
-        """`reply(index)`: a state that has applied `index` answers linearizably. `reply(None)`: not confirmed, ask
-        again.
-        """
+        """Request the index that must be applied before a linearizable read. `reply` receives None on failure."""
         self._p.read_index.read_index(reply)
 
     def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
-        """Writes of others, in the same order of flushes."""
+        """Add non-Raft writes to the next flush, and call `done` once they are durable."""
         self._p.core.gate.write(ops)
         self._p.core.gate.when_durable(done)
 
     def change(self, change: ConfChange) -> int | ConfChangeRejection | None:
-        """At the leader: index of the entry with which it is so, once that is committed; None: not now, ask again."""
+        """Propose a membership change. Return its log index, a rejection, or None if the caller must retry later."""
         if not self.accepting:
             return None
         return self._p.confchange.request(change, self.commit_index, self.clock.monotonic())
 
     def transfer(self, to: PeerId | None) -> bool:
-        """Hand leadership on, to the follower that holds most if `to` is None. False: not leader, or nobody can take
-        over.
+        """Start a leadership transfer to `to`, or to the most up-to-date voter if it is None.
+
+        Return whether it started.
         """
         return self._p.transfer.begin(to, self.clock.monotonic())
 
     def stand_down(self) -> None:
-        """Lead no more in this life, and do not campaign."""
+        """Give up leadership and stop campaigning until the next restart."""
         self._p.elections.withdrawn = True
         if self.leading:
             self._p.core.engine.step_down()
@@ -242,13 +254,13 @@ class Raft(RaftView):
         self._p.compaction.request_snapshot()
 
     def hold_snapshot(self, index: int) -> Callable[[], None]:
-        """The file stays until what this returns is called."""
+        """Protect a snapshot file from deletion until the returned function is called."""
         return self._p.compaction.hold(index)
 
     # --- the step -----------------------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Everything that follows from the inputs since the last step, and from the time."""
+        """Process the inputs received since the last step and any expired timers."""
         parts = self._p
         if parts.applier.running is not None:
             raise RuntimeError(f"entry {parts.applier.running} could not be applied; this peer has stopped")
@@ -259,7 +271,6 @@ class Raft(RaftView):
         self._core.gate.flush()
 
     def _step_bootstrap(self, parts: RaftComponents, now: float) -> None:
-        """Until there is a cluster."""
         if parts.bootstrap.done:
             self._bootstrapped = True
             self._step_member(parts, now)
@@ -267,13 +278,13 @@ class Raft(RaftView):
             parts.bootstrap.step(now)
 
     def _step_member(self, parts: RaftComponents, now: float) -> None:
-        """Who has nothing to do says so in an attribute, and is not called: mostly that is nearly everybody."""
+        """Step the components that have work. The idle checks are inline because this is the hot path."""
         if self.leading:
-            decides = self._leader_needs_tick(parts, now)
+            needs_tick = self._leader_needs_tick(parts, now)
         else:
-            decides = now > self.election_at and parts.elections.run_pre_vote(now)
-        if decides:
-            self._core.engine.tick()  # which applies and replicates as well
+            needs_tick = now > self.election_at and parts.elections.run_pre_vote(now)
+        if needs_tick:
+            self._core.engine.tick()  # The tick also applies and replicates entries.
         else:
             if self.applied_index < self.commit_index:
                 parts.applier.apply_committed()
@@ -296,7 +307,7 @@ class Raft(RaftView):
             parts.follower.send_ack(now)
 
     def _leader_needs_tick(self, parts: RaftComponents, now: float) -> bool:
-        """Check-quorum or the commit rule has something to decide."""
+        """Return whether check-quorum has failed or the commit index can advance."""
         engine = self._core.engine
         deposed = now >= engine.quorum_valid_until and engine.check_quorum_failed(now)
         if not deposed and not (self.committed < self.flushed_index and parts.replication.has_more_to_commit()):
@@ -317,10 +328,10 @@ class Raft(RaftView):
         if parts.read_index.busy:
             parts.read_index.step(now)
         if self.last_index != last_index or replication.probe != probe:
-            replication.send(now, commit_index)  # what came since; all else has left with the tick
+            replication.send(now, commit_index)  # Send the entries and probes added above.
 
     def wake_at(self) -> float:
-        """By when the next step is due though nothing more happens."""
+        """Return the time at which `step()` must run if no input arrives."""
         if not self._identity_durable:
             return NEVER
         parts = self._p
@@ -331,7 +342,7 @@ class Raft(RaftView):
             wake = min(wake, parts.read_index.wake_at())
         return min(wake, parts.wake_at()) if self.busy else wake
 
-    # --- what the engine calls (raft/audited.py: Host) ----------------------------------------------------------------
+    # --- EngineHost callbacks
 
     def replicate(self) -> None:
         self._p.replication.send(self.clock.monotonic(), self.commit_index)

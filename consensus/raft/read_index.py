@@ -1,9 +1,10 @@
-"""Read index: from which log index on an answer is linearizable, without a disk write (Raft thesis, section 6.4).
+"""ReadIndex: linearizable reads without a disk write (Raft thesis, section 6.4).
 
-Laws:
-- An index is given out when a majority echoed a probe that was sent after the read was asked for, and an entry of the
-  leader's own term is committed. Reads that wait at the same moment share one probe.
-- Followers ask the leader; a read asked for while a question is out goes into the next one, never into an older answer.
+Invariants:
+
+- The leader returns an index only after it has committed an entry of its term and a majority has echoed a probe sent
+  after the read began. Concurrent reads share a probe.
+- Followers ask the leader. A read that begins while a request is in flight waits for the next request.
 """
 
 from collections.abc import Callable
@@ -17,7 +18,7 @@ IndexReply = Callable[[int | None], None]
 
 
 class _ReadRound:
-    """Reads that share one probe (at the leader) or one question (at a follower)."""
+    """Reads that share one probe on the leader, or one request on a follower."""
 
     __slots__ = ("deadline", "index", "number", "replies")
 
@@ -38,7 +39,7 @@ class ReadIndexTracker:
         self._failpoints = core.failpoints
         self._counters = core.counters
         self.busy = False
-        """Somebody waits for an index, or did before the last step."""
+        """Whether any read is pending or was pending at the last step."""
         self._waiting: list[IndexReply] = []
         self._since = 0.0
         self._rounds: list[_ReadRound] = []
@@ -47,7 +48,7 @@ class ReadIndexTracker:
         self._next_request = entropy.getrandbits(48) << 12
 
     def read_index(self, reply: IndexReply) -> None:
-        """`reply(None)`: not confirmed, ask again."""
+        """Request a read index. `reply` receives None if leadership could not be confirmed."""
         self._counters.reads += 1
         if self._state.leader is None or len(self._waiting) >= self._settings.waiting_reads:
             reply(None)
@@ -69,7 +70,7 @@ class ReadIndexTracker:
             self._fail(self._take_waiting())
         self.busy = bool(self._waiting or self._rounds) or self._request is not None
 
-    # --- at the leader ------------------------------------------------------------------------------------------------
+    # --- on the leader
 
     def _step_leader(self, now: float) -> None:
         commit_index = self._state.commit_index
@@ -88,21 +89,21 @@ class ReadIndexTracker:
         while self._rounds and self._rounds[0].deadline < now:
             self._fail(self._rounds.pop(0).replies)
 
-    def on_request(self, frm: PeerId, message: ReadIndexRequest) -> None:
-        def answer(index: int | None) -> None:
-            self._wire.send(frm, ReadIndexReply(message.request, index or 0))
+    def on_request(self, sender: PeerId, message: ReadIndexRequest) -> None:
+        def respond(index: int | None) -> None:
+            self._wire.send(sender, ReadIndexReply(message.request, index or 0))
 
         if self._state.leading:
-            self.read_index(answer)
+            self.read_index(respond)
         else:
-            answer(None)
+            respond(None)
 
     def _drop_rounds(self) -> None:
         rounds, self._rounds = self._rounds, []
         for dropped in rounds:
             self._fail(dropped.replies)
 
-    # --- at a follower ------------------------------------------------------------------------------------------------
+    # --- on a follower
 
     def _step_follower(self, now: float) -> None:
         leader = self._state.leader
@@ -110,8 +111,8 @@ class ReadIndexTracker:
             self._drop_request()
             self._fail(self._take_waiting())
             return
-        question = self._request
-        if question is not None and (self._request_leader != leader or question.deadline < now):
+        request = self._request
+        if request is not None and (self._request_leader != leader or request.deadline < now):
             self._drop_request()
         if self._request is None and self._waiting:
             self._next_request += 1
@@ -120,25 +121,25 @@ class ReadIndexTracker:
             self._request_leader = leader
             self._wire.send(leader, ReadIndexRequest(self._next_request))
 
-    def on_reply(self, frm: PeerId, message: ReadIndexReply) -> None:
-        question = self._request
-        if question is None or frm != self._request_leader or message.request != question.number:
+    def on_reply(self, sender: PeerId, message: ReadIndexReply) -> None:
+        request = self._request
+        if request is None or sender != self._request_leader or message.request != request.number:
             return
         self._request = None
-        for reply in question.replies:
+        for reply in request.replies:
             reply(message.index or None)
 
     def _drop_request(self) -> None:
-        question, self._request = self._request, None
-        if question is not None:
-            self._fail(question.replies)
+        request, self._request = self._request, None
+        if request is not None:
+            self._fail(request.replies)
 
     def disconnected(self, peer: PeerId) -> None:
-        """Its answer may be lost with the connection."""
+        """Fail the request in flight if its reply may have been lost with the connection."""
         if peer == self._request_leader:
             self._drop_request()
 
-    # --- both ---------------------------------------------------------------------------------------------------------
+    # --- shared
 
     def _take_waiting(self) -> list[IndexReply]:
         waiting, self._waiting = self._waiting, []
@@ -160,7 +161,7 @@ class ReadIndexTracker:
         return wake
 
     def _can_send(self) -> bool:
-        """The next step sends what waits on its way."""
+        """Return whether the next step can start a round for the waiting reads."""
         if self._state.leading:
             return self._state.commit_index >= self._state.first_of_term
         return self._request is None

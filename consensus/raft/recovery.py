@@ -1,9 +1,10 @@
-"""What a data folder says at start.
+"""Load the snapshot and the write-ahead log at startup.
 
-Laws:
-- The newest snapshot that is whole, and the journal after it, together are everything this disk ever acknowledged.
-- If the journal does not reach back to a whole snapshot, entries are missing in between: refused, with the way out.
-- Nothing is written here: what is to be cleaned up is handed on and written with the first batch.
+Invariants:
+
+- The newest valid snapshot and the log after it contain everything that this disk has acknowledged.
+- A gap between the snapshot and the log prevents startup.
+- This module writes nothing. It returns cleanup operations for the first flush.
 """
 
 from collections.abc import Iterator
@@ -26,24 +27,25 @@ from quorate.consensus.storage.wal_recovery import RECOVERY_ADVICE, CorruptWalEr
 
 
 class MissingSnapshotError(Exception):
-    """The log begins after entries that no whole snapshot covers."""
+    """No valid snapshot covers the entries before the start of the log."""
 
 
 class StartupRecovery(msgspec.Struct, frozen=True):
-    """`kind`: "fresh" (not founded yet), "restarted" (its log goes on), "learner" (its disk does not vote yet) or
-    "removed" (it is no member any more, and knows it).
+    """A summary of what a peer found in its data directory.
+
+    `kind` is "fresh" (not bootstrapped), "restarted", "learner", "removed", "recovered" or "restored".
     """
 
     kind: str
     snapshot_index: int
-    """0: none."""
+    """The index of the loaded snapshot, or 0."""
     snapshot_chunks: Iterator[bytes]
     last_index: int
     incarnation: int
     dropped_tail_bytes: int
-    """Of a torn tail, which nobody was told of."""
+    """The size of a discarded torn write, which was never acknowledged."""
     warning: str
-    """Damage that the rest of the folder makes good; "" if there is none."""
+    """A description of corruption that did not prevent recovery, or ""."""
 
 
 class DataDirContents(msgspec.Struct):
@@ -52,55 +54,57 @@ class DataDirContents(msgspec.Struct):
     snapshot_bytes: int
     config: RaftConfig
     reset: bool
-    """The journal does not continue the snapshot: the log begins anew after it."""
+    """Whether the log conflicts with the snapshot or ends before it, and must restart from it."""
     cleanup: list[DiskOp]
     warning: str
 
 
 def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDirContents:
-    """Raises DamagedJournal, ForeignJournal, MissingSnapshot, OSError."""
+    """Load the newest valid snapshot and the log. See `Raft.open` for the exceptions."""
     names = disk.names()
-    litter: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
-    snapshot, size, bad = _newest_valid_snapshot(disk, names)
+    cleanup: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
+    snapshot, size, warning = _newest_valid_snapshot(disk, names)
     log = recover(disk, identity.cluster, identity.disk, snapshot.index if snapshot else 1, identity.flushed)
     if identity.founding and not fresh and not log.tail.segments:
         raise CorruptWalError("journal", 0, "the folder was in use and has no journal any more")
     if log.base_index > (snapshot.index if snapshot else 1):
-        found = f"; {bad}" if bad else ""
+        found = f"; {warning}" if warning else ""
         raise MissingSnapshotError(
             f"the log begins after entry {log.base_index} and the newest whole snapshot covers "
             f"{snapshot.index if snapshot else 'nothing'}{found}. {RECOVERY_ADVICE}"
         )
     if snapshot is None:
-        return DataDirContents(log, None, 0, initial_config(identity.disks), reset=False, cleanup=litter, warning=bad)
+        return DataDirContents(
+            log, None, 0, initial_config(identity.disks), reset=False, cleanup=cleanup, warning=warning
+        )
     covered = {snapshot_name(snapshot.index)}
-    litter += [Remove(name) for name in names if snapshot_index(name) is not None and name not in covered]
+    cleanup += [Remove(name) for name in names if snapshot_index(name) is not None and name not in covered]
     if _continues(log, snapshot):
-        return DataDirContents(log, snapshot, size, snapshot.config, reset=False, cleanup=litter, warning=bad)
+        return DataDirContents(log, snapshot, size, snapshot.config, reset=False, cleanup=cleanup, warning=warning)
     log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
-    return DataDirContents(log, snapshot, size, snapshot.config, reset=True, cleanup=litter, warning=bad)
+    return DataDirContents(log, snapshot, size, snapshot.config, reset=True, cleanup=cleanup, warning=warning)
 
 
 def _newest_valid_snapshot(disk: Disk, names: list[str]) -> tuple[SnapshotHeader | None, int, str]:
-    """And what was wrong with a newer one."""
-    bad = ""
+    """Return the header and size of the newest valid snapshot, and a warning if a newer one is corrupt."""
+    warning = ""
     for name in sorted((name for name in names if snapshot_index(name) is not None), reverse=True):
         try:
             header, size = check_snapshot(disk, name)
         except InvalidSnapshotError as error:
-            bad = bad or f"{name} is damaged: {error}"
+            warning = warning or f"{name} is damaged: {error}"
             continue
-        return header, size, bad
-    return None, 0, bad
+        return header, size, warning
+    return None, 0, warning
 
 
 def _continues(log: RecoveredLog, snapshot: SnapshotHeader) -> bool:
-    """The log holds the snapshot's last entry, so that what follows it is worth keeping."""
+    """Return whether the log contains the snapshot's last entry, so that later entries remain valid."""
     if log.base_index == snapshot.index:
         return log.base_term == snapshot.term
-    place = snapshot.index - log.base_index - 1
-    return place < len(log.entries) and log.entries[place][2] == snapshot.term
+    position = snapshot.index - log.base_index - 1
+    return position < len(log.entries) and log.entries[position][2] == snapshot.term
 
 
-def snapshot_chunks(disk: Disk, folder: DataDirContents) -> Iterator[bytes]:
-    return read_snapshot(disk, snapshot_name(folder.snapshot.index)) if folder.snapshot else iter(())
+def snapshot_chunks(disk: Disk, contents: DataDirContents) -> Iterator[bytes]:
+    return read_snapshot(disk, snapshot_name(contents.snapshot.index)) if contents.snapshot else iter(())

@@ -1,11 +1,11 @@
-"""The sending side: the leader's log and snapshots to the followers.
+"""The leader's side of log replication.
 
-Laws:
-- Appends leave at once, without waiting for the leader's own flush; what counts for the commit is the lesser of what
-  the follower and the leader have flushed.
-- At most so many messages and bytes are on their way to one follower; a correction is made once per flight (L1).
-- An answer counts only if its term is ours and its flight is the current one; its figures are bound to one life of
-  one disk (S14).
+Invariants:
+
+- Entries are sent without waiting for the leader's own flush. They commit only once both the follower and the leader
+  have flushed them.
+- The messages and bytes in flight to each follower are bounded. The next index is corrected once per epoch (defect L1).
+- A reply counts only for the current term, connection, disk and incarnation (S14).
 """
 
 from typing import TypeVar
@@ -36,20 +36,20 @@ class Replication:
         self._counters = core.counters
         self._failpoints = core.failpoints
         self.progress: dict[PeerId, FollowerProgress] = {}
-        """Of all members, and of whoever is about to hear that it is none any more."""
+        """The progress of every member and of recently removed peers."""
         self.heartbeat_at = float("-inf")
-        """When everybody hears from a leader again, whatever there is to say."""
+        """The time of the next heartbeat."""
         self.probe = 0
-        """Number of the newest read index asked for; followers echo it."""
+        """The number of the latest ReadIndex round, which followers echo."""
         self.learners = False
-        """Somebody who has no vote has answered in this term."""
+        """Whether a non-voting member has replied in this term."""
         self._last_broadcast: tuple[int, int, int] | None = None
-        """Last index, commit index and probe that everybody knows who is connected; None: not everybody."""
+        """The (last index, commit index, probe) sent to all connected followers, or None if any is missing it."""
         self._sync_contacts()
         core.contacts.when_changed(self._sync_contacts)
 
     def _sync_contacts(self) -> None:
-        """In the order of names, as everything that is sent to all."""
+        """Rebuild `progress` in sorted order, which keeps the send order deterministic."""
         self._last_broadcast = None
         before, self.progress = self.progress, {}
         for peer in sorted(self._contacts.peers):
@@ -63,9 +63,9 @@ class Replication:
         progress = self.progress.get(peer)
         if progress is None:
             return
-        life = self._voters.identity_of(peer)
-        if progress.identity != life:
-            progress.identity = life
+        identity = self._voters.identity_of(peer)
+        if progress.identity != identity:
+            progress.identity = identity
             progress.match = 0
         self._last_broadcast = None
         progress.connected = True
@@ -77,7 +77,7 @@ class Replication:
             progress.restart(self._state.last_index)
 
     def begin_term(self) -> None:
-        """We lead: nothing is known of the followers in this term."""
+        """Reset the progress of all followers after winning an election."""
         for progress in self.progress.values():
             progress.match = 0
             progress.voter = False
@@ -89,17 +89,17 @@ class Replication:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def send(self, now: float, commit_index: int) -> None:
-        """Everything that may leave now."""
-        news, beat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
-        if news == self._last_broadcast and not beat:
+        """Send pending entries, commit updates, read probes and heartbeats."""
+        latest, beat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
+        if latest == self._last_broadcast and not beat:
             return
         if beat:
             self.heartbeat_at = now + self._settings.heartbeat_s
-        self._last_broadcast = news
+        self._last_broadcast = latest
         for peer, progress in self.progress.items():
             if progress.connected:
                 self._send_to(peer, progress, now, commit_index, beat=beat)
-                if progress.next <= news[0] or progress.transfer is not None:
+                if progress.next <= latest[0] or progress.transfer is not None:
                     self._last_broadcast = None
 
     def _send_to(self, peer: PeerId, progress: FollowerProgress, now: float, commit_index: int, *, beat: bool) -> None:
@@ -109,16 +109,16 @@ class Replication:
         if progress.transfer is not None:
             self._snapshots.send(peer, progress, now, self._state.term, self.probe, beat=beat)
             return
-        told = False
+        sent = False
         last_index = self._state.last_index
         while progress.next <= last_index and self._window_is_open(progress):
             entries, size = log.batch(progress.next, self._settings.append_bytes)
             self._failpoints.hit("send.append")
             self._append(peer, progress, entries, commit_index)
             progress.sent(entries[-1][1], size)
-            told = True
-        news = progress.commit_sent < commit_index or progress.probe_sent < self.probe
-        if not told and (beat or news):
+            sent = True
+        has_update = progress.commit_sent < commit_index or progress.probe_sent < self.probe
+        if not sent and (beat or has_update):
             self._append(peer, progress, [], commit_index)
 
     def _window_is_open(self, progress: FollowerProgress) -> bool:
@@ -144,20 +144,20 @@ class Replication:
         progress.probe_sent = self.probe
         self._wire.send(peer, message)
 
-    # --- answers ------------------------------------------------------------------------------------------------------
+    # --- replies
 
-    def on_append_reply(self, frm: PeerId, message: AppendEntriesReply) -> bool:
-        """True if it counts."""
-        if not self._is_current(frm, message.term):
+    def on_append_reply(self, sender: PeerId, message: AppendEntriesReply) -> bool:
+        """Update a follower's progress. Return False if the reply is stale or invalid."""
+        if not self._is_current(sender, message.term):
             return False
-        progress = self.progress[frm]
+        progress = self.progress[sender]
         current = message.epoch == progress.epoch
         if not current and not (message.ok and progress.floor <= message.epoch < progress.epoch):
             self._counters.stale_epochs += 1
             return False
         if not message.ok:
             self._rewind(progress, message.match)
-            self._record_response(frm, progress, voter=message.voter, probe=message.probe)
+            self._record_response(sender, progress, voter=message.voter, probe=message.probe)
             return True
         if message.match > self._state.last_index:
             self._counters.malformed += 1
@@ -165,17 +165,17 @@ class Replication:
         progress.confirmed = progress.confirmed or current
         progress.applied = message.applied
         progress.acknowledged(message.match)
-        self._record_response(frm, progress, voter=message.voter, probe=message.probe)
+        self._record_response(sender, progress, voter=message.voter, probe=message.probe)
         return True
 
-    def on_snapshot_reply(self, frm: PeerId, message: SnapshotReply) -> bool:
-        if not self._is_current(frm, message.term):
+    def on_snapshot_reply(self, sender: PeerId, message: SnapshotReply) -> bool:
+        if not self._is_current(sender, message.term):
             return False
-        progress = self.progress[frm]
+        progress = self.progress[sender]
         if message.epoch != progress.epoch:
             self._counters.stale_epochs += 1
             return False
-        self._record_response(frm, progress, voter=message.voter, probe=message.probe)
+        self._record_response(sender, progress, voter=message.voter, probe=message.probe)
         if message.received >= 0:
             self._snapshots.on_reply(progress, message, self._clock.monotonic())
         elif message.index <= self._state.last_index:
@@ -185,40 +185,40 @@ class Replication:
             self._last_broadcast = None
         return True
 
-    def _is_current(self, frm: PeerId, term: int) -> bool:
+    def _is_current(self, sender: PeerId, term: int) -> bool:
         if term != self._state.term or not self._state.leading:
             if not self._elections.adopt_higher_term(term):
                 self._counters.stale_terms += 1
             return False
-        progress = self.progress.get(frm)
-        return progress is not None and progress.identity == self._voters.identity_of(frm)
+        progress = self.progress.get(sender)
+        return progress is not None and progress.identity == self._voters.identity_of(sender)
 
-    def _record_response(self, frm: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
+    def _record_response(self, sender: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
         progress.voter = voter
         if not voter:
             self.learners = True
         progress.probe_echoed = max(progress.probe_echoed, probe)
-        if voter and frm in self._voters.eligible:
-            self._engine.record_response(frm)
+        if voter and sender in self._voters.eligible:
+            self._engine.record_response(sender)
 
-    def _rewind(self, progress: FollowerProgress, go_on_after: int) -> None:
+    def _rewind(self, progress: FollowerProgress, resume_after: int) -> None:
         self._counters.corrections += 1
         self._last_broadcast = None
-        progress.new_epoch(max(progress.match, min(go_on_after, self._state.last_index), 1) + 1)
+        progress.new_epoch(max(progress.match, min(resume_after, self._state.last_index), 1) + 1)
 
     def snapshots_in_transfer(self) -> list[int]:
-        """Indexes of the snapshots on their way to followers."""
+        """Return the indexes of the snapshots being sent to followers."""
         return [progress.transfer.index for progress in self.progress.values() if progress.transfer is not None]
 
-    # --- counting -----------------------------------------------------------------------------------------------------
+    # --- quorum calculations
 
     def counts(self, peer: PeerId) -> bool:
-        """Its acknowledgements are votes for a commit."""
+        """Return whether a peer's acknowledgements count towards a commit."""
         progress = self.progress.get(peer)
         return progress is not None and progress.voter and peer in self._voters.eligible
 
     def has_more_to_commit(self) -> bool:
-        """A majority holds more than is committed, us included if we vote. Asked when we have flushed more."""
+        """Return whether a majority has entries beyond the commit index, assuming that this peer has flushed some."""
         roster, committed = self._roster, self._state.committed
         holding = int(roster.is_voter)
         for peer in roster.others:
@@ -227,23 +227,25 @@ class Replication:
         return holding >= roster.majority
 
     def publish_match_indexes(self) -> None:
-        """To the engine's commit rule: what a counting follower and our own disk both hold."""
+        """Give the engine each voter's match index, capped at the leader's flushed index."""
         own = self._state.flushed_index
         for peer in self._roster.others:
             match = self.progress[peer].match
             self._engine.set_match_index(peer, (match if match < own else own) if self.counts(peer) else 0)
 
     def echoed_by_majority(self) -> int:
-        """The newest probe that a majority has echoed, us included if we vote."""
+        """Return the latest read probe that a majority of voters has confirmed."""
         echoes = [self.progress[peer].probe_echoed if self.counts(peer) else 0 for peer in self._roster.others]
         return self._quorum_value([*echoes, self.probe if self._roster.is_voter else 0])
 
     def majority_heard_at(self, now: float) -> float:
-        """When a majority had last answered, us included if we vote."""
+        """Return the latest time since which a majority of voters has responded."""
         never = float("-inf")
-        heard = [self._engine.last_response_at(peer) if self.counts(peer) else never for peer in self._roster.others]
-        return self._quorum_value([*heard, now if self._roster.is_voter else never])
+        response_times = [
+            self._engine.last_response_at(peer) if self.counts(peer) else never for peer in self._roster.others
+        ]
+        return self._quorum_value([*response_times, now if self._roster.is_voter else never])
 
-    def _quorum_value(self, figures: list[T]) -> T:
-        """The greatest that a majority of the voters has reached."""
-        return sorted(figures, reverse=True)[self._roster.majority - 1]
+    def _quorum_value(self, values: list[T]) -> T:
+        """Return the highest value that a majority of voters has reached."""
+        return sorted(values, reverse=True)[self._roster.majority - 1]

@@ -1,10 +1,10 @@
-"""A snapshot from the leader: received, checked, made durable, installed.
+"""Receive, verify and install a snapshot from the leader.
 
-Laws:
-- What is not newer than what is committed here is not needed: nothing ever goes back (S8).
-- Nothing of it is believed before the last byte has been checked against its checksums and the index and term it was
-  announced with.
-- It is acknowledged when it is durable, installed and the log goes on from it. A log that matches beyond it is kept.
+Invariants:
+
+- A snapshot at or below the local commit index is ignored, so the state never goes backwards (defect S8).
+- A snapshot is used only after its checksums, index and term are verified.
+- It is acknowledged once it is durable and installed. Matching log entries after it are retained.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,11 +25,11 @@ from quorate.consensus.storage.snapshot import (
 )
 
 CHUNKS_PER_STEP = 4
-"""Handed to the state machine in one step: small enough not to hold up a heartbeat."""
+"""The number of chunks restored per step, small enough not to delay a heartbeat."""
 
 
 class SnapshotSink(msgspec.Struct, frozen=True):
-    """The state machine's side: `begin`, `feed` for every chunk, `finish(index, term)`."""
+    """The callbacks that restore the state machine: `begin`, `feed` for each chunk, and `finish(index, term)`."""
 
     begin: Callable[[], None]
     feed: Callable[[bytes], None]
@@ -37,9 +37,9 @@ class SnapshotSink(msgspec.Struct, frozen=True):
 
 
 class _Incoming:
-    def __init__(self, frm: PeerId, index: int, term: int, total: int) -> None:
+    def __init__(self, sender: PeerId, index: int, term: int, total: int) -> None:
         self.key = (index, term, total)
-        self.sender = frm
+        self.sender = sender
         self.name = f"{INCOMING}{index:016x}.tmp"
         self.received = 0
         self.parser = SnapshotParser()
@@ -52,11 +52,11 @@ class SnapshotReceiver:
     def __init__(
         self,
         core: RaftContext,
-        following: RaftFollower,
-        installer: SnapshotSink,
-        taken: Callable[[SnapshotHeader, int], None],
+        follower: RaftFollower,
+        sink: SnapshotSink,
+        on_durable: Callable[[SnapshotHeader, int], None],
     ) -> None:
-        """`taken(header, size)`: that snapshot is durable here now."""
+        """Create the receiver. `on_durable(header, size)` is called when a received snapshot is on disk."""
         self._core = core
         self._engine = core.engine
         self._state = core.state
@@ -64,44 +64,44 @@ class SnapshotReceiver:
         self._gate = core.gate
         self._counters = core.counters
         self._failpoints = core.failpoints
-        self._follower = following
-        self._sink = installer
-        self._on_durable = taken
+        self._follower = follower
+        self._sink = sink
+        self._on_durable = on_durable
         self.incoming: _Incoming | None = None
 
     @property
     def busy(self) -> bool:
-        """A whole snapshot waits to be handed to the state machine."""
+        """Whether a complete snapshot is waiting to be installed."""
         return self.incoming is not None and self.incoming.header is not None
 
     @property
     def ready(self) -> bool:
-        """The next chunks can be handed on now."""
+        """Whether chunks can be passed to the state machine now."""
         return self.incoming is not None and self.incoming.chunks is not None
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
-    def on_chunk(self, frm: PeerId, message: SnapshotChunk) -> None:
-        if not self._follower.accept_leader(frm, message.term):
+    def on_chunk(self, sender: PeerId, message: SnapshotChunk) -> None:
+        if not self._follower.accept_leader(sender, message.term):
             return
         durable = self._state.commit_index
         if message.index <= durable:
             self._abort()
-            self._follower.on_snapshot_installed(frm, durable, message.term)
-            self._reply(frm, message, durable, -1)
+            self._follower.on_snapshot_installed(sender, durable, message.term)
+            self._reply(sender, message, durable, -1)
             return
         key = (message.index, message.index_term, message.total)
         if self.incoming is None or self.incoming.key != key:
             if self.busy:
-                return  # the one being installed first; the leader repeats itself
+                return  # Finish the current install first. The leader will resend.
             self._abort()
-            self.incoming = _Incoming(frm, *key)
+            self.incoming = _Incoming(sender, *key)
             self._state.busy = True
         incoming = self.incoming
-        incoming.sender, incoming.last = frm, message
+        incoming.sender, incoming.last = sender, message
         if message.data and incoming.header is None and message.offset == incoming.received:
             self._receive(incoming, message)
-        self._reply(frm, message, message.index, incoming.received)
+        self._reply(sender, message, message.index, incoming.received)
 
     def _receive(self, incoming: _Incoming, message: SnapshotChunk) -> None:
         try:
@@ -126,7 +126,7 @@ class SnapshotReceiver:
             )
         return header
 
-    def _reply(self, frm: PeerId, message: SnapshotChunk, index: int, received: int) -> None:
+    def _reply(self, sender: PeerId, message: SnapshotChunk, index: int, received: int) -> None:
         reply = SnapshotReply(
             term=self._state.term,
             index=index,
@@ -135,7 +135,7 @@ class SnapshotReceiver:
             epoch=message.epoch,
             probe=message.probe,
         )
-        self._gate.send(frm, reply)
+        self._gate.send(sender, reply)
 
     def _abort(self) -> None:
         if self.incoming is not None and self.incoming.header is None:
@@ -159,7 +159,7 @@ class SnapshotReceiver:
         self._sink.begin()
 
     def step(self) -> None:
-        """A few chunks to the state machine; after the last one, the log goes on from the snapshot."""
+        """Pass a few chunks to the state machine, and finish the install after the last one."""
         incoming = self.incoming
         if incoming is None or incoming.chunks is None or incoming.header is None:
             return
@@ -174,7 +174,7 @@ class SnapshotReceiver:
     def _finish(self, incoming: _Incoming, header: SnapshotHeader) -> None:
         self.incoming = None
         if header.index <= self._state.applied_index:
-            return  # the log has overtaken it
+            return  # Replication has overtaken the snapshot.
         self._failpoints.hit("install.finish")
         log = self._log
         if log.has(header.index) and log.term_at(header.index) == header.term:

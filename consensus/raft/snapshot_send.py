@@ -1,9 +1,9 @@
-"""A snapshot file on its way to a follower that lags behind the log.
+"""Send a snapshot to a follower that needs entries which have been compacted.
 
-Laws:
-- The file goes over byte for byte, a few slices in flight; the follower says which offset it wants next, and that is
-  where we go on.
-- A file that is being sent is not removed, and the log after it is kept, so that the follower can go on from it.
+Invariants:
+
+- The file is sent unchanged, with a few chunks in flight. Sending resumes at the offset that the follower requests.
+- The snapshot and the log after it are retained during the transfer.
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from quorate.consensus.raft.progress import FollowerProgress, SnapshotTransfer
 from quorate.consensus.storage.snapshot import snapshot_name
 
 STALLED_S = 30.0
-"""A transfer that has not moved for so long is given up."""
+"""The time without progress after which a transfer is abandoned."""
 
 
 class SnapshotSender:
@@ -27,14 +27,14 @@ class SnapshotSender:
         disk: Disk,
         wire: RaftWire,
         newest: Callable[[], tuple[int, int, int]],
-        points: Failpoints,
+        failpoints: Failpoints,
     ) -> None:
-        """`newest`: index, term and size of the newest durable snapshot."""
+        """Create the sender. `newest` returns the index, term and size of the newest durable snapshot."""
         self._settings = settings
         self._disk = disk
         self._wire = wire
         self._newest = newest
-        self._failpoints = points
+        self._failpoints = failpoints
 
     def begin(self, now: float) -> SnapshotTransfer:
         index, term, size = self._newest()
@@ -44,7 +44,7 @@ class SnapshotSender:
         transfer = progress.transfer
         assert transfer is not None
         if now - transfer.progressed_at > STALLED_S:
-            progress.transfer = None  # begun anew with the newest snapshot, so that this one need not be kept
+            progress.transfer = None  # Restart with the newest snapshot, so that this one can be deleted.
             return
         if transfer.sent > transfer.acknowledged and now - transfer.moved_at > self._settings.election_min_s:
             transfer.sent = transfer.acknowledged

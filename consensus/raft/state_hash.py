@@ -1,6 +1,6 @@
-"""The state hashes that acknowledgements carry, put side by side at the leader.
+"""Collect the state hashes that followers send with their acknowledgements.
 
-Law: hashes of one log index only are compared, and nothing is said before a majority has reported.
+Invariant: hashes are grouped by log index and passed on only after a majority has reported.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,17 +9,19 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.roster import Roster
 
 MAX_INDEXES = 8
-"""Indexes remembered: followers may be a few behind each other."""
+"""The number of indexes retained, because followers report at different speeds."""
 
 StateHash = Callable[[], tuple[int, bytes]]
 
 
 class StateHashCollector:
-    def __init__(self, roster: Roster, own: StateHash, told: Callable[[int, Mapping[PeerId, bytes]], None]) -> None:
+    def __init__(
+        self, roster: Roster, own: StateHash, on_majority: Callable[[int, Mapping[PeerId, bytes]], None]
+    ) -> None:
         self._me = roster.me
         self._roster = roster
         self._own = own
-        self._on_majority = told
+        self._on_majority = on_majority
         self._seen: dict[int, dict[PeerId, bytes]] = {}
 
     def record(self, peer: PeerId, index: int, state_hash: bytes) -> None:
@@ -38,5 +40,5 @@ class StateHashCollector:
             self._on_majority(index, dict(hashes))
 
     def clear(self) -> None:
-        """A new term: what the last leader was told is his."""
+        """Discard the hashes of earlier terms."""
         self._seen.clear()

@@ -1,7 +1,7 @@
-"""Handing leadership to a chosen follower (Raft thesis, section 3.10).
+"""Leadership transfer (Raft thesis, section 3.10).
 
-Law: the chosen one is told to campaign only when it holds the whole log; until then, and for one election timeout at
-most, nothing new is proposed, so that it can catch up.
+Invariant: the target receives `TimeoutNow` only once it has the whole log. Proposals pause for at most one election
+timeout so that it can catch up.
 """
 
 from quorate.consensus.protocol.messages import TimeoutNow
@@ -19,22 +19,22 @@ class LeadershipTransfer:
         self._replication = replication
         self.in_progress = False
         self._target: PeerId | None = None
-        """Whom to tell, while it is under way."""
+        """The successor, while a transfer is in progress."""
         self._deadline = 0.0
 
     def begin(self, to: PeerId | None, now: float) -> bool:
-        """To that follower, or to the one that holds most (None). False: nobody can take over."""
+        """Start a transfer to `to`, or to the most up-to-date voter if it is None. Return whether it started."""
         if not self._state.leading or self._target is not None:
             return False
-        able = [
+        candidates = [
             peer
             for peer, progress in self._replication.progress.items()
             if progress.connected and self._replication.counts(peer) and to in (None, peer)
         ]
-        if not able:
+        if not candidates:
             return False
         self._failpoints.hit("handover.begin")
-        self._target = max(able, key=lambda peer: self._replication.progress[peer].match)
+        self._target = max(candidates, key=lambda peer: self._replication.progress[peer].match)
         self.in_progress = self._state.busy = True
         self._deadline = now + self._settings.election_min_s
         return True

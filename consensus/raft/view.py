@@ -1,4 +1,4 @@
-"""What one Raft tells about itself: read-only, at any time after it was opened."""
+"""Read-only accessors for an opened Raft node."""
 
 from typing import NoReturn
 
@@ -18,12 +18,12 @@ class RaftView(RaftState):
         self._core: RaftContext
         """Set by `open()`."""
         self._led_until = float("-inf")
-        """When a majority was heard last by this peer as leader, once it no longer leads."""
+        """The time of the last contact with a quorum during this peer's previous leadership."""
         self._campaigned_at = float("-inf")
-        """Who was elected has heard a majority since."""
+        """The start of the last campaign. Winning it proves contact with a quorum since then."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        """Only what is not there comes here."""
+        """Raise a clear error if the node is used before `open()`."""
         if name in ("_p", "_core"):
             raise RuntimeError("Raft.open() comes first")
         raise AttributeError(name)
@@ -34,29 +34,29 @@ class RaftView(RaftState):
 
     @property
     def first_index(self) -> int:
-        """Of the entries that are kept."""
+        """The index of the first retained entry."""
         return self._core.log.base_index + 1
 
     @property
     def flushing(self) -> bool:
-        """A batch is on its way to the disk."""
+        """Whether a disk flush is in progress."""
         return self._core.gate.flushing
 
     @property
     def log_bytes(self) -> int:
-        """Journal since the last snapshot."""
+        """The number of WAL bytes written since the last snapshot."""
         return self._p.compaction.log_bytes
 
     @property
     def leader_contact(self) -> float:
-        """Monotonic second at which a leader was heard last or, leading, a majority."""
+        """The monotonic time of the last contact with the leader or, on the leader, with a quorum."""
         parts = self._p
         if self.leading:
             return max(parts.replication.majority_heard_at(self.clock.monotonic()), self._campaigned_at)
         return max(parts.elections.heard_leader_at, self._led_until)
 
     def replication_lag(self) -> dict[PeerId, int]:
-        """At the leader: how many entries of its log each member lacks, as far as it has heard."""
+        """Return the number of entries by which each member trails this leader. Empty on other peers."""
         last, progress = self.last_index, self._p.replication.progress
         return {
             peer: last - progress[peer].match if peer in progress else 0 for peer in self.config.members if self.leading
@@ -64,32 +64,32 @@ class RaftView(RaftState):
 
     @property
     def snapshot_download(self) -> tuple[int, int] | None:
-        """Of the snapshot that the leader sends: (bytes received, bytes in all); None: none is coming."""
+        """The (received, total) bytes of an incoming snapshot, or None."""
         incoming = self._p.snapshot_receiver.incoming
         return None if incoming is None else (incoming.received, incoming.key[2])
 
     @property
     def removed(self) -> bool:
-        """It was a member, and knows that it is none any more."""
+        """Whether this peer knows that it was removed from the cluster."""
         return self._core.voters.identity.role == "removed"
 
     @property
     def voters(self) -> dict[PeerId, str]:
-        """The disk of each, by the same configuration."""
+        """The disk ID of each voter in the latest configuration."""
         return self._core.roster.voters
 
     @property
     def contacts(self) -> frozenset[PeerId]:
-        """With whom this peer wants to be connected."""
+        """The peers that this peer should be connected to."""
         return self._core.contacts.peers
 
     @property
     def contacts_version(self) -> int:
-        """Rises when one of them comes, goes or moves."""
+        """A counter that increases when `contacts` or one of their addresses changes."""
         return self._core.contacts.version
 
     def address_of(self, peer: PeerId) -> str:
-        """Where it said that it is, else what the log says; "" if neither does."""
+        """Return a peer's address from its handshake or else from the configuration, or "" if it is unknown."""
         member = self.config.members.get(peer)
         return self._core.voters.addresses.get(peer) or (member.address if member is not None else "")
 
@@ -99,12 +99,12 @@ class RaftView(RaftState):
 
     @property
     def bootstrap_id(self) -> str:
-        """Of which cluster it is; "" while of none."""
+        """The cluster's bootstrap ID, or "" before bootstrap."""
         return self._core.voters.identity.founding
 
     @property
     def abandoned_by(self) -> PeerId:
-        """Who has gone on without this cluster, by `quorate recover`; "": nobody that was heard."""
+        """The peer that is known to have left this cluster with `quorate recover`, or ""."""
         return self._p.bootstrap.abandoned_by
 
     @property
@@ -112,16 +112,16 @@ class RaftView(RaftState):
         return self._p.bootstrap.done
 
     def is_voter(self, peer: PeerId) -> bool:
-        """Its disk, as far as heard, is the one that counts."""
+        """Return whether a peer is a voter with the disk that it last reported."""
         return self._core.voters.voter if peer == self.me else peer in self._core.voters.eligible
 
     def match_index(self, peer: PeerId) -> int:
-        """At a leader: the last entry that this follower has surely flushed."""
+        """On the leader, return the last index that a follower is known to have flushed."""
         return self._p.replication.progress[peer].match
 
     @property
     def newest_snapshot(self) -> tuple[int, int, int]:
-        """Index, term and size in bytes of the newest one on the disk."""
+        """The index, term and size in bytes of the newest snapshot on disk."""
         return self._p.compaction.newest
 
     @property

@@ -1,7 +1,7 @@
-"""The leader's batch: operations of all peers that arrive while the last batch is being flushed become one log entry.
+"""Group commit: operations that reach the leader during one disk flush share the next log entry.
 
-Law: bounded in count and bytes; renewals, completions and releases have room of their own, so a flood of submissions
-never keeps a held task from being finished or a session from being renewed.
+Invariant: the batch is bounded by count and size. Renewals, completions and releases have reserved capacity, so a flood
+of submissions cannot block them.
 """
 
 from collections import deque
@@ -14,9 +14,9 @@ MAX_BYTES = 16 * 1024 * 1024
 RESERVED_OPS = 65_536
 RESERVED_BYTES = 32 * 1024 * 1024
 ENTRY_OPS = 2_048
-"""Operations of one entry: keeps one `apply` to some tens of milliseconds."""
+"""The maximum number of operations per entry. It limits one `apply` call to tens of milliseconds."""
 ENTRY_BYTES = 5 * 1024 * 1024
-"""Above the largest request (4 MiB), below what a frame may carry."""
+"""The maximum entry size. It exceeds the largest request (4 MiB) and fits in one frame."""
 
 
 class QueuedOp(NamedTuple):
@@ -26,19 +26,21 @@ class QueuedOp(NamedTuple):
 
 
 class OpBatch:
+    """The leader's queue of operations for upcoming log entries."""
+
     def __init__(self) -> None:
         self._ops: deque[QueuedOp] = deque()
         self._reserved: deque[QueuedOp] = deque()
         self._ops_bytes = 0
         self._reserved_bytes = 0
         self.waiting: set[bytes] = set()
-        """All of them: what is sent again while it still waits here is not taken twice."""
+        """All queued operations, used to drop resent duplicates."""
 
     def __len__(self) -> int:
         return len(self.waiting)
 
     def add(self, op: QueuedOp) -> bool:
-        """False: no room; surely not taken."""
+        """Queue an operation. Return False if the queue is full."""
         if op.data in self.waiting:
             return True
         if len(self._ops) >= MAX_OPS or self._ops_bytes + len(op.data) > MAX_BYTES:
@@ -49,8 +51,9 @@ class OpBatch:
         return True
 
     def add_reserved(self, op: QueuedOp) -> bool:
-        """For renewals, completions and releases. Its room is for everything the peers may hold at once, so False
-        means a peer that does not keep the rules.
+        """Queue a renewal, completion or release. Return False if the reserved queue is full.
+
+        The reserved queue is sized for everything that the peers can hold, so only a misbehaving peer can fill it.
         """
         if op.data in self.waiting:
             return True
@@ -62,20 +65,21 @@ class OpBatch:
         return True
 
     def take(self) -> list[bytes]:
-        """The operations of the next entry: reserved ones first, in order of arrival within each kind; at least one of
-        each kind that waits, so that neither starves the other.
+        """Remove and return the operations for the next entry, reserved ones first, each queue in arrival order.
+
+        At least one operation is taken from each non-empty queue, so neither queue starves.
         """
         if len(self.waiting) <= ENTRY_OPS and self._ops_bytes + self._reserved_bytes <= ENTRY_BYTES:
             return [op.data for op in self.drain()]
         taken: list[bytes] = []
-        room = ENTRY_BYTES
+        remaining_bytes = ENTRY_BYTES
         for queue in (self._reserved, self._ops):
             size = 0
-            while queue and (not size or (len(taken) < ENTRY_OPS and len(queue[0].data) <= room)):
+            while queue and (not size or (len(taken) < ENTRY_OPS and len(queue[0].data) <= remaining_bytes)):
                 data = queue.popleft().data
                 self.waiting.remove(data)
                 taken.append(data)
-                room -= len(data)
+                remaining_bytes -= len(data)
                 size += len(data)
             if queue is self._reserved:
                 self._reserved_bytes -= size
@@ -84,7 +88,7 @@ class OpBatch:
         return taken
 
     def drain(self) -> list[QueuedOp]:
-        """Everything waiting, in the same order; after a lost leadership it is given back."""
+        """Remove and return all queued operations, reserved ones first."""
         everything = [*self._reserved, *self._ops]
         self._reserved.clear()
         self._ops.clear()

@@ -1,9 +1,10 @@
-"""Divergence is noticed: peers whose states differ at the same log index cannot all be right.
+"""Detect diverged replicas by comparing state hashes at the same log index.
 
-Laws:
-- A peer that differs from a majority quarantines itself (a leader steps down first); without a majority of equals all
-  refuse writes.
-- Only versions that keep the same records are compared: while two are mixed, each with its like.
+Invariants:
+
+- A peer whose hash differs from the majority's quarantines itself and gives up leadership. If no majority agrees, all
+  peers reject writes.
+- Hashes are compared only between versions with the same record schema, so a rolling upgrade raises no false alarm.
 """
 
 from collections import Counter
@@ -19,31 +20,31 @@ from quorate.consensus.raft import Raft
 from quorate.consensus.replica.settings import PeerSettings
 
 COMPARE_INTERVAL = 1_000
-"""Log entries between two comparisons."""
+"""The number of log entries between comparisons."""
 
 
 class DivergenceDetector:
     def __init__(
-        self, settings: PeerSettings, raft: Raft, send: Callable[[PeerId, Message], bool], points: Failpoints
+        self, settings: PeerSettings, raft: Raft, send: Callable[[PeerId, Message], bool], failpoints: Failpoints
     ) -> None:
-        self._failpoints = points
+        self._failpoints = failpoints
         self._settings = settings
         self._raft = raft
         self._send = send
         self.latest: tuple[int, bytes] = (0, b"")
-        """(multiple of EVERY, shape of the records and state hash after the first entry at or beyond it)"""
+        """The last multiple of `COMPARE_INTERVAL` that was reached, and the schema and state hash at that point."""
         self.quarantined = ""
         self._compared = 0
         self._schema = schema_hash()
 
     def on_applied(self, before: int, index: int, machine: StateMachine) -> None:
-        """`before`: the entry applied last before this one. Only who crossed a mark entry by entry knows the state."""
+        """Record the state hash if a comparison point lies between the previously applied index `before` and `index`."""
         mark = index - index % COMPARE_INTERVAL
         if before < mark:
             self.latest = (mark, self._schema + machine.state_hash)
 
     def compare(self, index: int, hashes: Mapping[PeerId, bytes]) -> None:
-        """At the leader, when a majority reported for the same index; `hashes` contains its own."""
+        """On the leader, compare the hashes that a majority reported for `index`, including the leader's own."""
         if index <= self._compared:
             return
         winner, votes = Counter(hashes.values()).most_common(1)[0]
@@ -71,9 +72,8 @@ class DivergenceDetector:
             self._quarantine(f"the state of this peer differs from the majority's at log index {verdict.index}")
 
     def _has_same_schema(self, state_hash: bytes) -> bool:
-        """Whether a peer that keeps the same records as this one reckoned it."""
         return state_hash.startswith(self._schema)
 
-    def _quarantine(self, why: str) -> None:
-        self.quarantined = why
+    def _quarantine(self, reason: str) -> None:
+        self.quarantined = reason
         self._raft.stand_down()

@@ -1,14 +1,12 @@
-"""The ended tasks a peer must have on its own disk, and how it comes to those it never saw.
+"""Keep the local history of finished tasks complete, and look up keys and dependencies in it.
 
-Laws:
-- A row that is not durable here is still a stub in the replicated state, hence in the log or a snapshot: entries are
-  not applied further while the oldest row not yet durable is older than half the life of a stub.
-- After a start or an installed snapshot, rows that the state still holds as stubs are written again; what is older is
-  fetched from another peer. Until then this peer says so, and answers nothing that depends on the whole history.
+Invariants:
 
-What only history knows of a submission: used keys and ended dependencies, put into the operation as data.
-
-Law: `apply` never reads history; who submits looks, and says how far it could see.
+- A row that is not yet durable in the history still has a tombstone in the replicated state. The peer stops applying
+  entries once its oldest unwritten row is half a tombstone lifetime old.
+- After a restart or snapshot install, rows are rewritten from tombstones and older rows are fetched from another peer.
+  Until then, requests that need the full history wait.
+- `apply` never reads the history. The accepting peer does the lookup and records the log index at which it did so.
 """
 
 from collections import deque
@@ -33,10 +31,10 @@ from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = TOMBSTONE_MS // 2
-"""Of cluster life: how long rows may wait for the disk before this peer stops applying."""
+"""How long, in cluster time, a row may stay unwritten before this peer stops applying entries."""
 REQUEST_RETRY_S = 1.0
 INCOMPLETE_TTL_S = 30.0
-"""How long the word of a peer that has a gap of its own counts: all must lack the rows at about the same time."""
+"""How long a peer's report of an incomplete history stays valid."""
 
 _rows = msgspec.msgpack.Decoder(Task)
 _encoder = msgspec.msgpack.Encoder()
@@ -58,59 +56,63 @@ class Surroundings(Protocol):
 
 
 class HistoryBackfill:
+    """Fetches missing history rows from other peers and serves their requests."""
+
     def __init__(self, peer: Surroundings) -> None:
         self._peer = peer
         self.complete = False
-        """Every row of the past is here: `_have` has come to `_goal`."""
+        """Whether the local history has no missing rows."""
         self._complete_to = 0
-        """Every row up to this end is here."""
+        """The `end_seq` up to which all rows are present."""
         self._target = 0
         self._request_at = -inf
         self._last_source: PeerId | None = None
         self._incomplete_peers: dict[PeerId, float] = {}
-        """When a peer last said that it has a gap of its own."""
+        """The time at which each peer last reported that its own history is incomplete."""
         self._unwritten: deque[tuple[int, int]] = deque()
-        """(log index, elapsed ms) of entries whose rows are not yet durable, oldest first."""
+        """The (log index, cluster time) of each entry whose rows are not yet durable, oldest first."""
         self.refresh()
 
     def refresh(self) -> None:
-        """After opening, and after each installed snapshot."""
+        """Determine which rows are missing. Call this at startup and after installing a snapshot."""
         history, machine = self._peer.ports.history, self._peer.machine
-        forgotten = machine.purged_spans()
-        if forgotten:
-            history.purge(forgotten)  # we were away, or died before we had done it
+        purged = machine.purged_spans()
+        if purged:
+            history.purge(purged)  # This peer may have missed the purge or crashed during it.
         self._target = machine.end_seq
         self._request_at = -inf
         self._incomplete_peers.clear()
-        stubs = sorted((stub for stub in machine.tombstones.values() if stub.packed), key=lambda stub: stub.end_seq)
+        tombstones = sorted(
+            (tombstone for tombstone in machine.tombstones.values() if tombstone.packed),
+            key=lambda tombstone: tombstone.end_seq,
+        )
         self._complete_to = history.last_end()
         rows: list[Task] = []
-        for stub in stubs:
-            # Behind a hole nothing is taken: a stub that dependants keep says nothing of the ends after it.
-            if stub.end_seq == self._complete_to + 1 and (record := stub.record) is not None:
+        for tombstone in tombstones:
+            # Take only consecutive rows. A tombstone retained for its dependents can be followed by missing rows.
+            if tombstone.end_seq == self._complete_to + 1 and (record := tombstone.record) is not None:
                 rows.append(record)
-                self._complete_to = stub.end_seq
+                self._complete_to = tombstone.end_seq
         if rows:
             self._peer.ports.failpoints.hit("gap.rewrite")
             history.fill(rows)
         self._skip_unrecoverable_rows()
 
     def _skip_unrecoverable_rows(self) -> None:
-        """Rows that every peer lacks are gone (all history files were deleted); waiting for them would be for ever."""
+        """Stop waiting for rows that no peer has, for example because all history files were deleted."""
         others = self._peer.raft.config.members.keys() - {self._peer.settings.me}
         now = self._peer.now()
         if all(now - self._incomplete_peers.get(peer, -inf) < INCOMPLETE_TTL_S for peer in others):
             self._complete_to = max(self._complete_to, self._target)
         self.complete = self._complete_to >= self._target
 
-    # --- rows on their way to the disk ------------------------------------------------------------------------------
+    # --- local writes
 
     def on_rows_appended(self, index: int, elapsed: int) -> None:
-        """An entry brought rows."""
         self._unwritten.append((index, elapsed))
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
-        """An entry has forgotten these ends."""
+        """Delete the rows with the given `end_seq` values."""
         self._peer.ports.history.purge(list(spans_of(sorted(ends))))
         self.on_rows_appended(index, self._peer.machine.elapsed)
 
@@ -127,7 +129,7 @@ class HistoryBackfill:
         waiting_ms = self._peer.machine.elapsed - unwritten[0][1]
         return waiting_ms < MAX_UNWRITTEN_MS and history.backlog() < self._peer.settings.history_backlog_rows
 
-    # --- rows of others ---------------------------------------------------------------------------------------------
+    # --- backfill from other peers
 
     def step(self, now: float) -> None:
         if self.complete or now < self._request_at:
@@ -144,7 +146,7 @@ class HistoryBackfill:
         self._peer.send(self._last_source, HistoryRequest(self._complete_to, self._target))
 
     def on_request(self, peer: PeerId, message: HistoryRequest) -> None:
-        """Only a peer without a gap of its own has an answer, and only for what it has seen end."""
+        """Send one page of rows, provided that the local history is complete and covers part of the range."""
         if not self.complete:
             self._peer.send(peer, HistoryReply([], 0))
             return
@@ -167,7 +169,7 @@ class HistoryBackfill:
         try:
             rows = [_rows.decode(row) for row in message.rows]
         except (msgspec.MsgspecError, ValueError):
-            return  # asked again after ASK_AGAIN_S, of another peer
+            return  # The request is retried with another peer.
         self._peer.ports.failpoints.hit("gap.fill")
         rows = [row for row in rows if not self._peer.machine.is_purged(row.end_seq)]
         self._peer.ports.history.fill(rows)
@@ -193,20 +195,20 @@ class Looking(Protocol):
 
 
 class SubmissionLookup(NamedTuple):
-    """A submission beside what has ended."""
+    """The result of checking a submission against the history."""
 
     new_tasks: tuple[NewTask, ...]
-    """The tasks that repeat no ended one."""
+    """The tasks that do not repeat the idempotency key of a finished task."""
     duplicates: dict[TaskId, TaskId]
-    """For each that does, the id of the first."""
+    """The ID of the original task for each duplicate."""
     found: tuple[FinishedDependency, ...]
     missing: str
-    """The first dependency that this replica knows nothing of; "" if there is none."""
+    """The first dependency that this replica cannot find, or ""."""
 
 
 def look_up_submission(peer: Looking, tasks: Sequence[NewTask]) -> SubmissionLookup | Refused:
-    """Refused: a key was used for other contents."""
-    repeated: dict[TaskId, TaskId] = {}
+    """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request."""
+    duplicates: dict[TaskId, TaskId] = {}
     for task in tasks:
         first = _find_by_key(peer, task)
         if first is None:
@@ -214,15 +216,15 @@ def look_up_submission(peer: Looking, tasks: Sequence[NewTask]) -> SubmissionLoo
         if first.digest != task.digest:
             detail = f"the key {task.key!r} was used for task {first.id} with other contents"
             return Refused("key_reused", detail, "key")
-        repeated[task.id] = first.id
-    fresh = tuple(_redirect_dependencies(task, repeated) for task in tasks if task.id not in repeated)
-    own = {task.id for task in fresh}
-    found, missing = look_up_ended(peer, [d for task in fresh for d in task.after if d not in own])
-    return SubmissionLookup(fresh, repeated, found, missing)
+        duplicates[task.id] = first.id
+    new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
+    submitted = {task.id for task in new_tasks}
+    found, missing = look_up_ended(peer, [d for task in new_tasks for d in task.after if d not in submitted])
+    return SubmissionLookup(new_tasks, duplicates, found, missing)
 
 
 def look_up_ended(peer: Looking, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:
-    """What is known of each that is not live; and the first one that does not exist ("" if all do)."""
+    """Return the finished dependencies, and the ID of the first unknown one or ""."""
     found: dict[TaskId, FinishedDependency] = {}
     missing = ""
     for dependency in dependencies:
@@ -237,21 +239,21 @@ def look_up_ended(peer: Looking, dependencies: Sequence[TaskId]) -> tuple[tuple[
 
 
 def find_finished(peer: Looking, task: TaskId, new: NewTask | None) -> Task | None:
-    """The ended task of that id, or else of the key of `new`."""
+    """Return the finished task with this ID or, failing that, with the idempotency key of `new`."""
     if task in peer.machine.tasks:
         return None
     return peer.find(task) or (None if new is None else _find_by_key(peer, new))
 
 
 def find_group_by_key(peer: Looking, group: NewGroup) -> Task | None:
-    """The first task of the group of that key, if it has ended."""
+    """Return the first task of an earlier group with the same idempotency key, if that task has finished."""
     return _find_by_key(peer, NewTask(group.id, "", b"", group.namespace, key=first_task_key(group.key)))
 
 
 def _find_by_key(peer: Looking, task: NewTask) -> Task | None:
-    """The ended task of that key; of one that lives the state decides itself.
+    """Return the finished task with the same idempotency key. The state machine checks unfinished tasks itself.
 
-    Also one that this replica has not left to history yet: where it lags, the others have.
+    Tombstones count too, because they may already have expired on replicas that are further ahead.
     """
     if not task.key:
         return None
@@ -262,13 +264,14 @@ def _find_by_key(peer: Looking, task: NewTask) -> Task | None:
     return None if known in peer.machine.tasks else peer.find(known)
 
 
-def _redirect_dependencies(task: NewTask, repeated: dict[TaskId, TaskId]) -> NewTask:
-    """What names a task of the same request that turned out to be a repetition names the first one instead: in `after`,
-    and where `$result` stands for it in `args`. Ids are equally long, and found nowhere by chance.
+def _redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> NewTask:
+    """Replace references to duplicate tasks with the original IDs, in `after` and in `$result` references.
+
+    Byte replacement is safe because task IDs have a fixed length and are random enough not to occur by accident.
     """
-    args, named = task.args, [dependency for dependency in task.after if dependency in repeated]
+    args, named = task.args, [dependency for dependency in task.after if dependency in duplicates]
     if not named:
         return task
     for dependency in named:
-        args = args.replace(dependency.encode(), repeated[dependency].encode())
-    return msgspec.structs.replace(task, args=args, after=tuple(repeated.get(d, d) for d in task.after))
+        args = args.replace(dependency.encode(), duplicates[dependency].encode())
+    return msgspec.structs.replace(task, args=args, after=tuple(duplicates.get(d, d) for d in task.after))

@@ -1,15 +1,13 @@
-"""Our own operations on their way into the log: numbered, sent to the leader, sent again, answered.
+"""Number this peer's proposals, send them to the leader, retry them and report their outcomes.
 
-Laws:
-- Every operation is answered exactly once: `Done` or `Refused` when the own replica has applied it, `Unknown` when
-its deadline passed and
-  some sending may have reached a log, `Refused` when surely none did.
-- Sending again is always safe: the state remembers (client, number).
+The (peer, incarnation, number) of an operation is its asynchronous completion token: it travels through the log and
+selects the callback to invoke when the operation is applied.
 
-What waits to be proposed, on its way to the leader: this peer itself, or another in frames.
+Invariants:
 
-Law: a frame holds operations of one kind, in the order of their numbers; what a frame took along counts as sent, and
-what surely did not leave waits.
+- Every operation is answered exactly once, normally when the local replica applies it. On timeout the outcome is
+  `Unknown` if the operation may have reached a log, and `Refused` otherwise.
+- Resending is safe, because the state machine deduplicates operations by their token.
 """
 
 import heapq
@@ -27,21 +25,19 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_BYTES
 
 Reply = Callable[[Outcome, int], None]
-"""Called once with the outcome and the log index it reflects (0: none)."""
+"""A callback that receives the outcome and the log index that it reflects, or 0."""
 
 RESEND_S = 1.0
-"""A sent operation without an answer is sent again after this: a forward lost with its connection leaves no other
-trace.
-"""
+"""The time after which an unanswered operation is resent, because a dropped connection can lose it silently."""
 BACKOFF_S = 0.02
-"""Pause after a leader said its batch is full."""
+"""The pause after the leader rejects operations or cannot be reached."""
 RESERVED_EXTRA = 4_096
-"""Room for completions, renewals and releases beyond `pending_ops`."""
+"""The capacity for completions, renewals and releases in addition to `pending_ops`."""
 MAX_OP_BYTES = ENTRY_BYTES
-"""A request is bounded where it comes in; the results of ended tasks it depends on join it only here."""
+"""The maximum size of an operation, including the dependency results that are added after request validation."""
 NOW = float("-inf")
 WINDOW = 8_000
-"""Numbers in use at once, from the lowest unanswered one: a little less than the state accepts (8,192)."""
+"""The maximum range of unanswered operation numbers. The state machine accepts 8,192."""
 
 
 def _feature_level_message(level: int) -> str:
@@ -60,14 +56,19 @@ class PendingOp:
         self.deadline = deadline
         self.reserved = reserved
         self.reply = reply
-        self.sends_in_doubt = 0  # sendings that may have reached a log
-        self.sent_at = -1.0  # < 0: waits to be sent
-        self.timeout_code = "no_quorum"  # the refusal to give if it never left
+        self.sends_in_doubt = 0  # The number of sends that may have reached a log.
+        self.sent_at = -1.0  # Negative while the operation is waiting to be sent.
+        self.timeout_code = "no_quorum"  # The rejection code if the operation reaches no log.
 
 
 class Proposer:
-    """`me`, `incarnation`: the client in whose name operations are numbered. `limit`: unanswered operations at once.
-    `level()`: the feature level of the cluster.
+    """Tracks the unanswered operations of this peer.
+
+    Args:
+        me: This peer's ID.
+        incarnation: This peer's incarnation, which scopes the operation numbers.
+        limit: The maximum number of unanswered operations.
+        level: Returns the cluster's feature level.
     """
 
     def __init__(self, me: PeerId, incarnation: int, limit: int, level: Callable[[], int]) -> None:
@@ -77,13 +78,13 @@ class Proposer:
         self._level = level
         self._next = 1
         self.pending: dict[int, PendingOp] = {}
-        """Without an answer so far. Invariant: keys rise; the first key is the floor we tell the state."""
+        """Unanswered operations in numeric order. The first key is sent as the deduplication floor."""
         self.due = NOW
-        """While something is pending: when it has to be looked at, though nobody says so."""
+        """The time at which the pending operations next need attention."""
         self._unsent: dict[int, PendingOp] = {}
         self._deadlines: list[tuple[float, int]] = []
         self._overflow: deque[tuple[Command, float, Reply]] = deque()
-        """Completions, renewals and releases that wait for the window to move on, hence for one that is pending."""
+        """Reserved operations that are waiting for the window of operation numbers to advance."""
         self._target: tuple[PeerId, int] | None = None
         self._paused_until = 0.0
         self._oldest_sent = 0.0
@@ -98,13 +99,14 @@ class Proposer:
         return self._next - next(iter(self.pending), self._next) < WINDOW
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
+        """Queue a command, or reject it as `overloaded` if too many are unanswered."""
         if not self.has_capacity():
             reply(Refused("overloaded", f"{self._limit} operations of this peer are unanswered already"), 0)
             return
         self._add(command, deadline, False, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """For renewals, completions and releases, which have room beyond everybody's limit."""
+        """Queue a renewal, completion or release, using capacity that submissions cannot exhaust."""
         if len(self.pending) + len(self._overflow) >= self._limit + RESERVED_EXTRA:
             reply(Refused("overloaded", "too many completions are unanswered"), 0)
         elif self._overflow or not self._window_is_open():
@@ -117,8 +119,8 @@ class Proposer:
         floor = next(iter(self.pending), number)
         try:
             data = codec.encode_op(self.me, self.incarnation, number, floor, command, self._level())
-        except FeatureLevelError as needs:
-            reply(Refused("feature_level", _feature_level_message(needs.level)), 0)
+        except FeatureLevelError as error:
+            reply(Refused("feature_level", _feature_level_message(error.level)), 0)
             return
         if len(data) > MAX_OP_BYTES:
             detail = f"it takes {len(data):,} bytes with the results it needs, at most {MAX_OP_BYTES:,} go into the log"
@@ -134,9 +136,7 @@ class Proposer:
     # --- sending
 
     def set_leader(self, leader: PeerId | None, term: int) -> None:
-        """Who takes operations now; None: nobody that could be reached. A new leader or term, and one that is reached
-        again, makes everything unanswered due again, in order.
-        """
+        """Set the reachable leader, or None. Any change causes all unanswered operations to be resent in order."""
         target = None if leader is None else (leader, term)
         if target == self._target:
             return
@@ -151,7 +151,7 @@ class Proposer:
         self.due = NOW
 
     def unsent(self, now: float) -> list[PendingOp]:
-        """What is to be sent to the leader now, in order of number."""
+        """Return the operations to send now, in numeric order."""
         if self._target is None or now < self._paused_until:
             return []
         if now >= self._oldest_sent + RESEND_S:
@@ -160,12 +160,14 @@ class Proposer:
         return list(self._unsent.values())
 
     def _resend_overdue(self, now: float) -> None:
-        """Each time after a longer wait: a cluster that is slow must not be slowed down by repetitions."""
-        late = {n: p for n, p in self.pending.items() if 0.0 <= p.sent_at < now - RESEND_S * max(1, p.sends_in_doubt)}
-        for pending in late.values():
+        """Mark overdue operations for resending. The delay grows each time, to avoid flooding a slow cluster."""
+        overdue = {
+            n: p for n, p in self.pending.items() if 0.0 <= p.sent_at < now - RESEND_S * max(1, p.sends_in_doubt)
+        }
+        for pending in overdue.values():
             pending.sent_at = -1.0
-        if late:
-            self._unsent = dict(sorted({**self._unsent, **late}.items()))
+        if overdue:
+            self._unsent = dict(sorted({**self._unsent, **overdue}.items()))
 
     def mark_sent(self, pending: PendingOp, now: float) -> None:
         pending.sent_at = now
@@ -173,24 +175,24 @@ class Proposer:
         self._unsent.pop(pending.number, None)
 
     def pause(self, now: float) -> None:
-        """The leader cannot be told anything at the moment."""
+        """Stop sending for `BACKOFF_S`."""
         self._paused_until = now + BACKOFF_S
 
-    def on_rejected(self, numbers: Iterable[int], why: str, now: float) -> None:
-        """The leader surely did not take these from one sending."""
+    def on_rejected(self, numbers: Iterable[int], reason: str, now: float) -> None:
+        """Record that the leader did not queue the latest send of these operations, and retry after a pause."""
         for number in numbers:
             pending = self.pending.get(number)
             if pending is None or pending.sent_at < 0:
                 continue
             pending.sent_at = -1.0
             pending.sends_in_doubt = max(0, pending.sends_in_doubt - 1)
-            pending.timeout_code = "overloaded" if why == "full" else "no_quorum"
+            pending.timeout_code = "overloaded" if reason == "full" else "no_quorum"
             self._unsent[number] = pending
         self._unsent = dict(sorted(self._unsent.items()))
         self._paused_until = now + BACKOFF_S
         self.due = NOW
 
-    # --- answers
+    # --- outcomes
 
     def on_applied(self, number: int, outcome: Applied, index: int) -> None:
         pending = self.pending.pop(number, None)
@@ -202,7 +204,6 @@ class Proposer:
         pending.reply(outcome, index)
 
     def _drain_overflow(self) -> None:
-        """The window may have moved on."""
         while self._overflow and self._window_is_open():
             command, deadline, reply = self._overflow.popleft()
             self._add(command, deadline, True, reply)
@@ -217,12 +218,12 @@ class Proposer:
                 self._abandon(number)
 
     def expire_requests(self) -> None:
-        """All at once, since nobody will answer. What lets go of something is kept: who is heard again must say it."""
+        """Fail all regular operations now. Reserved ones are retained, in case this peer rejoins the cluster."""
         for number in [number for number, pending in self.pending.items() if not pending.reserved]:
             self._abandon(number)
 
     def change_incarnation(self, incarnation: int) -> None:
-        """What was said in the earlier name is given up."""
+        """Switch to a new incarnation and fail the operations of the old one."""
         self.incarnation = incarnation
         for number in self.numbers():
             self._abandon(number)
@@ -242,7 +243,7 @@ class Proposer:
         return self.due
 
     def update_due(self) -> None:
-        """What comes next: a deadline, the end of a pause, a resend."""
+        """Set `due` to the next deadline, resend or end of a pause."""
         while self._deadlines and self._deadlines[0][1] not in self.pending:
             heapq.heappop(self._deadlines)
         wake = self._deadlines[0][0] if self._deadlines else float("inf")
@@ -258,31 +259,34 @@ _TIMEOUT_MESSAGES = {
 
 
 FORWARD_BYTES = 512 * 1024
-"""Operations of one forward frame: large enough to be cheap, small enough not to hold up a heartbeat."""
+"""The target size of a `Forward` frame, small enough not to delay a heartbeat."""
 
 
 class LocalLeader(Protocol):
-    """This peer, while it leads."""
-
     def accept_local(self, unsent: Sequence[PendingOp], now: float) -> None: ...
 
 
 class Forwarder:
+    """Sends pending operations to the leader, which may be this peer.
+
+    A frame contains either reserved or regular operations, in numeric order. Operations that could not be sent stay
+    pending.
+    """
+
     def __init__(
         self,
         proposer: Proposer,
         leading: LocalLeader,
         send: Callable[[PeerId, Message], bool],
-        reach: Callable[[str], None],
+        hit: Callable[[str], None],
     ) -> None:
-        """`send`: False if it surely does not leave."""
         self._proposer = proposer
         self._leading = leading
         self._send = send
-        self._hit = reach
+        self._hit = hit
 
     def step(self, leader: PeerId | None, now: float) -> None:
-        """While something is pending, and due."""
+        """Expire overdue operations and send the unsent ones."""
         proposer = self._proposer
         proposer.expire(now)
         unsent = proposer.unsent(now)
@@ -293,7 +297,7 @@ class Forwarder:
         proposer.update_due()
 
     def _forward(self, unsent: Sequence[PendingOp], leader: PeerId, now: float) -> None:
-        """All of `unsent`, in order of number; nothing more once the leader cannot be told."""
+        """Send operations in numeric order, stopping at the first frame that cannot be queued."""
         for reserved in (True, False):
             frame: list[PendingOp] = []
             size = 0
@@ -304,7 +308,7 @@ class Forwarder:
                 if pending is not members[-1] and size < FORWARD_BYTES:
                     continue
                 self._hit("op.send")
-                if not self._send(leader, Forward([msgspec.Raw(each.data) for each in frame], reserved)):
+                if not self._send(leader, Forward([msgspec.Raw(op.data) for op in frame], reserved)):
                     self._proposer.pause(now)
                     return
                 for sent in frame:

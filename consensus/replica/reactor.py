@@ -1,7 +1,10 @@
-"""Turns applied events into woken waiters and the event stream.
+"""Dispatch applied events to task waiters and event stream subscribers.
 
-Laws: an event's address (log index, n) is the same on every peer; a waiter is called once, on whichever peer it
-waits; the stream keeps a bounded tail, and who asks for more is told that there is a gap.
+Invariants:
+
+- An event has the same position (log index, ordinal) on every peer.
+- A waiter is called exactly once, whichever peer it waits on.
+- The event buffer is bounded. A subscriber that resumes from before the buffer is notified of the gap.
 """
 
 from bisect import bisect_right
@@ -20,7 +23,7 @@ TaskCallback = Callable[[Task], None]
 
 
 class IndexedEvent(NamedTuple):
-    """An event with its address (log index, n-th of the entry)."""
+    """An event with its log index (`at`) and its ordinal within the entry (`n`)."""
 
     at: int
     n: int
@@ -30,45 +33,47 @@ class IndexedEvent(NamedTuple):
 _position = attrgetter("at", "n")
 
 EventSink = Callable[[Sequence[IndexedEvent]], None]
-"""Given events in their order; an empty batch says that some are missing here (a snapshot stood for them)."""
+"""Receives batches of events in order. An empty batch signals that a snapshot install skipped events."""
 
 MAX_BUFFERED_RECORD_BYTES = 4_096
-"""A record larger than this is not kept with its event: the tail is bounded in bytes as well as in number."""
+"""Task payloads above this size are dropped from buffered events, which bounds the buffer's memory."""
 
 
 class Subscription:
-    """`gap`: events between the asked resume point and the first delivered one are no longer kept."""
+    """A subscription to events. `gap` is true if events after the requested position are no longer buffered."""
 
     def __init__(self, reactor: "Reactor", after: tuple[int, int] | None, sink: EventSink, gap: bool) -> None:
         self.gap = gap
         self.sink = sink
         self.after = after
-        """What its reader has seen elsewhere and this peer has yet to apply is not told again."""
+        """Events up to this position are skipped, because the subscriber received them from another peer."""
         self._reactor = reactor
 
-    def deliver(self, stamped: list[IndexedEvent]) -> None:
-        """Events of one entry."""
+    def deliver(self, indexed: list[IndexedEvent]) -> None:
+        """Deliver the events of one log entry."""
         after = self.after
         if after is not None:
-            if (stamped[-1].at, stamped[-1].n) <= after:
+            if (indexed[-1].at, indexed[-1].n) <= after:
                 return
             self.after = None
-            stamped = [each for each in stamped if (each.at, each.n) > after]
-        self.sink(stamped)
+            indexed = [item for item in indexed if (item.at, item.n) > after]
+        self.sink(indexed)
 
     def close(self) -> None:
         self._reactor.unsubscribe(self)
 
 
 class Reactor:
-    def __init__(self, kept: int) -> None:
-        self._capacity = kept
-        self._tail: deque[IndexedEvent] = deque(maxlen=kept)
+    """Demultiplexes the state machine's events to the callbacks registered on this peer."""
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self._tail: deque[IndexedEvent] = deque(maxlen=capacity)
         self._subscriptions: list[Subscription] = []
         self._waiters: dict[TaskId, list[TaskCallback]] = {}
         self._waiting = 0
         self._complete_since = (0, 0)
-        """The tail holds every event after this address."""
+        """The position after which the buffer contains every event."""
 
     @property
     def waiting(self) -> int:
@@ -77,39 +82,39 @@ class Reactor:
     def publish(self, index: int, events: Sequence[Event]) -> None:
         if not events:
             return
-        stamped = [IndexedEvent(index, n, _strip_large_record(event)) for n, event in enumerate(events)]
+        indexed = [IndexedEvent(index, n, _strip_large_record(event)) for n, event in enumerate(events)]
         tail = self._tail
-        overflow = len(tail) + len(stamped) - self._capacity
+        overflow = len(tail) + len(indexed) - self._capacity
         if overflow > 0:
             old = len(tail)
-            last_lost = tail[overflow - 1] if overflow <= old else stamped[overflow - old - 1]
+            last_lost = tail[overflow - 1] if overflow <= old else indexed[overflow - old - 1]
             self._complete_since = (last_lost.at, last_lost.n)
-        tail.extend(stamped)
+        tail.extend(indexed)
         for subscription in self._subscriptions.copy():
-            subscription.deliver(stamped)
+            subscription.deliver(indexed)
         if self._waiters:
             self._wake(events)
 
     def _wake(self, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, TaskEvent) and event.state in TERMINAL_STATES:
-                woken = self._waiters.pop(event.task, None)
-                if woken is None:
+                callbacks = self._waiters.pop(event.task, None)
+                if callbacks is None:
                     continue
-                self._waiting -= len(woken)
-                for call in woken:
-                    call(event.record)
+                self._waiting -= len(callbacks)
+                for callback in callbacks:
+                    callback(event.record)
 
-    def wait(self, task: TaskId, woken: TaskCallback) -> Callable[[], None]:
-        """Call `woken` when the task ends. Returns how to stop waiting."""
-        self._waiters.setdefault(task, []).append(woken)
+    def wait(self, task: TaskId, callback: TaskCallback) -> Callable[[], None]:
+        """Invoke `callback` when the task ends. Return a function that cancels the wait."""
+        self._waiters.setdefault(task, []).append(callback)
         self._waiting += 1
 
         def stop() -> None:
             waiters = self._waiters.get(task)
-            if waiters is None or woken not in waiters:
+            if waiters is None or callback not in waiters:
                 return
-            waiters.remove(woken)
+            waiters.remove(callback)
             self._waiting -= 1
             if not waiters:
                 del self._waiters[task]
@@ -120,14 +125,14 @@ class Reactor:
         return list(self._waiters)
 
     def wake(self, task: Task) -> None:
-        """A task that ended without an event here (its entry came inside an installed snapshot)."""
-        woken = self._waiters.pop(task.id, [])
-        self._waiting -= len(woken)
-        for call in woken:
-            call(task)
+        """Wake the waiters of a task whose end arrived in a snapshot or backfill instead of an event."""
+        callbacks = self._waiters.pop(task.id, [])
+        self._waiting -= len(callbacks)
+        for callback in callbacks:
+            callback(task)
 
     def restart(self, index: int) -> None:
-        """A snapshot was installed: events up to `index` never came by. Who follows the stream is told so."""
+        """Clear the buffer after a snapshot install at `index`, and notify subscribers of the gap."""
         self._tail.clear()
         self._complete_since = (index, 1 << 30)
         for subscription in list(self._subscriptions):
@@ -136,7 +141,7 @@ class Reactor:
                 subscription.sink(())
 
     def subscribe(self, after: tuple[int, int] | None, sink: EventSink) -> Subscription:
-        """`after`: the address of the last event seen (None: only what comes)."""
+        """Subscribe to the events after a position, or to future events if `after` is None."""
         gap = after is not None and after < self._complete_since
         subscription = Subscription(self, after, sink, gap)
         self._subscriptions.append(subscription)

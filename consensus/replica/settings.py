@@ -1,6 +1,4 @@
-"""What a peer is told about itself and its cluster at start. Seconds and milliseconds as the names say; defaults are
-the contract's.
-"""
+"""The settings that a peer receives at startup."""
 
 from collections.abc import Mapping
 from types import MappingProxyType
@@ -17,32 +15,32 @@ from quorate.scheduling.policy.recovery import RecoveryStrategy
 
 
 class LeadershipSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """When a leader hands on of his own accord (`succession.py`)."""
+    """Settings for automatic leadership transfer (see `leader/transfer.py`)."""
 
     regions: tuple[str, ...] = ()
-    """Where the leader should be, the best first; others come after them."""
+    """The preferred regions for the leader, best first."""
     slow_flush_ms: int = 100
     loop_lag_ms: int = 200
-    """A disk of which every flush takes this long, or a loop that is this late, is slow."""
+    """The event-loop lag at which a peer counts as slow. `slow_flush_ms` is the same threshold for its disk."""
     min_tenure_s: float = 30.0
-    """Between two changes, at least."""
+    """The minimum time that a leader serves before an automatic transfer."""
 
 
 class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     me: PeerId
     voters: tuple[PeerId, ...]
-    """The peers of the cluster file, who found the cluster together. Later its log says who is a member."""
+    """The peers in the cluster file, used for bootstrap. Afterwards the Raft log defines the membership."""
     cluster: str
     address: str = ""
-    """Where the other peers reach this one, `host:port`."""
+    """This peer's Raft address, as `host:port`."""
     http: str = ""
     region: str = ""
     capabilities: tuple[str, ...] = ()
     version: str = ""
     levels: tuple[int, int] = (OLDEST, NEWEST)
-    """The lowest and highest feature level that this version knows."""
+    """The lowest and highest feature level that this version supports."""
     auto_raise_level: bool = True
-    """The cluster's level rises as soon as all voters know the next one; otherwise when an operator says so."""
+    """Whether to raise the feature level as soon as all voters support it, without waiting for an operator."""
 
     heartbeat_s: float = 0.1
     election_min_s: float = 0.6
@@ -50,49 +48,49 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     session_ttl_s: float = 5.0
     session_renew_s: float = 1.0
     clock_rate_bound: float = 0.05
-    """Two clocks of the cluster differ in rate by less than this share; a session is distrusted that much earlier."""
+    """The maximum relative drift between two clocks. A lease is treated as lost this fraction of its TTL early."""
     steal_delay_s: float = 0.05
-    """A ready task unclaimed for k times this is open to the peer ranked k-th for it."""
+    """The peer at rank k for a task may claim it once it has been ready for k times this delay."""
     placement: PlacementPolicy = PlacementPolicy()
-    """How this peer ranks the peers for a task."""
+    """The strategies that rank the peers for a task."""
     policy: PriorityPolicy | None = None
     policies: Mapping[str, PriorityPolicy] = MappingProxyType({})
-    """All that are installed, by name: a rollout may give one of them to some tasks."""
+    """The installed priority policies by name, for rollouts. `policy` is the default, or None for the built-in one."""
     """Decides the head starts of the tasks that this peer takes in; None: the built-in rule, in the state."""
     max_skew_ms: int = 2_000
-    """A leader whose wall clock is further than this from the voters' median hands leadership on."""
+    """A leader whose wall clock differs from the voters' median by more than this transfers leadership."""
     leadership: LeadershipSettings = LeadershipSettings()
     replace_voter_after_s: float = 0.0
-    """A voter that has been away for so long gives its vote to a peer that follows without one; 0: never."""
+    """The time after which an offline voter is replaced by a nonvoter. 0 disables replacement."""
     limits: Limits = Limits()
     recoveries: Mapping[str, RecoveryStrategy] = MappingProxyType({})
-    """Strategies by failure type, asked on this peer about the attempts it ran; otherwise the built-in rule holds."""
+    """Recovery strategies by failure type. Other failure types use the built-in rule."""
 
     @property
     def island_after_s(self) -> float:
-        """Without a majority for so long a peer is on an island: half of a session, but longer than two elections."""
+        """The time without a quorum before island mode starts: half the session TTL, but at least two election
+        timeouts.
+        """
         return max(self.session_ttl_s / 2, 2 * self.election_max_s)
 
     pending_ops: int = 6_000
-    """Operations of this peer that may be unanswered at once; more are refused as `overloaded`."""
+    """The maximum number of unanswered proposals. Further ones are rejected as `overloaded`."""
     waiting_reads: int = 16_384
     events_kept: int = 10_000
     history_backlog_rows: int = 50_000
-    """Ended tasks not yet durable in history beyond which this peer stops applying until the writer has caught up."""
+    """The number of unwritten history rows at which this peer pauses applying entries."""
     free_space_floor_bytes: int = 64 * 1024 * 1024
-    """Below this much free space on the data disk submissions are refused as `disk_full` while everything else goes
-    on.
-    """
+    """The free disk space below which submissions are rejected as `disk_full`. Other writes continue."""
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 16 * 1024 * 1024
     segment_bytes: int = 2 * 1024 * 1024
-    """Of one file of the journal."""
+    """The size of one write-ahead log segment."""
     keep_entries: int = 10_000
-    """Log entries kept before a snapshot: a peer that missed no more than these needs no snapshot."""
+    """The number of entries retained before a snapshot, so that slightly lagging peers can catch up from the log."""
 
     @property
     def raft(self) -> RaftSettings:
-        """What of this is Raft's."""
+        """The subset of these settings that Raft uses."""
         return RaftSettings(
             heartbeat_s=self.heartbeat_s,
             election_min_s=self.election_min_s,

@@ -1,10 +1,11 @@
-"""Parts of a peer that mostly have nothing to do: in most steps nobody asks them.
+"""Schedule the components of a peer that are idle in most steps, so that the hot path can skip them.
 
-Laws:
-- What they do follows from what they are given, from the time, and from what happens elsewhere in their peer. Whoever
-  gives one something calls them in; one that waits for something else does so itself in each of its steps; by when it
-  wants a step though nothing happens, it says (`wake_at`).
-- To step one that has nothing to do changes nothing. So they are called in together, and once too often is harmless.
+Invariants:
+
+- A component calls `request_tick` when it receives work, and again in every step while it waits for another component.
+  It reports its timers through `wake_at`.
+- Stepping an idle component has no effect. All components are therefore stepped together, and an extra tick is
+  harmless.
 """
 
 from typing import Protocol
@@ -13,32 +14,41 @@ NOW = float("-inf")
 
 
 class Tickable(Protocol):
+    """A component that the ticker steps."""
+
     def step(self, now: float) -> None: ...
 
     def wake_at(self) -> float: ...
 
 
 class Ticker:
+    """Steps the registered components when one of them has work or a timer is due."""
+
     def __init__(self) -> None:
         self.due = NOW
-        """From when on the parts are to be stepped."""
+        """The monotonic time at which the next tick is due."""
         self._requested = False
         self._first: tuple[Tickable, ...] = ()
         self._last: tuple[Tickable, ...] = ()
         self._all: tuple[Tickable, ...] = ()
 
     def register(self, first: tuple[Tickable, ...], last: tuple[Tickable, ...]) -> None:
-        """`first`: those whose wishes are to leave with the step in which they come up."""
+        """Register the components.
+
+        Args:
+            first: Components that run before proposals are forwarded, so their proposals leave in the same step.
+            last: Components that run at the end of the step.
+        """
         self._first, self._last, self._all = first, last, first + last
 
     def request_tick(self) -> None:
-        """One of them was given something, or waits for something of others."""
+        """Request a tick as soon as possible."""
         self.due = NOW
         self._requested = True
 
-    def request_tick_at(self, moment: float) -> None:
-        """One of them was given something that has time until then."""
-        self.due = min(self.due, moment)
+    def request_tick_at(self, when: float) -> None:
+        """Request a tick no later than the given monotonic time."""
+        self.due = min(self.due, when)
 
     def begin(self, now: float) -> None:
         self._requested = False
@@ -51,7 +61,7 @@ class Ticker:
         self.due = NOW if self._requested else self._earliest_wake()
 
     def wake_at(self) -> float:
-        """They may want a step by then, even if nothing happens."""
+        """Return the earliest timer of any component."""
         return self._earliest_wake() if self._requested else self.due
 
     def _earliest_wake(self) -> float:

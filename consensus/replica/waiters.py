@@ -1,8 +1,7 @@
-"""Those who wait at this peer: for their turn at a lock, for the others at a barrier, for a vote.
+"""Wake the local requests that wait for a lock, barrier or vote.
 
-Law: a waiter is called once, when its request has got all it asked for or has a place no more, or when its round or
-vote is over. Where it waits does not matter to its place: whoever asks again elsewhere, under the same key, waits on
-there.
+Invariant: a waiter is called exactly once, when its request is fully granted or ends. The queue position is replicated,
+so a client can resume waiting on another peer with the same key.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,11 +11,11 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent
 
 NON_FINAL_EVENTS = frozenset({"proclaimed"})
-"""Kinds of events after which a place is what it was."""
+"""The event kinds that do not end a wait."""
 
 
 class WaitResult(NamedTuple):
-    """`kind`: `granted`, or how its place came to an end (`PlaceEvent.kind`); of a round its state."""
+    """How a wait ended. `kind` is a `LockEvent` kind or the final state of a barrier or vote."""
 
     kind: str
     detail: str = ""
@@ -32,24 +31,26 @@ class Surroundings(Protocol):
 
 
 class CoordinationWaiters:
-    def __init__(self, peer: Surroundings, reach: Callable[[str], None]) -> None:
+    def __init__(self, peer: Surroundings, hit: Callable[[str], None]) -> None:
         self._peer = peer
-        self._hit = reach
+        self._hit = hit
         self._waiters: dict[int, list[WaitCallback]] = {}
 
     @property
     def waiting(self) -> int:
         return len(self._waiters)
 
-    def wait(self, request: int, woken: WaitCallback) -> Callable[[], None]:
-        """request: the number of what was asked for, of a round or a vote. `woken` is called once, at once if there is
-        nothing to wait for. Returns how to stop waiting."""
-        turn = self._current_result(request)
-        if turn is not None:
-            woken(turn)
+    def wait(self, request: int, callback: WaitCallback) -> Callable[[], None]:
+        """Wait for the lock request, barrier generation or vote with this number.
+
+        `callback` is invoked once, immediately if the result is known. Return a function that cancels the wait.
+        """
+        result = self._current_result(request)
+        if result is not None:
+            callback(result)
             return lambda: None
-        self._waiters.setdefault(request, []).append(woken)
-        return lambda: self._stop(request, woken)
+        self._waiters.setdefault(request, []).append(callback)
+        return lambda: self._stop(request, callback)
 
     def on_events(self, events: Sequence[Event]) -> None:
         if not self._waiters:
@@ -64,29 +65,29 @@ class CoordinationWaiters:
                 self._wake(event.number, WaitResult(event.kind, event.detail))
 
     def resync(self) -> None:
-        """A snapshot was installed: what happened on the way to it was never told here."""
+        """Check all waiters against an installed snapshot, which delivers no events."""
         for request in list(self._waiters):
-            turn = self._current_result(request)
-            if turn is not None:
-                self._wake(request, turn)
+            result = self._current_result(request)
+            if result is not None:
+                self._wake(request, result)
 
     def _current_result(self, request: int) -> WaitResult | None:
         coordination = self._peer.machine.coordination
-        gathering = coordination.generation(request) or coordination.votes.get(request)
-        if gathering is not None:
-            return None if gathering.state == "open" else WaitResult(gathering.state, gathering.detail)
+        record = coordination.generation(request) or coordination.votes.get(request)
+        if record is not None:
+            return None if record.state == "open" else WaitResult(record.state, record.detail)
         if not coordination.tickets_of(request):
             return GONE
         return GRANTED if coordination.is_fully_granted(request) else None
 
-    def _wake(self, request: int, turn: WaitResult) -> None:
-        for woken in self._waiters.pop(request, []):
+    def _wake(self, request: int, result: WaitResult) -> None:
+        for callback in self._waiters.pop(request, []):
             self._hit("turn.tell")
-            woken(turn)
+            callback(result)
 
-    def _stop(self, request: int, woken: WaitCallback) -> None:
+    def _stop(self, request: int, callback: WaitCallback) -> None:
         waiters = self._waiters.get(request)
-        if waiters is not None and woken in waiters:
-            waiters.remove(woken)
+        if waiters is not None and callback in waiters:
+            waiters.remove(callback)
             if not waiters:
                 del self._waiters[request]

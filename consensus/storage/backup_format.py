@@ -1,11 +1,13 @@
-"""Bytes of a saved cluster: its state at one log index, and the history of what had ended.
+"""The binary format of a backup: the state at one log index and the history of finished tasks.
 
-Laws:
-- Every frame has a checksum, and the last one a digest of all before it: a file that is not whole is no copy.
-- The state travels as the bytes of a snapshot file (`snapshot.py`), which has checksums of its own.
-- Version 1 is readable for ever: `tests/formats` has files of each version.
+A file contains a header frame, snapshot frames, history frames and an end frame. Each frame consists of a length (u32),
+a checksum (u32), a kind (u8) and the payload.
 
-Frame: length u32, checksum u32, kind u8, payload. A header; slices of the snapshot; lists of ended tasks; an end.
+Invariants:
+
+- Every frame has a checksum, and the end frame has a digest of the file, so an incomplete backup is rejected.
+- The state is an embedded snapshot file (see `snapshot.py`) with its own checksums.
+- Every released format version stays readable. `tests/formats` contains samples.
 """
 
 import hashlib
@@ -26,11 +28,11 @@ MAX_PAYLOAD = 64 * 1024 * 1024
 
 
 class InvalidBackupError(Exception):
-    """Not a complete, unchanged copy of a cluster. Says where and why."""
+    """The backup is incomplete or corrupt."""
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
-    """`index`: of the last log entry whose effects are in it. `by`: version of Quorate that wrote it."""
+    """The metadata of a backup. `index` is the last log entry that it includes."""
 
     version: int
     quorate_version: str
@@ -42,13 +44,13 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupState(msgspec.Struct, frozen=True):
-    """A slice of the snapshot file."""
+    """A byte range of the embedded snapshot file."""
 
     data: bytes
 
 
 class BackupRows(msgspec.Struct, frozen=True):
-    """Ended tasks, lowest `end_seq` first."""
+    """Finished tasks in ascending `end_seq` order."""
 
     rows: list[Task]
 
@@ -61,7 +63,7 @@ _rows = msgspec.msgpack.Decoder(list[Task])
 
 
 def write(header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[Task]]) -> Iterator[bytes]:
-    """The file, piece by piece; `state` and `pages` are asked for as it goes."""
+    """Yield the bytes of a backup, consuming `state` and `pages` lazily."""
     digest = hashlib.blake2b(MAGIC, digest_size=32)
     yield MAGIC
 
@@ -83,7 +85,11 @@ class Readable(Protocol):
 
 
 def read(file: Readable) -> Iterator[BackupPart]:
-    """Its parts in order, the header first; nothing is to be believed before the end has come. Raises BadCopy."""
+    """Yield the parts of a backup, header first. They are verified only once the iterator is exhausted.
+
+    Raises:
+        InvalidBackupError: The backup is incomplete or corrupt.
+    """
     digest = hashlib.blake2b(digest_size=32)
     magic = file.read(len(MAGIC))
     if magic != MAGIC:

@@ -1,10 +1,12 @@
-"""Bytes of a snapshot file: the state at one log index.
+"""The binary format of a snapshot file.
 
-Laws:
-- A file of that name is complete: it is written aside, flushed, and renamed.
-- Every frame has a checksum, and the last one a digest of the whole; nothing is believed before both are checked.
+A file contains a header frame, any number of chunk frames and an end frame. Each frame consists of a length (u32), a
+checksum (u32), a kind (u8) and the payload.
 
-Frame: length u32, checksum u32, kind u8, payload. A header, any number of chunks, an end.
+Invariants:
+
+- A snapshot is written to a temporary file, flushed and renamed, so a file with the final name is complete.
+- Every frame has a checksum, and the end frame has a digest of the file. Both are verified before the snapshot is used.
 """
 
 import hashlib
@@ -27,11 +29,11 @@ READ_BYTES = 1024 * 1024
 
 
 class InvalidSnapshotError(Exception):
-    """Not a complete, unchanged snapshot. Says where and why."""
+    """The snapshot is incomplete or corrupt."""
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
-    """`index` and `term`: of the last entry it contains; `config`: in force there."""
+    """The index and term of the last entry in a snapshot, and the configuration at that index."""
 
     cluster: str
     index: int
@@ -48,7 +50,7 @@ def snapshot_name(index: int) -> str:
 
 
 def snapshot_index(name: str) -> int | None:
-    """Of a snapshot file; None for any other name."""
+    """Return the log index in a snapshot's file name, or None for any other file."""
     digits = name.removeprefix(PREFIX)
     if digits == name or len(digits) != 16 or set(digits) - set("0123456789abcdef"):
         return None
@@ -56,7 +58,7 @@ def snapshot_index(name: str) -> int | None:
 
 
 class SnapshotWriter:
-    """The bytes of one snapshot, frame by frame, in order."""
+    """Encodes a snapshot frame by frame."""
 
     def __init__(self) -> None:
         self._digest = hashlib.blake2b(digest_size=32)
@@ -82,7 +84,7 @@ def _frame(kind: int, payload: bytes) -> bytes:
 
 
 class SnapshotParser:
-    """Takes the bytes in slices of any size, gives the chunks. Raises BadSnapshot at the first byte that is wrong."""
+    """Parses a snapshot incrementally and raises `InvalidSnapshotError` at the first invalid frame."""
 
     def __init__(self) -> None:
         self.header: SnapshotHeader | None = None
@@ -133,14 +135,14 @@ class SnapshotParser:
         self._offset += size
 
     def finish(self) -> SnapshotHeader:
-        """After the last byte."""
+        """Check that the snapshot is complete and return its header."""
         if not self.complete or self._buffer or self.header is None:
             raise InvalidSnapshotError(f"it ends at offset {self._offset}, before it is complete")
         return self.header
 
 
 def read_snapshot(disk: Disk, name: str) -> Iterator[bytes]:
-    """The chunks of a file, in order. Raises BadSnapshot, OSError."""
+    """Yield the chunks of a snapshot file. Raise `InvalidSnapshotError` if it is corrupt."""
     parser = SnapshotParser()
     offset = 0
     while data := disk.read_at(name, offset, READ_BYTES):
@@ -150,7 +152,7 @@ def read_snapshot(disk: Disk, name: str) -> Iterator[bytes]:
 
 
 def check_snapshot(disk: Disk, name: str) -> tuple[SnapshotHeader, int]:
-    """Every byte of it, before anything is believed. Its header and its size. Raises BadSnapshot, OSError."""
+    """Verify a whole snapshot file and return its header and size. Raise `InvalidSnapshotError` if it is corrupt."""
     parser = SnapshotParser()
     offset = 0
     while data := disk.read_at(name, offset, READ_BYTES):

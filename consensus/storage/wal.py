@@ -1,11 +1,11 @@
-"""The journal: what this disk has promised, in append-only segments.
+"""The write-ahead log (WAL), stored in append-only segment files.
 
-Laws:
-- Every change of the log, the term or the vote is one record, written in the order it happened; nothing written is
-  ever changed.
-- `take()` hands over what is to be written, `flushed()` tells that the last of it is durable; nothing else happens in
-  between.
-- A start never writes into an old segment: it begins a new one that says where the old one ends.
+Invariants:
+
+- Each change to the Raft log, term or vote is one record. Records are written in order and never modified.
+- `take()` returns the next batch of disk operations, and `flushed()` reports that this batch is durable. The two calls
+  alternate.
+- After a restart, new records go into a new segment, whose header says where the previous segment ends.
 """
 
 import functools
@@ -40,7 +40,7 @@ def segment_name(number: int) -> str:
 
 @functools.lru_cache(maxsize=256)
 def segment_number(name: str) -> int | None:
-    """Of a journal file; None for any other name. The same few names are asked for with every batch."""
+    """Return the number of a segment file, or None for any other file. Cached because every flush calls it."""
     digits = name.removeprefix(PREFIX)
     if digits == name or len(digits) != 16 or set(digits) - set("0123456789abcdef"):
         return None
@@ -50,37 +50,39 @@ def segment_number(name: str) -> int | None:
 class Segment(msgspec.Struct, frozen=True):
     number: int
     last_index: int
-    """Last index of the log when it was begun: the log after it does not need older segments."""
+    """The last log index when the segment was created. Later entries do not depend on older segments."""
 
 
 class WalTail(msgspec.Struct, frozen=True):
-    """Where the journal stands: where a new segment goes on."""
+    """The recovered end of the WAL, from which writing continues."""
 
     segments: tuple[Segment, ...]
     end: int
-    """Offset in the last segment at which its records end."""
+    """The offset at which the records of the last segment end."""
     next_number: int
     last_index: int
     last_term: int
     term: int
     vote: str | None
     mark: Position
-    """Everything before it was flushed before the last process ended."""
+    """The position up to which the previous process is known to have flushed."""
     rewrites: tuple[Write, ...]
-    """What was read and may not be flushed: written once more."""
+    """Data that was read back but may exist only in the page cache. It is written again."""
     stale: tuple[str, ...]
-    """Files left behind by a torn batch or an interrupted removal."""
+    """Files left over from a torn write or an interrupted deletion."""
 
 
 EMPTY = WalTail((), 0, 1, 1, 0, 0, None, 0, (), ())
-"""The log of PySyncObj begins with index 1 of term 0, which is nowhere written and everywhere the same."""
+"""An empty WAL. PySyncObj starts every log with an implicit entry at index 1, term 0."""
 
 
 class WriteAheadLog:
+    """Turns log changes into disk operations. The caller executes them."""
+
     def __init__(
-        self, cluster: str, disk: str, segment_bytes: int, tail: WalTail, points: Failpoints = NO_FAILPOINTS
+        self, cluster: str, disk: str, segment_bytes: int, tail: WalTail, failpoints: Failpoints = NO_FAILPOINTS
     ) -> None:
-        self._hit = points.hit
+        self._hit = failpoints.hit
         self._cluster = cluster
         self._disk = disk
         self._segment_bytes = segment_bytes
@@ -97,9 +99,9 @@ class WriteAheadLog:
         self._preallocated = 0
         self._next_number = tail.next_number
         self.written_bytes = 0
-        """Of records, since this object was made."""
+        """The total size of the records written since startup."""
         self.pending = True
-        """Something is recorded that nobody has taken yet."""
+        """Whether any records are waiting for `take()`."""
         self._begin_segment(0)
 
     # --- records -----------------------------------------------------------------------------------------------------
@@ -110,13 +112,13 @@ class WriteAheadLog:
         self._last_index, self._last_term = index, term
 
     def truncate(self, index: int, term_before: int) -> None:
-        """Entries from `index` on are void; `term_before` is the term of the one before."""
+        """Discard the entries from `index` onwards. `term_before` is the term of the preceding entry."""
         self._hit("journal.cut")
         self._put(TRUNCATE, INDEX_TERM.pack(index, term_before))
         self._last_index, self._last_term = index - 1, term_before
 
     def reset(self, index: int, term: int) -> None:
-        """All entries are void; the log goes on after `index`, which a snapshot covers."""
+        """Discard all entries and continue after `index`, which a snapshot covers."""
         self._hit("journal.reset")
         self._put(RESET, INDEX_TERM.pack(index, term))
         self._last_index, self._last_term = index, term
@@ -171,32 +173,32 @@ class WriteAheadLog:
             self._buffer = []
         self._buffer_at = self._offset
 
-    # --- to the disk -------------------------------------------------------------------------------------------------
+    # --- flushing
 
     def take_now(self) -> list[DiskOp]:
-        """Everything recorded since the last call, in order, to be written before what others write now."""
+        """Return the pending disk operations without ending the batch, so that other writes can follow them."""
         self._close_buffer()
         self.pending = False
         ops, self._ops = self._ops, []
         return ops
 
     def take(self) -> list[DiskOp]:
-        """The same; with it the batch is complete that the next `flushed()` speaks of."""
+        """Return the pending disk operations and end the batch that the next `flushed()` call confirms."""
         ops = self.take_now()
         self._taken = position(self._number, self._offset)
         return ops
 
     def flushed(self) -> None:
-        """What the last `take()` returned is durable."""
+        """Record that the batch returned by the last `take()` is durable."""
         self._mark = self._taken
 
     @property
     def taken(self) -> Position:
-        """Where the last `take()` ends."""
+        """The position at which the last batch ends."""
         return self._taken
 
     def preallocate(self) -> list[DiskOp]:
-        """The next segment, zero-filled ahead of need once the current one is half full."""
+        """Create and zero-fill the next segment once the current one is half full."""
         if self._preallocated == self._next_number or self._offset < self._segment_bytes // 2:
             return []
         self._hit("journal.prepare")
@@ -204,13 +206,13 @@ class WriteAheadLog:
         return [Create(segment_name(self._preallocated), self._segment_bytes)]
 
     def drop_to(self, index: int) -> list[DiskOp]:
-        """Remove the segments that hold nothing after `index`."""
-        needless = 0
-        while needless + 1 < len(self._segments) and self._segments[needless + 1].last_index <= index:
-            needless += 1
-        if needless:
+        """Return operations that delete the segments with no entries after `index`."""
+        obsolete = 0
+        while obsolete + 1 < len(self._segments) and self._segments[obsolete + 1].last_index <= index:
+            obsolete += 1
+        if obsolete:
             self._hit("journal.trim")
-        dropped, self._segments = self._segments[:needless], self._segments[needless:]
+        dropped, self._segments = self._segments[:obsolete], self._segments[obsolete:]
         return [Remove(segment_name(segment.number)) for segment in dropped]
 
     @property

@@ -1,15 +1,15 @@
-"""Bytes of a journal file.
+"""The binary format of a write-ahead log segment.
 
-Laws:
-- A file is a header of one sector and then records, each starting at a multiple of 8. Checksums cover the position,
-  so that bytes found elsewhere than where they were written are no record.
-- A sector (512 bytes) reaches the disk whole or not at all; before, it is zero. In every sector a record touches it
-  has a byte that is not zero: hence a record that fails its checksum was either written in part (a sector of it is
-  all zero) or has changed on the disk.
-- Every record carries a mark: the position up to which the journal was known to be flushed when it was written.
+A record consists of: length (u32), header checksum (u32), type (u8), mask (u8), two zero bytes, payload checksum (u32),
+flush mark (u64), the payload, and 1 to 8 trailer bytes.
 
-Record: length u32, header checksum u32 | type u8, mask u8, 2 zero bytes, payload checksum u32 | mark u64 | payload |
-1 to 8 trailer bytes.
+Invariants:
+
+- A file has a one-sector header followed by records aligned to 8 bytes. Checksums include the position, so misplaced
+  data is detected.
+- Sector writes (512 bytes) are atomic, and unwritten sectors are zero. A record has a non-zero byte in every sector it
+  touches, which distinguishes a torn write (an all-zero sector) from corruption.
+- The flush mark of a record is the position up to which the log was known to be flushed when the record was written.
 """
 
 import struct
@@ -23,7 +23,7 @@ MAGIC = b"QRTJRNL1"
 ENTRY, TRUNCATE, VOTE, RESET = 1, 2, 3, 4
 
 Position = int
-"""Segment number and offset in it, comparable."""
+"""A segment number and an offset, packed into one ordered integer."""
 
 _LENGTH_AND_CHECK = struct.Struct("<II")
 _REST = struct.Struct("<BB2xIQ")
@@ -45,7 +45,7 @@ def segment_of(at: Position) -> int:
 
 
 def record_bytes(payload_bytes: int) -> int:
-    """Room a record takes: header, payload, and 1 to 8 bytes up to the next multiple of 8."""
+    """Return the size of a record, including its header and the trailer that aligns it to 8 bytes."""
     return HEADER_BYTES + (payload_bytes | 7) + 1
 
 
@@ -67,7 +67,7 @@ def _header_check(at: Position, length: int, rest: bytes) -> int:
 
 
 def _mask_for(payload: bytes, offset: int) -> int:
-    """A value which, added without carry to every byte, leaves no whole sector of the payload zero."""
+    """Return an XOR mask that leaves no sector of the payload all zero."""
     first = -(offset + HEADER_BYTES) % SECTOR
     inner = [payload[at : at + SECTOR] for at in range(first, len(payload) - SECTOR + 1, SECTOR)]
     if _ZERO_SECTOR not in inner:
@@ -81,24 +81,24 @@ class WalRecord(msgspec.Struct, frozen=True):
     payload: bytes
     mark: Position
     end: int
-    """Offset of the first byte after it."""
+    """The offset of the first byte after the record."""
 
 
 class MissingRecord(msgspec.Struct, frozen=True):
-    """Nothing was written here, or not all of it reached the disk."""
+    """The record was never written, or only part of it reached the disk."""
 
     clean_end: bool
-    """No byte from here to the end of the file is set."""
+    """Whether the rest of the file is all zero."""
 
 
 class CorruptRecord(msgspec.Struct, frozen=True):
-    """It was written whole and is not what was written."""
+    """The record was written completely and has been corrupted since."""
 
     reason: str
 
 
 def read_record(data: bytes, segment: int, offset: int) -> WalRecord | MissingRecord | CorruptRecord:
-    """What stands at `offset` of the file of that number."""
+    """Parse the record at `offset` in a segment."""
     head_end = offset + HEADER_BYTES
     if head_end > len(data):
         return MissingRecord(not data[offset:].strip(b"\0"))
@@ -131,7 +131,7 @@ def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
 
 
 def highest_mark_after(data: bytes, segment: int, offset: int) -> Position:
-    """The greatest mark of any record found anywhere after `offset` (0: no record there)."""
+    """Return the highest flush mark of any valid record after `offset`, or 0 if there is none."""
     greatest = 0
     end = len(data.rstrip(b"\0"))
     at = offset + 8
@@ -146,21 +146,21 @@ def highest_mark_after(data: bytes, segment: int, offset: int) -> Position:
 
 
 class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
-    """What a segment says of itself, and of the log before it: enough to drop every older segment."""
+    """Identifies a segment and summarizes the log before it, so that older segments can be deleted."""
 
     cluster: str
     disk: str
     segment: int
     previous: int
-    """Number of the segment before it (0: none)."""
+    """The number of the previous segment, or 0."""
     previous_end: int
-    """Where the records of that one end."""
+    """The offset at which the records of the previous segment end."""
     size: int
-    """Bytes of the file, made before anything was written to it."""
+    """The preallocated size of the file."""
     mark: Position
     last_index: int
     last_term: int
-    """Last entry of the log before this segment."""
+    """The term of the last entry before this segment."""
     term: int
     vote: str | None
 

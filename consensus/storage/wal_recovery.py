@@ -1,9 +1,10 @@
-"""Reading a journal at start.
+"""Replay the write-ahead log at startup.
 
-Laws:
-- What was flushed is never dropped: a record that is not whole is a torn tail only if a sector of it never reached
-  the disk and no later record was written after it was flushed. Everything else is damage, and refused.
-- A torn tail was never acknowledged: it is dropped, with all that was written after it.
+Invariants:
+
+- Flushed data is never discarded. An incomplete record counts as a torn write only if one of its sectors is missing and
+  no flush mark covers it. Anything else is corruption and prevents startup.
+- A torn write was never acknowledged, so it is discarded along with everything after it.
 """
 
 from collections.abc import Iterator
@@ -31,7 +32,7 @@ from quorate.consensus.storage.wal_format import (
 )
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term), as PySyncObj keeps them."""
+"""A (command, index, term) tuple, in PySyncObj's format."""
 
 RECOVERY_ADVICE = (
     "This disk may hold acknowledged entries, so nothing is dropped by itself. Restore the data folder from a copy of "
@@ -41,10 +42,10 @@ RECOVERY_ADVICE = (
 
 
 class CorruptWalError(Exception):
-    """Flushed bytes have changed or are gone. Names the file and the offset, and the way out."""
+    """Flushed data is corrupt or missing. The message gives the file, the offset and recovery advice."""
 
-    def __init__(self, name: str, offset: int, what: str) -> None:
-        super().__init__(f"{name} is damaged at offset {offset}: {what}. {RECOVERY_ADVICE}")
+    def __init__(self, name: str, offset: int, reason: str) -> None:
+        super().__init__(f"{name} is damaged at offset {offset}: {reason}. {RECOVERY_ADVICE}")
         self.name = name
         self.offset = offset
 
@@ -56,11 +57,11 @@ class ForeignWalError(Exception):
 class RecoveredLog(msgspec.Struct):
     base_index: int
     base_term: int
-    """The entry before the first one of the log."""
+    """The term of the entry that precedes `entries`."""
     entries: list[Entry]
     tail: WalTail
     dropped_bytes: int
-    """Size of the torn tail (0: none)."""
+    """The size of the discarded torn write, or 0."""
 
 
 class _SegmentFile(msgspec.Struct):
@@ -71,11 +72,21 @@ class _SegmentFile(msgspec.Struct):
 
 
 def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: Position) -> RecoveredLog:
-    """The log as it was flushed. `covered`: index of the newest whole snapshot (1: none). `flushed`: up to where it
-    was, at least, as the folder remembers (0: nowhere).
+    """Read the write-ahead log from disk.
 
-    The log may begin after `covered`, if older segments are gone that were flushed once: the caller refuses that.
-    Raises DamagedJournal, ForeignJournal, OSError.
+    Args:
+        disk: The data directory.
+        cluster: The expected cluster name.
+        disk_id: The expected disk ID.
+        covered: The index of the newest valid snapshot, or 1.
+        flushed: The flush mark from the identity file, or 0.
+
+    Returns:
+        The log. It starts after `covered` if older segments were lost, and the caller must reject that.
+
+    Raises:
+        CorruptWalError: Flushed data is corrupt or missing.
+        ForeignWalError: A segment belongs to another cluster or disk.
     """
     names = [name for name in disk.names() if segment_number(name) is not None]
     files = {file.number: file for file in _read(disk, names)}
@@ -108,9 +119,9 @@ def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
 
 
 def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> tuple[list[_SegmentFile], int]:
-    """From the newest file back to the oldest it leads to, in order; and the size of what was torn off after it.
+    """Return the newest chain of linked segments, oldest first, and the number of torn bytes after it.
 
-    A torn batch may have left a file whose predecessor never got its header. Nothing in it was flushed.
+    A torn batch can leave a segment whose predecessor has no header. Such a segment was never flushed.
     """
     dropped = 0
     left = dict(files)
@@ -152,14 +163,14 @@ class _WalReplay:
 
     def run(self) -> RecoveredLog:
         end, dropped, kept = 0, 0, 0
-        for place, file in enumerate(self._chain):
+        for ordinal, file in enumerate(self._chain):
             self._check_continues(file)
-            later = self._chain[place + 1 :]
+            later = self._chain[ordinal + 1 :]
             self._proven = max(self._proven, file.header.mark)
             bound = later[0].header.previous_end if later else len(file.data)
-            end, whole = self._replay(file, bound)
-            kept = place + 1
-            if not whole:
+            end, complete = self._replay(file, bound)
+            kept = ordinal + 1
+            if not complete:
                 self._check_never_flushed(file, end, later)
                 dropped = len(file.data[end:].rstrip(b"\0")) + sum(len(torn.data.rstrip(b"\0")) for torn in later)
                 break
@@ -182,7 +193,7 @@ class _WalReplay:
         return RecoveredLog(*self._base, self._entries, tail, dropped)
 
     def _rewrites(self, chain: list[_SegmentFile], end: int) -> Iterator[Write]:
-        """The same bytes again where nothing proves a flush: a killed process may have left them in memory."""
+        """Rewrite data that no flush mark covers, because a killed process may have left it in the page cache."""
         for file in chain:
             upto = end if file is chain[-1] else self._bounds[file.number]
             start = max(self._proven - position(file.number, 0), 0)
@@ -194,12 +205,12 @@ class _WalReplay:
 
     def _check_continues(self, file: _SegmentFile) -> None:
         header = file.header
-        said = (header.last_index, header.last_term, header.term, header.vote)
-        if said != (*self._last(), self._term, self._vote):
-            raise CorruptWalError(file.name, 0, f"it does not continue the file before it: it says {said}")
+        claimed = (header.last_index, header.last_term, header.term, header.vote)
+        if claimed != (*self._last(), self._term, self._vote):
+            raise CorruptWalError(file.name, 0, f"it does not continue the file before it: it says {claimed}")
 
     def _replay(self, file: _SegmentFile, bound: int) -> tuple[int, bool]:
-        """Take in records up to `bound`. Returns where they end, and whether that is all there was."""
+        """Replay records up to `bound`. Return their end offset and whether the segment ended cleanly."""
         offset = SECTOR
         while offset < bound:
             found = read_record(file.data, file.number, offset)
@@ -214,13 +225,13 @@ class _WalReplay:
         return offset, True
 
     def _check_file_size(self, last: _SegmentFile) -> None:
-        """A file has its size before anything in it counts as flushed."""
+        """Raise if a flushed segment is shorter than its preallocated size."""
         if len(last.data) < last.header.size and self._proven >= position(last.number, SECTOR):
-            what = f"it has {len(last.data)} bytes and was made with {last.header.size}"
-            raise CorruptWalError(last.name, len(last.data), what)
+            reason = f"it has {len(last.data)} bytes and was made with {last.header.size}"
+            raise CorruptWalError(last.name, len(last.data), reason)
 
     def _check_never_flushed(self, file: _SegmentFile, offset: int, later: list[_SegmentFile]) -> None:
-        """What is not whole at `offset` must not be covered by anybody's mark."""
+        """Raise if any flush mark covers the incomplete record at `offset`."""
         mark = max(self._proven, highest_mark_after(file.data, file.number, offset))
         for other in later:
             mark = max(mark, other.header.mark, highest_mark_after(other.data, other.number, SECTOR - 8))
@@ -240,7 +251,7 @@ class _WalReplay:
             if index > last_index:
                 raise CorruptWalError(file.name, offset, f"a cut at {index} of a log that ends at {last_index}")
             del self._entries[max(index - self._base[0] - 1, 0) :]
-            if index <= self._base[0]:  # a cut of entries that older segments, dropped since, had held
+            if index <= self._base[0]:  # The truncation reaches into a deleted segment.
                 self._base = (index - 1, term_before)
         elif record.kind == RESET:
             self._base = INDEX_TERM.unpack_from(payload)

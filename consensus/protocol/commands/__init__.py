@@ -1,9 +1,13 @@
-"""The operations that may stand in the log, and what is told of each.
+"""The commands that can appear in the Raft log, and their outcomes.
 
-Law: a command is plain data, complete in itself. Formats only grow (append fields with defaults, add tags); a peer
-that does not know a tag or a field refuses that operation and changes nothing, so a new one is sent only when all know
-it: `quorate.consensus.protocol.levels` lists the level of each. Every number has bounds, in its type, that keep what is reckoned
-with it valid.
+"Result" in a command's docstring describes the `value` of its `Done` outcome.
+
+Invariants:
+
+- A command is self-contained plain data.
+- Formats only grow, by new tags or by trailing fields with defaults. A peer rejects unknown tags and fields, so a new
+  one is sent only once all voters support it (see `protocol/levels.py`).
+- Every numeric type has bounds that keep the arithmetic in `apply` within the encodable range.
 """
 
 from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier

@@ -1,4 +1,4 @@
-"""What is asked of those who wait until all are there: at a barrier, for a latch."""
+"""Commands for barriers and latches."""
 
 from typing import Annotated, Literal
 
@@ -17,14 +17,14 @@ from quorate.scheduling.model.barrier import (
 )
 
 OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
-"""As `Life`, or "": it counts until the round is over, whatever becomes of who sent it."""
+"""A `LeaseId`, or "" for an arrival that stays valid even if its sender fails."""
 
 
 class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
-    """`party` is there. Whoever comes first says what the round is like; the others say the same.
+    """Record that `party` has arrived at a barrier or latch.
 
-    `key` names the arrival: the same again is the same arrival, for ever. Done value: the number of the round, and its
-    state and detail as `Round` has them.
+    The first arrival sets the parameters of the generation, and later arrivals must match them. `key` is an idempotency
+    key. Result: the generation's number, state and detail.
     """
 
     kind: BarrierKind
@@ -35,7 +35,7 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     lease: OptionalLeaseId
     parties: Parties
     timeout_ms: BarrierTimeoutMs
-    """If not all are there by then, none passes. Of several the shortest counts."""
+    """The time within which all parties must arrive. The shortest timeout of any party applies."""
     on_death: OnDeath = "break"
     style: BarrierStyle = "again"
     retention_ms: RetentionMs = DEFAULT_RETENTION_MS
@@ -43,8 +43,10 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="depart"):
-    """`party`, which has passed a double barrier, is ready to leave. `key` and done value as of `Arrive`. One that
-    still waits for the others waits no more, and that is to them as if it had died."""
+    """Record that `party` is ready to leave a double barrier. `key` and the result are as in `Arrive`.
+
+    A party that departs while it is still waiting to enter is treated as failed.
+    """
 
     namespace: Text
     name: Name
@@ -54,7 +56,7 @@ class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="expect"):
-    """There is a latch from now on, if there was none: somebody may wait before anybody has counted down."""
+    """Create a latch if it does not exist, so that clients can wait before the first count-down."""
 
     namespace: Text
     name: Name
@@ -65,8 +67,7 @@ class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="settle"):
-    """A person ends the waiting: those who are there pass without the others, or none does. What had passed once for
-    all is forgotten, so that the name can be used again."""
+    """Force a barrier or latch to pass or break. A one-shot barrier that has already passed is cleared for reuse."""
 
     kind: BarrierKind
     namespace: Text

@@ -1,4 +1,4 @@
-"""What is asked of circuit breakers."""
+"""Commands for circuit breakers."""
 
 from typing import Annotated, Literal
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class ResetBreaker(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="breaker_reset"):
-    """Close it now, with a clean slate. One that is closed stays so."""
+    """Close a circuit breaker and clear its failure counts."""
 
     kind: Literal["handler", "peer"]
     name: Annotated[str, msgspec.Meta(max_length=128)]

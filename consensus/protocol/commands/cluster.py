@@ -1,7 +1,4 @@
-"""What the cluster may say in its log.
-
-What `apply` enforces, as data in the log.
-"""
+"""Commands for cluster-wide settings: the feature level and resource limits."""
 
 from typing import Annotated
 
@@ -11,10 +8,7 @@ from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="level"):
-    """From here on everything up to this feature level (`levels.py`) may be in the log. It never falls.
-
-    Done value: the level that holds then.
-    """
+    """Raise the cluster's feature level (see `protocol/levels.py`). It never decreases. Result: the new level."""
 
     to: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
 
@@ -23,29 +17,29 @@ Limit = Annotated[int, msgspec.Meta(ge=0, le=1 << 46)]
 
 
 class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What `apply` enforces; data, never read from a peer's own file while applying."""
+    """The limits that the state machine enforces. They are replicated, so `apply` never reads local configuration."""
 
     live_tasks: Limit = 1_000_000
     live_bytes: Limit = 1 << 30
-    """Arguments and kept results of live tasks and stubs."""
+    """The total size of the arguments and results held by unfinished tasks and tombstones."""
     poison_limit: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)] = 5
     history_rows: Limit = 1_000_000
     history_ms: Limit = 7 * 24 * 3600 * 1000
     attempt_grace_ms: Limit = 5_000
-    """An attempt whose own peer has not ended it this long after its timeout is taken away from it."""
+    """How long after its timeout an attempt is revoked if its peer has not ended it."""
     value_bytes: Limit = 256 * 1024
-    """Of one kept value."""
+    """The maximum size of one value in the key-value store."""
     value_keys: Limit = 100_000
-    """Kept values of one namespace."""
+    """The maximum number of keys per namespace."""
     values_bytes: Limit = 256 << 20
-    """All kept values together, with their keys."""
+    """The total size of all keys and values."""
     checkpoint_bytes: Limit = 256 * 1024
     checkpoints_kept: Annotated[int, msgspec.Meta(ge=1, le=100)] = 3
-    """Of one task: the last so many."""
+    """The number of checkpoints retained per task."""
     checkpoints_bytes: Limit = 256 << 20
-    """All checkpoints together."""
+    """The total size of all checkpoints."""
     handler_breaker: BreakerRule | None = None
-    """Of handlers that declare none; None: they have no breaker."""
+    """The breaker rule for handlers that declare none. None disables their breakers."""
     peer_breaker: BreakerRule | None = DEFAULT_PEER_RULE
 
 

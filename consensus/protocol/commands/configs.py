@@ -1,4 +1,4 @@
-"""What is asked of named configurations."""
+"""Commands for named task configs."""
 
 import msgspec
 
@@ -7,7 +7,11 @@ from quorate.scheduling.model.task import Count
 
 
 class PutConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="put_config"):
-    """`expect`: the version it must have now, 0 for `not there`, None for whichever. Done value: the new version."""
+    """Create or replace a task config. Result: the new version.
+
+    `expect` is the required current version. Use 0 to require that the config does not exist, or None to skip the
+    check.
+    """
 
     name: str
     config: TaskConfig

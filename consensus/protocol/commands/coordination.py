@@ -1,4 +1,4 @@
-"""What is asked of sessions of outside clients, and of places: in a line for a lock, at a barrier, in a membership."""
+"""Commands for client sessions, locks, semaphores, elections and group membership."""
 
 from typing import Annotated, Literal
 
@@ -9,19 +9,19 @@ from quorate.scheduling.model.task import Count, Ms, Priority
 MIN_TTL_MS = 1_000
 MAX_TTL_MS = 24 * 3600 * 1000
 MAX_NAMES = 16
-"""Locks that one request may take together."""
+"""The maximum number of locks that one request can acquire together."""
 DATA_BYTES_MAX = 4_096
 EXCLUSIVE = 0
-"""The share of who wants all there is: nobody else beside it."""
+"""The share that requests exclusive access."""
 UNLIMITED = 1 << 40
-"""The limit of a lock that readers share: more than there can be."""
+"""The share limit of a read lock, which is high enough never to be reached."""
 
 PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
 MEMBERS_MAX = 1_000
-"""Of one membership: whoever watches it is told of each."""
+"""The maximum size of a membership group. Watchers receive the whole member list."""
 SessionId = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
 LeaseId = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
-"""What a place hangs on: a session's id, or `<task>.<fence>` of a running attempt (no session's id has a dot)."""
+"""The lease that owns a lock: a session ID, or `<task>.<fence>` for an attempt. Session IDs contain no dot."""
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
 Owner = Annotated[str, msgspec.Meta(max_length=128)]
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
@@ -31,34 +31,35 @@ Text = Annotated[str, msgspec.Meta(max_length=256)]
 
 
 class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="begin"):
-    """The life sign of an outside client. The same id again renews it."""
+    """Open a client session, or renew it if the ID already exists."""
 
     id: SessionId
     ttl_ms: Annotated[int, msgspec.Meta(ge=MIN_TTL_MS, le=MAX_TTL_MS)]
     label: Text = ""
-    """What it calls itself, for people."""
+    """A human-readable name for the client."""
     principal: Text = ""
 
 
 class RenewClientSessions(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="keep"):
-    """Renews each. Done value: those that there are not (any more)."""
+    """Renew client sessions. Result: the IDs of the sessions that do not exist."""
 
     ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=10_000)]
 
 
 class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="end"):
-    """In peace: what hangs on it is let go, without anybody having died. `only_idle`: if nothing does."""
+    """Close a session gracefully and release what it owns. With `only_idle`, close it only if it owns nothing."""
 
     id: SessionId
     only_idle: bool = False
 
 
 class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="acquire"):
-    """A place for (`life`, `owner`), held as soon as its turn comes. Several names: one after the other in this order,
-    held together or not at all.
+    """Acquire one or more locks for (`lease`, `owner`), queueing if necessary.
 
-    `key` names the request: the same again is the same place; another by the same owner holds it once more.
-    Done value: the place's number, and its fence or "0" while it waits.
+    Several names are acquired in the given order, all or none. `key` is an idempotency key; a new key from the same
+    owner acquires the lock reentrantly.
+
+    Result: the request number, and the fencing token or "0" while the request is queued.
     """
 
     kind: PrimitiveKind
@@ -69,20 +70,20 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     key: Key
     share: Share = EXCLUSIVE
     limit: Annotated[int, msgspec.Meta(ge=1, le=UNLIMITED)] = UNLIMITED
-    """Of all shares together. Whoever comes first says it."""
+    """The maximum sum of all shares. The first request sets it."""
     priority: Priority = 0
     wait_ms: Ms = 0
-    """How long it may wait, by elapsed time; 0: not at all."""
+    """The maximum wait in cluster monotonic time. 0 fails immediately."""
     delay_ms: Annotated[int, msgspec.Meta(ge=0, le=3600 * 1000)] = 0
-    """If its owner dies, nobody gets it for so long."""
+    """The lock delay: how long the lock stays unavailable after its holder's lease expires."""
     data: Data = b""
     principal: Text = ""
     hold_ms: Annotated[int, msgspec.Meta(ge=0, le=MAX_TTL_MS)] = 0
-    """Then it is taken away, and the next has it; 0: it may be held for as long as its owner lives."""
+    """The time after which the lock is revoked. 0 means no limit."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="release"):
-    """By its owner, under its fence. `key`: only what that request took; "": all of it."""
+    """Release a lock, given its fencing token. A non-empty `key` releases only that reentrant acquisition."""
 
     kind: PrimitiveKind
     namespace: Text
@@ -94,8 +95,11 @@ class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class Withdraw(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="withdraw"):
-    """Takes back the request `key`, whether it waits or was granted unheard; "": all that the owner has there. That
-    there is none is no error. Done value: the numbers of the places that are gone."""
+    """Cancel the acquire request `key`, whether it is queued or already granted.
+
+    An empty `key` cancels all of the owner's requests for these names. A missing request is not an error. Result: the
+    numbers of the removed holders and waiters.
+    """
 
     kind: PrimitiveKind
     namespace: Text
@@ -106,7 +110,7 @@ class Withdraw(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="proclaim"):
-    """The holder says something else with its place than when it took it."""
+    """Replace the data that the current holder has attached to a lock or election."""
 
     kind: PrimitiveKind
     namespace: Text
@@ -118,7 +122,7 @@ class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="break"):
-    """A person takes it from its holder, which is remembered. `fence` 0: from all holders."""
+    """Revoke a lock on an operator's request and record the reason. A `fence` of 0 revokes all holders."""
 
     kind: PrimitiveKind
     namespace: Text

@@ -1,4 +1,4 @@
-"""An entry of the log, and the operations in it."""
+"""The format of a log entry and of the operations in it."""
 
 import msgspec
 
@@ -6,7 +6,10 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Ms
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One operation in an entry; `command` stays encoded until it is applied."""
+    """A command with its deduplication ID. `floor` is the proposer's lowest unanswered number.
+
+    `command` stays encoded until it is applied.
+    """
 
     peer: str
     incarnation: Count
@@ -16,6 +19,8 @@ class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
 
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):
+    """A batch of operations, stamped with the cluster's monotonic time (`elapsed`) and an HLC timestamp (`stamp`)."""
+
     elapsed: Ms
     stamp: HlcTimestamp
     first_of_term: bool

@@ -1,4 +1,4 @@
-"""What is asked of groups of tasks."""
+"""Commands for task groups and sagas."""
 
 import msgspec
 
@@ -8,9 +8,9 @@ from quorate.scheduling.model.task import Count, NewTask, TaskId
 
 
 class SubmitGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="submit_group"):
-    """A group with its first tasks, all or none. `looked_at`, `found`: as in Submit.
+    """Atomically create a group and its initial tasks. See `Submit` for `lookup_index` and `found`.
 
-    Done value: the id of the group, or of the first one with that key.
+    Result: the ID of the group, or of the existing group with the same idempotency key.
     """
 
     group: NewGroup
@@ -18,26 +18,26 @@ class SubmitGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     lookup_index: Count = 0
     found: tuple[FinishedDependency, ...] = ()
     items: tuple[bytes, ...] = ()
-    """JSON: the first ones of a worker pool's bag."""
+    """The initial JSON items of a worker pool's work queue."""
 
 
 class CancelGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cancel_group"):
-    """Whatever lives is cancelled; of a saga, what was done is undone then."""
+    """Cancel a group's unfinished tasks. A saga then compensates its completed steps."""
 
     group: TaskId
     reason: str = ""
 
 
 class CloseGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_group"):
-    """Nothing more is added from outside: it ends when all members have."""
+    """Stop accepting external additions to a group. The group ends once all members have ended."""
 
     group: TaskId
 
 
 class RetryGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry_group"):
-    """A fresh round for members that failed or were cancelled, in the order given. Each is decided alone.
+    """Retry failed or cancelled members independently, in the given order.
 
-    Done value: for each "", or why it was refused.
+    Result: per member, "" on success or a rejection code.
     """
 
     group: TaskId
@@ -45,8 +45,7 @@ class RetryGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class ResumeSaga(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resume_saga"):
-    """A person has looked at a parked saga. `resolved`: the step is undone, go on with the next; otherwise its
-    compensation is tried again."""
+    """Resume a saga whose compensation failed. If `resolved` is true, skip that compensation; otherwise retry it."""
 
     group: TaskId
     resolved: bool

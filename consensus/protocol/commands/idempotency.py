@@ -1,4 +1,4 @@
-"""A command that may be repeated by whoever asks, under a key of his own."""
+"""The wrapper that gives any command an idempotency key."""
 
 from typing import Annotated
 
@@ -6,9 +6,10 @@ import msgspec
 
 
 class IdempotentCommand(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="once"):
-    """Carries out `command` (encoded) unless that was done under this key. Told: what was told the first time.
+    """Apply the encoded `command` at most once per key. A repeat returns the first result.
 
-    Refused as `key_reused` if the key belongs to another command. A refusal is not remembered: it changed nothing.
+    Reusing the key for a different command is rejected with `key_reused`. Rejections are not recorded, because they
+    change nothing.
     """
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=512)]

@@ -1,6 +1,6 @@
-"""How a peer that nobody has named comes in.
+"""Commands for join tokens, which admit peers that are not in the cluster file.
 
-Law: the secret of an invitation and that of a newcomer never stand in the log, only what they hash to.
+Invariant: the log contains only hashes of the token's secret and of the joining peer's secret.
 """
 
 from typing import Annotated, Literal
@@ -15,14 +15,15 @@ MAX_TOKEN_TTL_MS = 30 * 24 * 3_600_000
 
 JoinTokenName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]{6,31}\Z")]
 Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
-"""SHA-256 of a secret that is 256 bits of chance."""
+"""The SHA-256 hash of a random 256-bit secret."""
 PeerName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
 
 
 class CreateJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="invite"):
-    """So many newcomers may join with that secret, in that role, for so long by the cluster's wall clock.
+    """Create a token that admits up to `uses` peers in the given role for `ttl_ms` of wall-clock time.
 
-    Done value: the Unix ms until which it holds. Refused as `invitation_exists` or `too_many_invitations`.
+    Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
+    exist.
     """
 
     name: JoinTokenName
@@ -34,20 +35,18 @@ class CreateJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
 
 
 class RevokeJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="disinvite"):
-    """Nobody joins with it any more, also nobody who has begun to. `peer`: only whoever came under this id, and may not
-    come again with it. Refused as `no_invitation`.
-    """
+    """Revoke a join token, including joins in progress. If `peer` is set, revoke it only for that peer."""
 
     name: JoinTokenName
     peer: Annotated[str, msgspec.Meta(pattern=r"^([a-z0-9][a-z0-9-]{0,30})?\Z")] = ""
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="join"):
-    """`newcomer` (the hash of its own secret) comes with an invitation and wants to be called `peer`.
+    """Redeem a join token for the peer ID `peer`. `joiner` is the hash of the joining peer's own secret.
 
-    Done value: the id it has, and its role. The same newcomer again is told the same id and uses nothing up, also when
-    the time is over: so an interrupted joining goes on. Refused as `no_invitation`, `invitation_over`,
-    `invitation_used_up` or `peer_exists`.
+    Result: the assigned ID and role. The same joiner always gets the same result, even after the token has expired, so
+    an interrupted join can resume. The command is rejected if the token is unknown, expired or used up, or if the ID is
+    in use.
     """
 
     name: JoinTokenName

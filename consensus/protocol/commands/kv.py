@@ -1,4 +1,4 @@
-"""What is asked of kept values and of checkpoints outside the end of an attempt."""
+"""Commands for the key-value store and for task checkpoints."""
 
 import msgspec
 
@@ -7,15 +7,14 @@ from quorate.scheduling.model.task import Count, TaskId
 
 
 class ChangeValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="value"):
-    """One change of one kept value, asked for by `principal`. Done value: the new version in decimal, or "" when it is
-    gone; of a counter also the new number."""
+    """Put, delete or increment one key. Result: the new version ("" after a delete) and, for a counter, its value."""
 
     change: PutValue | DeleteValue | IncrementValue
     principal: str = ""
 
 
 class SaveCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="save"):
-    """Of a running attempt, under its fence. Done value: the number it was given."""
+    """Save a checkpoint for a running attempt, given its fencing token. Result: the checkpoint number."""
 
     task: TaskId
     fence: Count
@@ -23,7 +22,7 @@ class SaveCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class RejectCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reject"):
-    """A running attempt could not begin from it. `why`: `checksum`, or the words of a check."""
+    """Mark a checkpoint as unusable. `reason` is `checksum` or the message of a failed validation."""
 
     task: TaskId
     fence: Count
@@ -32,7 +31,7 @@ class RejectCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
 
 class RestoreCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="restore"):
-    """The next attempt begins from checkpoint `number`, whatever was saved since."""
+    """Make the next attempt resume from checkpoint `number` instead of the latest one."""
 
     task: TaskId
     number: Count

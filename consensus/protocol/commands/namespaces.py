@@ -1,4 +1,4 @@
-"""What is asked of the order of tasks: namespaces with their shares and quotas, pauses, priorities."""
+"""Commands that affect scheduling order: namespace weights and quotas, pauses, and task priorities."""
 
 from typing import Annotated, Literal
 
@@ -17,31 +17,32 @@ PauseKind = Literal["cluster", "namespace", "queue", "handler", "peer"]
 
 
 class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="namespace"):
-    """All of what a namespace is given, in place of what it had; with the name alone, it has nothing of its own.
-    0: no such limit."""
+    """Replace all settings of a namespace. A limit of 0 means unlimited."""
 
     name: str
     weight: Weight = 1
-    """Of its share, beside the other namespaces that have ready tasks."""
+    """The fair-share weight relative to other namespaces with ready tasks."""
     live: Count = 0
-    """Tasks that have not ended."""
+    """The maximum number of unfinished tasks."""
     running: Count = 0
-    """Attempts at once."""
+    """The maximum number of concurrent attempts."""
     rate: Rate = 0
-    """Submissions per second, in the long run."""
+    """The maximum sustained rate of submissions per second."""
     burst: Rate = 0
-    """Submissions at once; 0: as many as `rate`."""
+    """The maximum burst of submissions. 0 uses `rate`."""
     closed: bool = False
-    """It takes no submissions; what it has goes on."""
+    """Whether new submissions are rejected. Existing tasks still run."""
     queues: dict[str, Weight] = {}
-    """Of the shares of its queues; those that are not named have 1."""
+    """The fair-share weight of each queue. Unlisted queues have weight 1."""
     retry: bytes = b""
-    """The retry rule of its tasks that have none, as msgpack; empty: none."""
+    """The default retry policy, encoded as msgpack, or empty for none."""
 
 
 class Pause(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="pause"):
-    """Nothing of this kind and name is granted any more; what runs goes on. `name`: empty for the cluster,
-    `namespace/queue` for a queue. `drain_ms`: of a peer, that is to hold nothing after that time.
+    """Stop starting attempts in the given scope. Running attempts continue.
+
+    `name` is empty for the cluster and `namespace/queue` for a queue. For a peer, `drain_ms` also requeues the attempts
+    that are still running after that time.
     """
 
     kind: PauseKind
@@ -57,8 +58,10 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class SetPriority(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="priority"):
-    """Of a live task. `head_start_ms`: what a policy of the peer that was asked has decided; None: the built-in
-    rule."""
+    """Change the priority of an unfinished task.
+
+    The optional offset comes from the accepting peer's priority policy. None selects the built-in policy.
+    """
 
     task: TaskId
     priority: Priority

@@ -1,10 +1,10 @@
-"""What is told of an operation: done, refused or unknown."""
+"""The three outcomes of a proposal: applied, rejected or unknown."""
 
 import msgspec
 
 
 class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
-    """Applied. `value` depends on the command."""
+    """The command was applied. The meaning of `value` depends on the command."""
 
     value: list[str] = []
 
@@ -19,7 +19,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
 
 
 class Unknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown"):
-    """It may or may not be applied; asking again under the same key is safe."""
+    """The command may or may not have been applied. Retrying with the same idempotency key is safe."""
 
     detail: str = ""
 

@@ -1,4 +1,4 @@
-"""What is asked of rate limiters."""
+"""Commands for rate limiters."""
 
 from typing import Annotated
 
@@ -11,10 +11,10 @@ MAX_RATE = 1_000_000
 
 
 class ReservePermits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="turn"):
-    """`count` deeds under a rate of `rate` in `per_ms`, of which `burst` may come at once, as who asks says.
+    """Reserve `count` permits from a limiter that allows `rate` permits per `per_ms`, with bursts of up to `burst`.
 
-    Done value: the elapsed ms from which they may be done: now, or `wait_ms` from now at most. Refused as `too_fast` if
-    that would be later; then nothing is taken, and the detail says in how many ms it would not be refused.
+    Result: the cluster monotonic time at which the permits become valid. If that is more than `wait_ms` away, nothing
+    is reserved and the rejection reports when to retry.
     """
 
     namespace: Text

@@ -1,4 +1,4 @@
-"""What an island did, told to the log when the cut is over."""
+"""Commands that reconcile work done in a minority partition after the partition heals."""
 
 from typing import Annotated, Literal
 
@@ -9,65 +9,67 @@ from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, HlcTimestamp, Ms, TaskId
 
 RESULTS_MAX = 1_000
-"""Of one command."""
+"""The maximum number of offline results per command."""
 ATTEMPTS_MAX = 10_000_000
-"""Of one deed: each counts as one of the log's, whose sum must stay a number that can be stored."""
+"""The maximum attempt count of one result. It is added to the task's count, which must not overflow."""
 
 
 class PartitionEpisode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One cut as one peer lived it."""
+    """One network partition as observed by one peer."""
 
     peer: str
     started_ms: Ms
-    """When it last heard a majority, by its own wall clock; with `peer`, the name of the branch."""
+    """The peer's wall-clock time at its last contact with a quorum.
+
+    Together with `peer`, it identifies the episode.
+    """
     healed_ms: Ms
     seen: tuple[str, ...] = ()
-    """The peers it saw meanwhile, itself included, sorted."""
+    """The sorted IDs of the peers that were reachable during the partition, including this one."""
 
 
 class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What an island did for one task."""
+    """The outcome of a task that ran without a quorum."""
 
     task: TaskId
     new: NewTask | None
-    """As an outbox accepted it; None: the log had granted the attempt before the cut."""
+    """The task as accepted by an outbox, or None if the attempt was claimed before the partition."""
     fence: Count
-    """Of that attempt; 0: it was begun without one."""
+    """The fencing token of the claimed attempt, or 0 if the task started offline."""
     peer: str
-    """That ran it."""
+    """The peer that ran the task."""
     attempts: Annotated[int, msgspec.Meta(ge=0, le=ATTEMPTS_MAX)]
-    """On the island."""
+    """The number of attempts made offline."""
     started_stamp: HlcTimestamp
     ended_stamp: HlcTimestamp
     ops: tuple[FinishOp, ...]
-    """As in `Finish`: a result with what was staged, or an error."""
+    """A result with its staged effects, or an error, as in `Finish`."""
     record: bytes = b""
-    """The ended task of that id or key, as msgpack, if it has left the stubs."""
+    """The msgpack history record of a finished task with the same ID or key, needed once its tombstone has expired."""
 
 
 class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reconcile"):
-    """Deeds of a branch, in order; those it has told before change nothing. `looked_at`: history was readable up to
-    this index when records were looked up.
+    """Upload the offline results of an episode, in order. Results that were already uploaded are ignored.
 
-    Done value: for each deed what became of it: `taken`, `joined`, `conflict` or `known`. It may be shorter than the
-    deeds: those that follow are to be looked up and told again.
+    See `Submit` for `lookup_index`. Result: one status per processed offline result. If the list is shorter than
+    `results`, the peer must look up and upload the remainder again.
     """
 
     episode: PartitionEpisode
     first: Count
-    """The number of the first of these in its branch, from 0."""
+    """The zero-based position of the first of these results within the episode."""
     results: Annotated[tuple[OfflineResult, ...], msgspec.Meta(max_length=RESULTS_MAX)]
     last: bool
-    """Nothing more follows."""
+    """Whether this is the final upload of the episode."""
     lookup_index: Count = 0
 
 
 ConflictResolution = Literal["cluster", "island", "merge", "undo"]
-"""Whose result stands; what makes one of both; the cluster's, and what the island did is undone."""
+"""Keep the cluster's result, keep the island's, merge both, or keep the cluster's and compensate the island's."""
 
 
 class ResolveConflict(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve"):
-    """A person decides an open conflict. Done value: its phase and outcome."""
+    """Resolve an open conflict manually. Result: the conflict's phase and outcome."""
 
     conflict: Count
     resolution: ConflictResolution

@@ -1,4 +1,4 @@
-"""What is asked of rollouts: begin or change one, promote it or roll it back, forget it."""
+"""Commands that start, change, promote, roll back and delete rollouts."""
 
 from typing import Annotated, Literal
 
@@ -9,17 +9,17 @@ from quorate.scheduling.model.rollout import RolloutKind, Share
 
 MAX_ROLLOUTS = 100
 MAX_SCOPE_NAMES = 100
-"""Namespaces, and peers, that one may name."""
+"""The maximum number of namespaces, and of peers, in the scope of one rollout."""
 
 ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_SCOPE_NAMES)]
 
 
 class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="rollout"):
-    """With the old and the new that it has, it goes on with another share; with others it begins anew.
+    """Start a rollout, or change its share if `old` and `new` are unchanged.
 
-    `name`: of the handler, for versions of one. `rule`: so many failures of the new, that are so great a share of its
-    ends in the window and a greater one than that of the old, roll it back.
+    For a handler version rollout, `name` is the handler. The rollout is rolled back automatically if the new variant
+    exceeds the failure thresholds in `rule` and fails more often than the old one.
     """
 
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
@@ -34,7 +34,7 @@ class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="settle_rollout"):
-    """From now on everybody gets the new, or the old."""
+    """Promote or roll back a rollout, sending all tasks to the new or the old variant."""
 
     name: str
     state: Literal["promoted", "rolled_back"]
@@ -43,7 +43,7 @@ class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class DeleteRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="drop_rollout"):
-    """Nothing is said any more about which of the two anybody gets."""
+    """Delete a rollout, so that it no longer selects a variant."""
 
     name: str
     principal: str = ""

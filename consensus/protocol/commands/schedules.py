@@ -1,4 +1,4 @@
-"""Recurring tasks: set, dropped, paused, and their occasions fired."""
+"""Commands that create, delete, pause and fire schedules."""
 
 from typing import Annotated
 
@@ -9,14 +9,16 @@ from quorate.scheduling.model.options import PriorityOffset
 from quorate.scheduling.model.task import Count, Ms, TaskId
 
 NamePart = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)")]
-"""Of the address of a schedule, `namespace/name`."""
+"""One part of a schedule's full name, `namespace/name`."""
 Problem = Annotated[str, msgspec.Meta(max_length=500)]
 Key = Annotated[str, msgspec.Meta(max_length=200)]
 
 
 class SetSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_set"):
-    """Make or change one. `next_ms`: its next occasion, as the peer that was asked reckons; while rule and zone stay
-    what they are, so does the occasion that was next.
+    """Create or update a schedule.
+
+    `next_ms` is the next occurrence as computed by the accepting peer. It is ignored if the rule and the time zone are
+    unchanged.
     """
 
     namespace: NamePart
@@ -26,7 +28,7 @@ class SetSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class DeleteSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_drop"):
-    """Its live tasks go on; occasions that wait for one of them to end are dropped with it."""
+    """Delete a schedule and its queued occurrences. Tasks that it has already created continue."""
 
     namespace: NamePart
     name: NamePart
@@ -38,8 +40,10 @@ class PauseSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_resume"):
-    """`next_ms`: the first occasion from now on, reckoned for what was asked under `generation`. Those of the pause
-    were not missed: nobody wanted them."""
+    """Resume a paused schedule at `next_ms`, which was computed for the schedule's `generation`.
+
+    Occurrences during the pause do not count as missed.
+    """
 
     namespace: NamePart
     name: NamePart
@@ -48,11 +52,11 @@ class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="fire"):
-    """What becomes of a due occasion, decided by the leader; accepted only if `generation` and `due_ms` are those of
-    the schedule, so each occasion is decided once.
+    """Process a due occurrence of a schedule.
 
-    `fires_ms`: the occasion that creates `task` (0: none does). `next_ms`: the next one to be decided (0: there is
-    none, and `problem` says why).
+    The command is accepted only if `generation` and `due_ms` match the schedule, so each occurrence is processed once.
+    `fires_ms` is the occurrence that creates `task`, or 0 for none. `next_ms` is the next occurrence, or 0 with an
+    explanation in `problem`.
     """
 
     namespace: NamePart
@@ -66,12 +70,13 @@ class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     missed: Count = 0
     problem: Problem = ""
     head_start_ms: PriorityOffset | None = None
-    """What a policy of the leader has decided for the task; None: the built-in rule."""
+    """The offset from the leader's priority policy, or None for the built-in policy."""
 
 
 class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="trigger"):
-    """A task now, beside the occasions. `forced`: whatever the overlap rule says. Done value: the id of the task, ""
-    when it waits for an earlier one to end; the same key again: the same answer.
+    """Run a schedule once, in addition to its regular occurrences. `forced` ignores the overlap policy.
+
+    Result: the task ID, or "" if the run is queued behind an earlier one. `key` is an idempotency key.
     """
 
     namespace: NamePart
@@ -80,4 +85,4 @@ class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     forced: bool = False
     key: Key = ""
     head_start_ms: PriorityOffset | None = None
-    """As in `Fire`, by the peer that was asked."""
+    """The offset from the accepting peer's priority policy, or None for the built-in policy."""

@@ -1,4 +1,4 @@
-"""The life sign of a peer: opened, renewed, closed."""
+"""Commands that open, renew and close the session of a peer."""
 
 from typing import Annotated
 
@@ -11,12 +11,12 @@ from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
 MAX_SLOTS = 999
-"""Attempts one peer may hold: the end of a session puts all of them back within one entry's budget of derived work."""
+"""The maximum number of attempts per peer. Requeueing all of them must fit in one entry's housekeeping budget."""
 
 MAX_LABELS = 64
 MAX_STRATEGIES = 100
 MAX_VERSIONS = 16
-"""Of one handler on one peer."""
+"""The maximum number of versions of one handler on one peer."""
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 LabelText = Annotated[str, msgspec.Meta(max_length=256)]
@@ -26,31 +26,31 @@ Slots = Annotated[int, msgspec.Meta(ge=0, le=MAX_SLOTS)]
 
 
 class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a peer says of itself when it opens its session."""
+    """The address, handlers and capacity that a peer advertises when it opens its session."""
 
     http: str
-    """`scheme://host:port` others and clients reach it by; "" if none."""
+    """The URL of the peer's HTTP API, or "" if it has none."""
     slots: Slots
-    """Attempts it may hold at once (threads plus what it claims ahead)."""
+    """The number of attempts that the peer can hold: its workers plus prefetched tasks."""
     handlers: tuple[str, ...]
     region: str = ""
     capabilities: tuple[str, ...] = ()
     version: str = ""
     declared: Annotated[tuple[Declaration, ...], msgspec.Meta(max_length=10_000)] = ()
-    """What its handlers' authors said; kept with the handlers, not with the session."""
+    """The options declared on the handlers. They are stored per handler and outlive the session."""
     resources: Annotated[dict[Name, Amount], msgspec.Meta(max_length=MAX_RESOURCES)] = {}
-    """What it has, in thousandths (memory: of a byte)."""
+    """The peer's resource capacities, in thousandths of a unit (for memory, of a byte)."""
     labels: Annotated[dict[Name, LabelText], msgspec.Meta(max_length=MAX_LABELS)] = {}
     cost: Amount = 0
-    """Of running something here, in thousandths of whatever it is counted in."""
+    """The relative cost of running a task on this peer, in thousandths."""
     strategies: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_STRATEGIES)] = ()
-    """Of placement, that it knows besides the built-in ones."""
+    """The placement strategy plugins installed on the peer."""
     versions: Annotated[dict[HandlerName, Versions], msgspec.Meta(max_length=10_000)] = {}
-    """Of the handlers that have others than the first."""
+    """The available versions of each handler that has a non-default version."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open"):
-    """Also updates the info of an open one. Ends older incarnations of the same peer (their attempts are requeued)."""
+    """Open a peer's session or update its descriptor. Attempts of the peer's older incarnations are requeued."""
 
     peer: str
     incarnation: Count
@@ -66,7 +66,7 @@ class RenewSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close"):
-    """Leaves in peace: what it still holds is requeued without counting as a death."""
+    """Close a peer's session gracefully. Its attempts are requeued without counting as a peer failure."""
 
     peer: str
     incarnation: Count

@@ -1,7 +1,4 @@
-"""Ended tasks that somebody wants forgotten before their time.
-
-What is asked of tasks: taken in, granted, ended, let go, cancelled, tried again.
-"""
+"""Commands that submit, claim, finish, cancel, retry and purge tasks."""
 
 from typing import Annotated
 
@@ -12,15 +9,16 @@ from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, 
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
 MAX_PURGE = 1_000
-"""Of one operation: as much as an entry may do of derived work."""
+"""The maximum number of tasks per purge command. It equals the housekeeping budget of one entry."""
 
 
 class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="forget"):
-    """Each (task, its `end_seq`) is gone from history, and its key is free. Each is decided alone; repeated, it is
-    done already. `looked_at`: history was readable up to this index when it was looked up, as in Submit.
+    """Delete finished tasks from the history and free their idempotency keys.
 
-    Done value: for each "" or why not: `not_ended` (it lives), `needed` (a live task depends on it), `changed` (it has
-    had another round since), `not_found`.
+    Each (task ID, `end_seq`) pair is processed independently and idempotently. See `Submit` for `lookup_index`.
+
+    Result: per task, "" on success, `not_ended`, `needed` (an unfinished task depends on it), `changed` (it was retried
+    since) or `not_found`.
     """
 
     tasks: Annotated[tuple[tuple[TaskId, Count], ...], msgspec.Meta(max_length=MAX_PURGE)]
@@ -28,7 +26,7 @@ class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A dependency that had ended when the submitter looked."""
+    """A dependency that had already finished when the accepting peer looked it up."""
 
     id: TaskId
     state: State
@@ -36,10 +34,12 @@ class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_un
 
 
 class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="submit"):
-    """All or none. `looked_at`: history was readable up to this index when keys and dependencies were looked up (0:
-    nothing to look up).
+    """Submit tasks atomically.
 
-    Done value: list of ids, in order: the id of the first task with that key where it was a repetition.
+    `apply` cannot read the history database, so the accepting peer looks up idempotency keys and finished dependencies
+    (`found`) beforehand. `lookup_index` is the log index at that time, or 0 if no lookup was needed.
+
+    Result: the task IDs in order. A repeated idempotency key yields the ID of the original task.
     """
 
     tasks: tuple[NewTask, ...]
@@ -48,10 +48,10 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="claim"):
-    """For each (task, attempts so far): run it, if it is ready, no attempt happened since, and the session lives.
-    Each is decided alone.
+    """Claim tasks for a peer, each given as (task ID, attempts so far).
 
-    Done value: for each wanted its fence in decimal, or "" where it was not granted.
+    Each claim is an independent compare-and-set. It succeeds if the task is ready, its attempt count matches and the
+    peer's session is open. Result: per task, the fencing token or "" if the claim failed.
     """
 
     peer: str
@@ -64,7 +64,7 @@ class SetResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A recovery strategy's decision; the state adds when it was, and what waits behind."""
+    """The decision of a recovery strategy. The state machine adds the time and the number of dependent tasks."""
 
     failure: FailureType
     action: RecoveryAction
@@ -72,12 +72,14 @@ class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     delay_ms: Ms = 0
     recovery_ms: Ms = 0
     counts: bool = True
-    """Whether circuit breakers count it: not what the handler itself called the fault of its input (`quorate.Fail`)."""
+    """Whether circuit breakers count the failure. They ignore `quorate.Fail`, which blames the input."""
 
 
 class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="error"):
-    """`retry_ms`: delay before the next attempt if retries are left; None: this error is not retried. `plan`: what a
-    recovery strategy has decided instead; then that counts, and `retry_ms` says nothing."""
+    """End an attempt with an error.
+
+    `retry_ms` is the delay before the next attempt, or None for no retry. A `plan` takes precedence over it.
+    """
 
     error: TaskError
     retry_ms: Ms | None
@@ -85,21 +87,20 @@ class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class SnoozeAttempt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="putoff"):
-    """The handler snoozed: again after `delay_ms` of elapsed time, at most `SNOOZES_MAX` times; no failure."""
+    """Run the task again after `delay_ms` without counting a failure. A task can snooze `SNOOZES_MAX` times."""
 
     delay_ms: Ms
     reason: str = ""
 
 
 class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="giveback"):
-    """The attempt did not happen, or was stopped for no fault of its own; ready again."""
+    """Make the task ready again without counting a failure, because its attempt never started or was interrupted."""
 
     reason: str
 
 
 class StageTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="stage"):
-    """Tasks that the attempt submitted through its context. Only beside a `SetResult`; `looked_at` and `found` as in
-    Submit."""
+    """Tasks that a handler submitted through its context. Valid only with `SetResult`. See `Submit` for the fields."""
 
     tasks: tuple[NewTask, ...]
     lookup_index: Count = 0
@@ -111,11 +112,13 @@ FinishOp = OutcomeOp | StageTasks | Effect
 
 
 class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="finish"):
-    """The end of an attempt: a list of operations, all or none, accepted only with the attempt's fence.
+    """End an attempt by applying `ops` atomically.
 
-    Refused as `stale_fence` when the attempt is no longer the current one. If one of the operations is refused none
-    applies and the attempt ends with the error `StagedRefused` naming it; except `stale_lookup`, which refuses the
-    Finish: look again. Done value: empty, or `["staged_refused", reason]`.
+    The command is rejected with `stale_fence` if the attempt is no longer current, and with `stale_lookup` if the
+    history lookup must be repeated. If an operation is rejected for any other reason, none is applied and the attempt
+    fails with the error `StagedRefused`.
+
+    Result: empty, or `["staged_refused", code]`.
     """
 
     task: TaskId
@@ -124,7 +127,7 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="ready"):
-    """A held task: set ready, perhaps with another earliest time (wall ms; None: unchanged)."""
+    """Release a held task, optionally changing its earliest start time (Unix milliseconds)."""
 
     task: TaskId
     not_before_ms: Ms | None = None
@@ -136,8 +139,11 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="again"):
-    """A fresh round of attempts for a failed task. `record`: the ended record as msgpack if it has left the stubs;
-    `looked_at` and `found` (its dependencies) as in Submit."""
+    """Manually retry a failed task with a fresh retry budget.
+
+    `record` is the task's msgpack history record if its tombstone has expired. See `Submit` for `lookup_index` and
+    `found`.
+    """
 
     task: TaskId
     record: bytes = b""

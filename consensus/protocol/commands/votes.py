@@ -1,4 +1,4 @@
-"""What is asked of a vote: propose, cast, close."""
+"""Commands for application-level votes. These are unrelated to Raft elections."""
 
 from typing import Annotated
 
@@ -13,7 +13,7 @@ WEIGHT_MAX = 1_000_000
 
 
 class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """`may_veto`: against its no nothing is accepted."""
+    """A participant in a vote. If `may_veto` is set, its "no" rejects the proposal."""
 
     name: Party
     weight: Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)] = 1
@@ -21,24 +21,24 @@ class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
 
 class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="propose"):
-    """A value to vote on. Proposed again alike, it is the same vote. Done value: its number, state and detail."""
+    """Open a vote on a value. An identical repeat returns the same vote. Result: its number, state and detail."""
 
     namespace: Text
     name: Name
     value: Data
-    """JSON."""
+    """The proposed value, as JSON."""
     voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=VOTERS_MAX)]
     rule: VoteRule
     quorum: Annotated[int, msgspec.Meta(ge=0, le=VOTERS_MAX * WEIGHT_MAX)]
-    """How much has to be cast, abstentions included; 0: as usual for the rule."""
+    """The minimum weight that must be cast, including abstentions. 0 uses the rule's default."""
     timeout_ms: BarrierTimeoutMs
-    """After that it is decided by what was cast."""
+    """The time after which the vote is decided by the ballots cast so far."""
     retention_ms: RetentionMs = DEFAULT_RETENTION_MS
     principal: Text = ""
 
 
 class CastVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="cast"):
-    """Once for each voter; the same again is the same vote. Done value as of `Propose`."""
+    """Cast one voter's ballot. An identical repeat has no effect. The result is as in `OpenVote`."""
 
     namespace: Text
     name: Name
@@ -48,7 +48,7 @@ class CastVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class CloseVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_vote"):
-    """A person does not wait for the missing votes. Done value as of `Propose`."""
+    """Decide a vote now, without the missing ballots. The result is as in `OpenVote`."""
 
     namespace: Text
     name: Name

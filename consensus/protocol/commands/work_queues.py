@@ -1,4 +1,4 @@
-"""What is asked of the bag of items that the workers of a group share."""
+"""Commands for the work queue that the workers of a group share."""
 
 import msgspec
 
@@ -6,16 +6,16 @@ from quorate.scheduling.model.task import Count, TaskId
 
 
 class AddItems(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="add_items"):
-    """JSON values, behind those that are there."""
+    """Append JSON items to a group's work queue."""
 
     group: TaskId
     items: tuple[bytes, ...]
 
 
 class TakeItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="take_item"):
-    """A worker's attempt has done with item `done` (0: with none) and wants the next. Asked again it is given the same.
+    """Mark item `done` as complete (0 for none) and take the next item. A repeated command returns the same item.
 
-    Done value: `[number, JSON]`; `["", "wait"]` while there is none; `["", "closed"]` when there will be none.
+    Result: `[number, JSON]`, `["", "wait"]` if the queue is empty, or `["", "closed"]` if no more items will arrive.
     """
 
     task: TaskId

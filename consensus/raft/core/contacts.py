@@ -1,13 +1,13 @@
-"""With whom this peer talks.
+"""Decide which peers this peer communicates with.
 
-Laws:
-- With the members, by the newest configuration in our log, and for a little while with whoever a committed one has just
-  left out, so that it hears of that.
-- Whoever knows a newer configuration than all we know to be committed is heard: it may have come while we were away,
-  and the cluster may need our vote to go on (Ongaro's thesis, section 4.1: nobody consults its own configuration before
-  it answers).
-- Whoever is no member hears everybody of its cluster: it knows least of all who is one.
-- Anybody else is turned away, with the reason. It can disturb nobody.
+Invariants:
+
+- Members of the latest configuration are accepted. A removed member stays connected briefly, so that it learns of its
+  removal.
+- A peer whose configuration is newer than the local commit index is accepted. It may be a new member that needs this
+  peer's vote (Raft thesis, section 4.1).
+- A peer that is not a member accepts all peers of its cluster, because it cannot know the membership.
+- All other peers are rejected with a reason, so they cannot disrupt the cluster.
 """
 
 from collections import deque
@@ -22,7 +22,7 @@ MAX_REMOVED = 64
 
 
 class Contacts:
-    """`listed`: the peers of the cluster file, who are asked until there is a cluster, and by whoever is in none."""
+    """The set of peers to connect to. The peers `listed` in the cluster file are used until this peer is a member."""
 
     def __init__(self, state: RaftState, roster: Roster, listed: tuple[PeerId, ...], linger_s: float) -> None:
         self._state = state
@@ -30,51 +30,51 @@ class Contacts:
         self._listed = frozenset(listed)
         self._linger_s = linger_s
         self._guests: dict[PeerId, int] = {}
-        """Index of the configuration they know."""
+        """The configuration index reported by each accepted peer that is not a known member."""
         self.leaving: dict[PeerId, float] = {}
-        """Until when they are still talked to."""
+        """The time until which each removed member stays connected."""
         self._removed: deque[PeerId] = deque(maxlen=MAX_REMOVED)
-        """Those that this life of ours has seen go. They may not know themselves that they ever were members."""
+        """Members removed since startup, used to explain why they are rejected."""
         self._members = frozenset(roster.config.members)
         self._bootstrapped = False
         self.peers: frozenset[PeerId] = frozenset()
         self.version = 0
-        """Rises when somebody comes, goes or moves."""
+        """A counter that increases when a peer is added, removed or changes its address."""
         self._when_changed: list[Callable[[], object]] = []
         roster.when_changed(self._on_config_change)
 
-    def when_changed(self, tell: Callable[[], object]) -> None:
-        self._when_changed.append(tell)
+    def when_changed(self, listener: Callable[[], object]) -> None:
+        self._when_changed.append(listener)
 
     def begin(self, *, bootstrapped: bool) -> None:
-        """Everybody who wants to know is there."""
+        """Compute the initial set. Call this after registering all listeners."""
         self._bootstrapped = bootstrapped
         self._recompute()
 
     def _on_config_change(self) -> None:
         before, self._members = self._members, frozenset(self._roster.config.members)
         self._bootstrapped = True
-        for gone in before - self._members:
-            self.leaving[gone] = float("inf")
+        for removed in before - self._members:
+            self.leaving[removed] = float("inf")
             self._state.busy = True
-            self._removed.append(gone)
-        for back in self._members & self.leaving.keys():
-            del self.leaving[back]
+            self._removed.append(removed)
+        for readded in self._members & self.leaving.keys():
+            del self.leaving[readded]
         self._recompute()
 
     def _recompute(self) -> None:
-        found = self._members | self._guests.keys() | self.leaving.keys()
+        peers = self._members | self._guests.keys() | self.leaving.keys()
         if not self._bootstrapped or self._roster.me not in self._members:
-            found |= self._listed
-        found -= {self._roster.me}
-        if found != self.peers:
-            self.peers = found
+            peers |= self._listed
+        peers -= {self._roster.me}
+        if peers != self.peers:
+            self.peers = peers
             self.version += 1
-            for tell in self._when_changed:
-                tell()
+            for listener in self._when_changed:
+                listener()
 
     def on_commit(self, commit_index: int, now: float) -> None:
-        """More is committed: whoever it left out may go soon, and we may have caught up with a guest."""
+        """Start the disconnect timers of removed members, and drop guests whose configuration is now known."""
         if self._roster.config.index <= commit_index:
             for peer, until in self.leaving.items():
                 if until == float("inf"):
@@ -89,7 +89,7 @@ class Contacts:
             self._recompute()
 
     def check_hello(self, hello: Hello, commit_index: int) -> str | None:
-        """Why not to talk to the sender; None: talk to it."""
+        """Return the reason to reject a connection, or None to accept it."""
         peer = hello.peer
         if peer == self._roster.me:
             return f"it calls itself {peer!r}, as this peer does; give every peer an id of its own"

@@ -1,4 +1,4 @@
-"""What the parts of one Raft share."""
+"""The objects that the components of one Raft instance share."""
 
 import msgspec
 

@@ -1,9 +1,9 @@
-"""The gate: what depends on the disk leaves only after the flush it depends on.
+"""Batch disk writes, and hold back messages until the writes they depend on are durable.
 
-Laws:
-- One batch is on its way to the disk at a time; what is written meanwhile gathers for the next one.
-- A gated message leaves when everything written before it was gated is durable, and messages leave in the order they
-  came.
+Invariants:
+
+- One batch is flushed at a time. Writes made in the meantime form the next batch.
+- A held message is sent once all earlier writes are durable. Held messages keep their order.
 """
 
 from collections import deque
@@ -23,29 +23,31 @@ class FlushGate:
     def __init__(
         self,
         disk: Disk,
-        journal: WriteAheadLog,
+        wal: WriteAheadLog,
         log: RaftLog,
         send: Callable[[PeerId, RaftMessage], object],
-        points: Failpoints,
+        failpoints: Failpoints,
         first: Sequence[DiskOp],
-        remember: Callable[[Position], Sequence[DiskOp]],
+        record_flush: Callable[[Position], Sequence[DiskOp]],
     ) -> None:
-        """`first`: to be written before anything else. `remember(mark)`: how to write down, if it is worth it, that the
-        journal is flushed up to there.
+        """Create the gate.
+
+        `first` is written before anything else. `record_flush` returns the operations, if any, that persist a flush
+        mark outside the WAL.
         """
         self._disk = disk
-        self._hit = points.hit
-        self._wal = journal
+        self._hit = failpoints.hit
+        self._wal = wal
         self._log = log
         self._send = send
         self._extra_ops = list(first)
-        self._record_flush = remember
+        self._record_flush = record_flush
         self._ticket = 0
         self._in_flight: tuple[int, int] | None = None
         self._preallocated = False
-        """The journal has had its occasion to make room since it was written to."""
+        """Whether the WAL has had a chance to preallocate since the last write."""
         self._staged = 0
-        """Number of the batch that gathers now."""
+        """The number of the batch being collected."""
         self._waiting: deque[tuple[int, Callback]] = deque()
 
     @property
@@ -54,34 +56,34 @@ class FlushGate:
 
     @property
     def pending(self) -> bool:
-        """Something is to be written that is in no batch yet."""
+        """Whether any writes have not been submitted to the disk."""
         return self._wal.pending or bool(self._extra_ops)
 
     @property
     def ready_to_flush(self) -> bool:
-        """The next `flush` hands something to the disk."""
+        """Whether there are pending writes and no flush is in progress."""
         return self._in_flight is None and (self._wal.pending or bool(self._extra_ops))
 
     def write(self, ops: Sequence[DiskOp]) -> None:
-        """After everything written so far, in the same order of flushes."""
+        """Queue disk operations after all earlier writes."""
         self._extra_ops.extend(self._wal.take_now())
         self._extra_ops.extend(ops)
 
-    def when_durable(self, done: Callback) -> None:
-        """Called once everything written so far is flushed; at once if it is."""
+    def when_durable(self, callback: Callback) -> None:
+        """Invoke `callback` once all earlier writes are durable, which may be immediately."""
         if self.pending:
-            self._waiting.append((self._staged, done))
+            self._waiting.append((self._staged, callback))
         elif self._in_flight is not None:
-            self._waiting.append((self._in_flight[1], done))
+            self._waiting.append((self._in_flight[1], callback))
         else:
-            done()
+            callback()
 
     def send(self, to: PeerId, message: RaftMessage) -> None:
-        """A message that must not leave before what was written up to now is durable."""
+        """Send a message once all earlier writes are durable."""
         self.when_durable(lambda: self._send(to, message))
 
     def flush(self) -> None:
-        """Hand one batch to the disk, if there is something to write and none is on its way."""
+        """Submit the pending writes as one batch, unless a flush is in progress."""
         if self._in_flight is not None:
             return
         if not (self._wal.pending or self._extra_ops):
@@ -104,7 +106,7 @@ class FlushGate:
         self._disk.submit(self._ticket, ops)
 
     def flushed(self, ticket: int) -> bool:
-        """The batch of that ticket is durable. False: it is none of ours."""
+        """Run the callbacks that waited for a batch. Return False if the ticket is unknown."""
         if self._in_flight is None or self._in_flight[0] != ticket:
             return False
         self._hit("flush.done")
@@ -119,7 +121,7 @@ class FlushGate:
 
 
 def _wal_files(ops: Sequence[DiskOp]) -> list[str]:
-    """Those that `ops` write to and leave there."""
+    """Return the WAL segments that `ops` write to and do not delete."""
     names: dict[str, None] = {}
     for op in ops:
         if isinstance(op, Remove):

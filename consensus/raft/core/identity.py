@@ -1,9 +1,10 @@
-"""Who this data folder is: the file `identity`.
+"""The `identity` file, which records the cluster, peer and disk that a data directory belongs to.
 
-Laws:
-- A Raft identity is peer id *and* disk id; the disk id is minted with the folder and never changes.
-- The incarnation rises at every start and is durable before anything is sent.
-- A folder is never taken for another peer's or another cluster's, nor silently for an empty one.
+Invariants:
+
+- A Raft identity consists of a peer ID and a disk ID. The disk ID is generated with the directory and never changes.
+- The incarnation increases at every start and is durable before any message is sent.
+- A directory is never mistaken for that of another peer or cluster, or for an empty one.
 """
 
 from typing import Literal
@@ -20,7 +21,7 @@ MAGIC = b"QRTIDNT1"
 
 
 DiskRole = Role | Literal["", "removed"]
-"""Of this disk in the cluster."""
+"""The role of this disk in the cluster."""
 
 
 class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
@@ -29,30 +30,29 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     disk: str
     incarnation: int
     founding: str
-    """Founding id; "" while the folder has not taken part in a founding."""
+    """The cluster's bootstrap ID, or "" before this peer has joined one."""
     disks: dict[PeerId, str]
-    """The founding map: configuration 0. "" for who was not there."""
+    """The disk IDs of the bootstrap configuration, with "" for absent peers."""
     role: DiskRole
-    """By the newest committed configuration that this disk knows; "": it has never been a member."""
+    """The role in the latest configuration known to be committed, or "" if this peer was never a member."""
     config_index: int
-    """Index of the entry with that configuration (0: the founding map)."""
+    """The log index of that configuration, or 0 for the bootstrap configuration."""
     flushed: Position
-    """The journal was flushed up to there at least: told once for each of its files, so that none can be cut short or
-    vanish in silence."""
+    """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
 
 
 RECOVERED, RESTORED = "recovered", "restored"
-"""How the id of a founding begins that was made out of one (`consensus/admin/restore.py`)."""
+"""The bootstrap ID prefixes of clusters created by `admin/restore.py`."""
 
 
 def origin(identity: DiskIdentity) -> str:
-    """One of these in the first life of such a founding, else ""."""
-    word = identity.founding.partition("-")[0]
-    return word if word in (RECOVERED, RESTORED) and not identity.config_index else ""
+    """Return `RECOVERED` or `RESTORED` on the first start after that operation, and otherwise ""."""
+    prefix = identity.founding.partition("-")[0]
+    return prefix if prefix in (RECOVERED, RESTORED) and not identity.config_index else ""
 
 
 class ForeignDataDirError(Exception):
-    """The data folder belongs to somebody else, or cannot say whose it is. Says what to do."""
+    """The data directory belongs to another peer or cluster, or its identity file is missing or corrupt."""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -60,20 +60,20 @@ _decoder = msgspec.msgpack.Decoder(DiskIdentity)
 
 
 def write_identity(identity: DiskIdentity) -> list[DiskOp]:
-    """A new file each time: one that a killed process left behind may be longer."""
+    """Return operations that replace the identity file atomically, overwriting any leftover temporary file."""
     payload = _encoder.encode(identity)
     data = MAGIC + crc32(payload).to_bytes(4, "little") + payload
     return [Create(f"{NAME}.tmp", 0), Write(f"{NAME}.tmp", 0, data), Sync(f"{NAME}.tmp"), Rename(f"{NAME}.tmp", NAME)]
 
 
 def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
-    """None: the folder is empty. Raises ForeignFolder, OSError."""
+    """Read the identity, or return None for an empty directory. Raise `ForeignDataDirError` on a mismatch."""
     names = disk.names()
     if NAME not in names:
-        ours = [name for name in names if name.startswith(("journal-", "snapshot-"))]
-        if ours and any(_has_data(disk, name) for name in ours):
+        data_files = [name for name in names if name.startswith(("journal-", "snapshot-"))]
+        if data_files and any(_has_data(disk, name) for name in data_files):
             raise ForeignDataDirError(
-                f"the data folder holds {ours[0]} but no {NAME!r} file, so nobody can say whose it is; "
+                f"the data folder holds {data_files[0]} but no {NAME!r} file, so nobody can say whose it is; "
                 "restore the whole folder, or empty it and start the peer anew"
             )
         return None

@@ -1,12 +1,12 @@
-"""The log: entries in memory, each change of it recorded in the journal.
+"""The in-memory Raft log. Every change is also recorded in the write-ahead log.
 
-Laws:
-- The first element is the *base*: the index and term of the entry before the first one that is kept.
-- What the state says of the log (`last_index`, `flushed_index`) is told it at once.
-- The configuration in force is the newest one in the log, from the moment it is appended (Raft thesis, section 4.1).
+PySyncObj uses this object as its journal, through `add`, indexing and the camel-case methods.
 
-PySyncObj sees this object as its journal and uses `add`, `deleteEntriesFrom`, indexing, slicing, `len` and the term
-and vote.
+Invariants:
+
+- The first element is the base: the index and term of the entry before the first retained one.
+- `RaftState.last_index` and `flushed_index` are updated with every change.
+- A configuration takes effect as soon as it is appended (Raft thesis, section 4.1).
 """
 
 from collections.abc import Callable, Sequence
@@ -20,42 +20,42 @@ from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
 
 Entry = tuple[bytes, int, int]
-"""(command, index, term)."""
+"""A (command, index, term) tuple."""
 
 REGULAR, NO_OP, CONFIG = b"\x00", b"\x01", b"\x02"
-"""The first byte of a command."""
+"""The entry types, stored in the first byte of a command."""
 
 
 _members = msgspec.msgpack.Decoder(dict[PeerId, RaftMember])
 
 
 def encode_config(members: dict[PeerId, RaftMember]) -> bytes:
-    """The command of an entry that puts a configuration into force."""
+    """Encode a configuration entry."""
     return CONFIG + msgspec.msgpack.encode(members)
 
 
 class RaftLog:
     def __init__(
-        self, journal: WriteAheadLog, state: RaftState, base: tuple[int, int], entries: list[Entry], config: RaftConfig
+        self, wal: WriteAheadLog, state: RaftState, base: tuple[int, int], entries: list[Entry], config: RaftConfig
     ) -> None:
-        self._wal = journal
+        self._wal = wal
         self._state = state
         self._entries: list[Entry] = [(NO_OP, *base), *entries]
         state.last_index = self._entries[-1][1]
         self._configs = [config]
         self.on_config: Callable[[RaftConfig], object] = _ignore_config
-        """Told at once when another configuration is in force."""
+        """Called whenever the active configuration changes."""
         for command, index, _ in entries:
             if index > config.index and command[:1] == CONFIG:
                 self._configs.append(_config(command, index))
         state.config = self._configs[-1]
         state.flushed_to(base[0])
         self._flushing_index = base[0]
-        self.term, self.vote = journal.term, journal.vote
+        self.term, self.vote = wal.term, wal.vote
         self.flushed_term = 0
         self._flushing_term = 0
 
-    # --- what everybody asks ------------------------------------------------------------------------------------------
+    # --- queries
 
     @property
     def base_index(self) -> int:
@@ -70,14 +70,17 @@ class RaftLog:
         return self._entries[-1][2]
 
     def has(self, index: int) -> bool:
-        """The base counts: its term is known."""
+        """Return whether the term at `index` is known. This includes the base."""
         return self._entries[0][1] <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int:
         return self._entries[index - self._entries[0][1]][2]
 
     def matches(self, index: int, term: int) -> bool:
-        """Unless another term is known for that entry, which is not after the last one."""
+        """Return whether the entry at `index` has this term or is compacted.
+
+        `index` must not exceed the last index.
+        """
         at = index - self._entries[0][1]
         return at < 0 or self._entries[at][2] == term
 
@@ -85,7 +88,7 @@ class RaftLog:
         return self._entries[index - self._entries[0][1]]
 
     def batch(self, first: int, limit_bytes: int) -> tuple[list[Entry], int]:
-        """Entries from `first` on up to about that size, at least one, and their size."""
+        """Return entries from `first` up to about `limit_bytes`, but at least one, and their total size."""
         at = first - self._entries[0][1]
         stop, size, end = at, 0, len(self._entries)
         while stop < end and size < limit_bytes:
@@ -100,11 +103,11 @@ class RaftLog:
         return self._configs[-1]
 
     def config_at(self, index: int) -> RaftConfig:
-        """In force at that index, which is not before the base."""
+        """Return the configuration in effect at `index`, which must not precede the base."""
         return next(config for config in reversed(self._configs) if config.index <= index or config is self._configs[0])
 
     def bootstrap(self, config: RaftConfig) -> None:
-        """The configuration before any entry."""
+        """Set the initial configuration."""
         self._configs = [config]
         self._activate_config()
 
@@ -115,7 +118,7 @@ class RaftLog:
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def propose(self, command: bytes) -> None:
-        """At a leader: the next entry, of its term."""
+        """Append an entry in the current term. Call this only on the leader."""
         self.add(command, self._state.last_index + 1, self._state.term)
 
     def add(self, command: bytes, index: int, term: int) -> None:
@@ -127,7 +130,7 @@ class RaftLog:
             self._activate_config()
 
     def truncate_from(self, index: int) -> None:
-        """Entries from `index` on are void."""
+        """Discard the entries from `index` onwards."""
         del self._entries[index - self._entries[0][1] :]
         self._wal.truncate(index, self.last_term)
         self._state.last_index = self._entries[-1][1]
@@ -139,7 +142,7 @@ class RaftLog:
             self._activate_config()
 
     def reset(self, index: int, term: int, config: RaftConfig) -> None:
-        """A durable snapshot covers everything up to `index`; what is here does not continue it."""
+        """Discard the whole log and continue from a durable snapshot."""
         self._entries = [(NO_OP, index, term)]
         self._configs = [config]
         self._wal.reset(index, term)
@@ -148,17 +151,17 @@ class RaftLog:
         self._activate_config()
 
     def covered_to(self, index: int) -> None:
-        """A durable snapshot covers everything up to `index`, which is in the log."""
+        """Treat entries up to `index` as flushed, because a durable snapshot covers them."""
         self._state.flushed_to(max(self._state.flushed_index, index))
         self._flushing_index = max(self._flushing_index, index)
 
     def compact_to(self, index: int) -> None:
-        """Entries up to `index` are not needed in memory any more; it becomes the base."""
-        needless = index - self._entries[0][1]
-        if needless <= 0:
+        """Drop entries up to `index` from memory and make it the base."""
+        obsolete = index - self._entries[0][1]
+        if obsolete <= 0:
             return
-        _, base_index, base_term = self._entries[needless]
-        self._entries[: needless + 1] = [(NO_OP, base_index, base_term)]
+        _, base_index, base_term = self._entries[obsolete]
+        self._entries[: obsolete + 1] = [(NO_OP, base_index, base_term)]
         newest = self.config_at(index)
         self._configs = [newest, *(config for config in self._configs if config.index > max(index, newest.index))]
         self.covered_to(index)
@@ -169,26 +172,26 @@ class RaftLog:
             self._wal.save_hard_state(term, vote)
 
     def on_flush_started(self) -> None:
-        """Everything up to here is in the batch that is being written."""
+        """Remember the last index and the term in the batch being flushed."""
         self._flushing_index = self._state.last_index
         self._flushing_term = self.term
 
     def flushed(self) -> None:
-        """That batch is durable."""
+        """Mark the batch being flushed as durable."""
         self._state.flushed_to(self._flushing_index)
         self.flushed_term = self._flushing_term
 
-    # --- PySyncObj's names --------------------------------------------------------------------------------------------
+    # --- PySyncObj's journal interface
 
-    def deleteEntriesFrom(self, place: int) -> None:  # noqa: N802 - the engine's name
-        self.truncate_from(self._entries[0][1] + place)
+    def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802 - the engine's name
+        self.truncate_from(self._entries[0][1] + position)
 
     @overload
-    def __getitem__(self, place: int) -> Entry: ...
+    def __getitem__(self, position: int) -> Entry: ...
     @overload
-    def __getitem__(self, place: slice) -> Sequence[Entry]: ...
-    def __getitem__(self, place: int | slice) -> Entry | Sequence[Entry]:
-        return self._entries[place]
+    def __getitem__(self, position: slice) -> Sequence[Entry]: ...
+    def __getitem__(self, position: int | slice) -> Entry | Sequence[Entry]:
+        return self._entries[position]
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -206,10 +209,10 @@ class RaftLog:
         return self.base_index
 
     def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 - the engine's name
-        """Volatile, as in the paper: a new leader's first entry tells it."""
+        """Do nothing. The commit index is volatile, as in the Raft paper."""
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 - the engine's name
-        """Nothing is written behind anybody's back."""
+        """Do nothing. All writes go through the flush gate."""
 
 
 def _config(command: bytes, index: int) -> RaftConfig:
@@ -217,4 +220,4 @@ def _config(command: bytes, index: int) -> RaftConfig:
 
 
 def _ignore_config(_config: RaftConfig) -> None:
-    """While the log is being read."""
+    """Ignore configuration changes until a listener is set."""

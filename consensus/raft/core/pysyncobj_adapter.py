@@ -1,18 +1,15 @@
-"""PySyncObj, one private copy per peer.
+"""A typed, externally driven adapter around a private copy of PySyncObj.
 
-Laws:
-- The source is the one that was audited, byte for byte; any other is refused, because what we override by its private
-  name would fail silently in another version.
-- Nothing global is patched: the audited code is executed into a module of its own, in which clock, chance,
-  journal, poller, serializer and resolver are ours, and the name `pickle` means a codec that makes and takes bytes.
-- Only this file and `engine.py` know PySyncObj's names. It keeps: role, term, vote, election timer, commit rule,
-  check-quorum, the queue of commands and the one replicated method. We override `__sendAppendEntries`,
-  `__applyLogEntries`, `__connectedToAnyone` and `__tryLogCompaction`; messages do not come to it.
-- What it knows stands in `State`, under readable names: there is one place for each figure.
+PySyncObj provides the role, term, vote, election timer, commit rule, check-quorum and command queue. It receives no
+messages, and `_Overrides` replaces its replication, apply loop and compaction.
 
-The engine of one peer: PySyncObj, typed and driven from outside.
+Invariants:
 
-Law: only this drives it, and what it knows is read from `State`.
+- Only the audited source is loaded, verified by hash. Overrides of private names would fail silently in another
+  version.
+- Nothing global is patched. Each peer executes the source in its own module with replacements for the clock,
+  randomness, journal, poller, serializer, resolver and `pickle`.
+- Only this module drives PySyncObj or uses its private names. Other modules read its variables from `RaftState`.
 """
 
 import functools
@@ -39,12 +36,12 @@ AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 
 
 class UnauditedEngineError(Exception):
-    """The installed PySyncObj is not the one this program was checked against."""
+    """The installed PySyncObj is not the audited version."""
 
 
 @functools.cache
 def audited_code() -> CodeType:
-    """The engine's source, compiled. Raises UnauditedEngine."""
+    """Compile the PySyncObj source. Raise `UnauditedEngineError` if it is missing or its hash differs."""
     found = importlib.util.find_spec("pysyncobj.syncobj")
     if found is None or found.origin is None:
         raise UnauditedEngineError("pysyncobj is not installed; install pysyncobj==0.3.17")
@@ -59,7 +56,7 @@ def audited_code() -> CodeType:
 
 
 class EngineHost(Protocol):
-    """What the engine calls back."""
+    """The callbacks that the engine invokes on `Raft`."""
 
     def replicate(self) -> None: ...
     def apply_committed(self) -> None: ...
@@ -68,15 +65,13 @@ class EngineHost(Protocol):
     def role_changed(self, role: str) -> None: ...
 
 
-class EngineNode(Node):  # type: ignore[misc]  # the engine carries no types
-    """A peer as the engine sees it. Its hash is the order in which it was met, so that no set of them depends on a
-    string's hash.
-    """
+class EngineNode(Node):  # type: ignore[misc]  # PySyncObj is untyped.
+    """A PySyncObj node that hashes by creation order, so that set iteration does not depend on string hashing."""
 
-    def __init__(self, peer: PeerId, place: int) -> None:
+    def __init__(self, peer: PeerId, ordinal: int) -> None:
         super().__init__(peer)
         self.peer = peer
-        self.ordinal = place
+        self.ordinal = ordinal
 
     def __hash__(self) -> int:
         return self.ordinal
@@ -86,12 +81,12 @@ class EngineNode(Node):  # type: ignore[misc]  # the engine carries no types
 
 
 def _state_property(name: str) -> property:
-    """What the engine calls otherwise."""
+    """Return a property that redirects a PySyncObj attribute to `RaftState`."""
     return property(attrgetter(f"state.{name}"), lambda self, value: setattr(self.state, name, value))
 
 
 class _Overrides:
-    """In front of SyncObj: the private methods that are ours."""
+    """A mixin that overrides private members of `SyncObj`."""
 
     host: EngineHost
     state: RaftState
@@ -119,11 +114,11 @@ class _Overrides:
         return self.host.may_campaign()
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - the engine's name
-        """Snapshots are taken beside the engine."""
+        """Do nothing, because `compaction.py` takes the snapshots."""
 
 
 class _Codec:
-    """In place of the name `pickle`: the replicated method takes bytes, and they are the command."""
+    """A replacement for `pickle` that passes the replicated method's bytes through unchanged."""
 
     @staticmethod
     def dumps(call: tuple[int, tuple[bytes]]) -> bytes:
@@ -141,19 +136,19 @@ class _Random:
 
 class _NoPoller:
     def poll(self, timeout: float) -> None:
-        """The shell waits, not the engine."""
+        """Do nothing, because the event-loop driver does the waiting."""
 
 
 class _NoResolver:
     def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - the engine's name
-        """Names are resolved by the shell."""
+        """Do nothing, because the transport resolves host names."""
 
     def setPreferredAddrFamily(self, family: str) -> None:  # noqa: N802 - the engine's name
-        """Likewise."""
+        """Do nothing, because the transport resolves host names."""
 
 
 def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
-    """Its attributes `host`, `state` and `run` are to be set."""
+    """Load a private `SyncObj` subclass. The caller must set its `host`, `state` and `run` attributes."""
     module = ModuleType("pysyncobj.syncobj")
     module.__package__ = "pysyncobj"
     names: Any = vars(module)
@@ -179,11 +174,11 @@ def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
 ROLES = ("follower", "candidate", "leader")
 LEADER = 2
 PLACEHOLDER_VOTER = ""
-"""No peer has this id."""
+"""The ID of a dummy voter that never responds. See `Engine._sync_voters`."""
 
 
 class _VoteTransport(Transport):  # type: ignore[misc]  # the engine carries no types
-    """Carries the only message the engine still sends itself: its request for votes."""
+    """Forwards RequestVote, the only message that PySyncObj sends itself."""
 
     ready = True
 
@@ -201,7 +196,7 @@ class _VoteTransport(Transport):  # type: ignore[misc]  # the engine carries no 
 
 
 class Engine:
-    """Created after the log has been read."""
+    """The typed interface to one PySyncObj instance. Create it after loading the log."""
 
     def __init__(
         self,
@@ -234,11 +229,11 @@ class Engine:
         engine_class.host, engine_class.state = host, state
         self._sync: Any = engine_class(self._node(roster.me), [], conf, transport=_VoteTransport(host))
         self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
-        """Seconds to wait for a leader."""
+        """Returns a randomized election timeout in seconds."""
         self._counted: tuple[EngineNode, ...] = ()
-        """Beside this peer, whom the engine always counts."""
+        """The voters that the engine counts in addition to this peer."""
         self.quorum_valid_until = float("-inf")
-        """Until then a leader has heard a majority lately enough, whoever is silent from now on."""
+        """The time until which check-quorum passes even without further responses."""
         self._sync_voters()
         roster.when_changed(self._sync_voters)
 
@@ -249,8 +244,10 @@ class Engine:
         return node
 
     def _sync_voters(self) -> None:
-        """The engine counts the other voters and one for itself. While this peer has no vote, an empty chair that never
-        answers makes up for that one: of n voters, 1 + k > (n + 2) / 2 is k > n / 2.
+        """Give the engine the current voters.
+
+        PySyncObj always counts itself. If this peer is not a voter, a placeholder that never responds cancels that
+        vote: with k of n voters, 1 + k > (n + 2) / 2 is equivalent to k > n / 2.
         """
         sync, roster = self._sync, self._roster
         counted = [self._node(peer) for peer in roster.others]
@@ -265,15 +262,15 @@ class Engine:
         self.quorum_valid_until = float("-inf")
         self._publish_role()
 
-    # --- its role -----------------------------------------------------------------------------------------------------
+    # --- role
 
     @property
     def role(self) -> str:
-        """Whether or not this disk has a vote."""
+        """The engine's role, regardless of whether this peer is a voter."""
         return ROLES[self._sync._SyncObj__raftState]
 
     def _role_changed(self, _old: int, new: int) -> None:
-        """Told by the engine's only setter of its state, at once."""
+        """Handle a role change. PySyncObj calls this synchronously."""
         self._state.leading = new == LEADER
         self.quorum_valid_until = float("-inf")
         self._publish_role()
@@ -285,41 +282,39 @@ class Engine:
     # --- driving ------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One turn: its rules, applying and replicating."""
+        """Run the engine's election and commit rules, then apply and replicate entries."""
         self._sync._onTick(0.0)
 
     def propose(self, entry: bytes) -> None:
-        """The next one of the log, at a leader."""
+        """Append an entry to the leader's log."""
         before = self._state.last_index
         self._sync.entry(entry)
-        while self._state.last_index == before:  # it looks for a heartbeat's time, and a process may be stopped as long
+        while self._state.last_index == before:  # A process stall can use up the engine's time budget.
             self._sync._checkCommandsToApply()
 
     def when_applied(self, run: Callable[[bytes], None]) -> None:
-        """What the replicated method does with an entry."""
+        """Set the function that receives applied entries."""
         self._sync.run = run
 
     def apply(self, command: bytes) -> None:
         self._sync._SyncObj__doApplyCommand(command)
 
     def check_quorum_failed(self, now: float) -> bool:
-        """Check-quorum deposes this leader. Asked when the answers that were there at the last time would not do any
-        more.
-        """
-        answers = self._sync._SyncObj__lastResponseTime
+        """Recompute `quorum_valid_until` and return whether the leader must step down."""
+        response_times = self._sync._SyncObj__lastResponseTime
         if not self._roster.is_voter:
-            answers[self._node(PLACEHOLDER_VOTER)] = float("-inf")
+            response_times[self._node(PLACEHOLDER_VOTER)] = float("-inf")
         needed = (len(self._counted) + 1) // 2
-        newest = sorted([answers[node] for node in self._counted], reverse=True)
+        newest = sorted([response_times[node] for node in self._counted], reverse=True)
         self.quorum_valid_until = newest[needed - 1] + self._check_quorum_s if needed else float("inf")
         return now >= self.quorum_valid_until
 
     def last_response_at(self, peer: PeerId) -> float:
-        """When a leader heard from that voter last."""
+        """Return when the leader last heard from a voter."""
         return float(self._sync._SyncObj__lastResponseTime[self._nodes[peer]])
 
     def call_election(self) -> None:
-        """At the next tick, if we may campaign."""
+        """Expire the election timer."""
         self._state.election_at = float("-inf")
 
     def step_down(self) -> None:
@@ -327,7 +322,7 @@ class Engine:
         self._state.leader = None
 
     def adopt_term(self, term: int) -> None:
-        """A higher term was seen: nobody leads in it as far as we know, and we have not voted in it."""
+        """Become a follower in a higher term, with no vote and no known leader."""
         self._sync._SyncObj__setCurrentTerm(term, None)
         self.step_down()
 
@@ -340,7 +335,7 @@ class Engine:
         self._sync._SyncObj__votedForNodeId = peer
 
     def count_vote(self) -> None:
-        """One more voter is for us."""
+        """Count one vote for this peer, and become the leader on reaching a majority."""
         sync = self._sync
         sync._SyncObj__votesCount += 1
         if sync._SyncObj__votesCount > (len(self._counted) + 1) / 2:
@@ -350,7 +345,7 @@ class Engine:
         self._sync._SyncObj__lastResponseTime[self._nodes[peer]] = self._clock.monotonic()
 
     def set_match_index(self, peer: PeerId, index: int) -> None:
-        """What the commit rule may count for that voter."""
+        """Set the match index that the commit rule uses for a voter."""
         self._sync._SyncObj__raftMatchIndex[self._nodes[peer]] = index
 
     def commit_to(self, index: int) -> None:
@@ -358,6 +353,6 @@ class Engine:
             self._state.committed_to(index)
 
     def jump_to(self, index: int) -> None:
-        """A snapshot stands for everything up to there."""
+        """Mark everything up to a snapshot's index as committed and applied."""
         self._state.applied_index = index
         self.commit_to(index)

@@ -1,7 +1,6 @@
-"""Who is in the cluster now, and how many of them are a majority.
+"""The current members and quorum size.
 
-Law: it is what the newest configuration in our log says, at any moment; whoever keeps something for each peer is told
-of a change before anything else happens.
+Invariant: the roster always reflects the latest configuration in the log, and listeners are notified synchronously.
 """
 
 from collections.abc import Callable
@@ -11,7 +10,7 @@ from quorate.consensus.protocol.ports import PeerId
 
 
 class Roster:
-    """`me` and `disk`: this peer, and the disk it has now."""
+    """The active configuration from the perspective of peer `me` with disk ID `disk`."""
 
     def __init__(self, me: PeerId, disk: str, config: RaftConfig) -> None:
         self.me = me
@@ -22,24 +21,24 @@ class Roster:
     def _load(self, config: RaftConfig) -> None:
         self.config = config
         self.voters = config.voters
-        """The disk of each; looked at in every step, so made once."""
+        """The disk ID of each voter, cached because every step reads it."""
         self.is_voter = config.is_voter(self.me, self._disk)
-        """We are a voter ourselves, and count in every majority."""
+        """Whether this peer is a voter with its current disk."""
         self.others = tuple(peer for peer in sorted(config.voters) if peer != self.me)
         """The other voters."""
         self.majority = majority_of(config.voters)
         self.followers = tuple(peer for peer in sorted(config.members) if peer != self.me)
-        """All other members, voting or not."""
+        """All other members, including those that do not vote."""
 
     def adopt(self, config: RaftConfig) -> None:
         self._load(config)
-        for tell in self._listeners:
-            tell()
+        for listener in self._listeners:
+            listener()
 
-    def when_changed(self, tell: Callable[[], object]) -> None:
-        self._listeners.append(tell)
+    def when_changed(self, listener: Callable[[], object]) -> None:
+        self._listeners.append(listener)
 
     def is_nonvoter(self, peer: PeerId) -> bool:
-        """It never will vote, unless somebody wants it to."""
+        """Return whether a peer is excluded from automatic promotion."""
         member = self.config.members.get(peer)
         return member is None or member.role == "nonvoter"

@@ -1,7 +1,4 @@
-"""How one Raft behaves.
-
-Law: every limit of the replication lives here, with its unit and its reason; none is buried in code.
-"""
+"""The timers and size limits of Raft."""
 
 import msgspec
 
@@ -9,42 +6,40 @@ MIB = 1024 * 1024
 
 
 class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Timers in seconds, sizes in bytes. Raises ValueError for what cannot work."""
+    """Raft settings, with times in seconds and sizes in bytes. Inconsistent timers raise `ValueError`."""
 
     heartbeat_s: float = 0.1
     election_min_s: float = 0.6
     election_max_s: float = 1.2
-    """A leader that a majority has not answered for this long steps down (check-quorum, Raft thesis section 6.2)."""
+    """Also the check-quorum timeout, after which a leader without a majority steps down (Raft thesis, section 6.2)."""
 
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 16 * MIB
-    """Log since the last snapshot beyond which a new one is taken; in bytes not before it has the size of that
-    snapshot, so that a large state is not written again and again for little."""
+    """The log growth that triggers a snapshot. The threshold is at least the size of the previous snapshot."""
     keep_entries: int = 10_000
     keep_bytes: int = 16 * MIB
-    """Log kept before a snapshot, so that a peer that lags a little needs no snapshot; whichever is less."""
+    """The amount of log retained before a snapshot for lagging followers. The lower of the two limits applies."""
     snapshot_step_bytes: int = 64 * 1024
-    """One slice of a snapshot, per step: under a millisecond, so that it holds up nobody who waits for a task."""
+    """The amount of snapshot data encoded per step, which takes less than a millisecond."""
 
     segment_bytes: int = 2 * MIB
-    """Of one file of the journal. The next one is filled with zeros ahead, and commits wait meanwhile: for 8 MiB some
-    25 ms, on all peers at once, since they fill theirs alike."""
+    """The size of a WAL segment. Preallocation blocks commits on all peers at once (about 25 ms for 8 MiB)."""
     append_bytes: int = 256 * 1024
     inflight_bytes: int = 4 * MIB
     inflight_messages: int = 64
-    """What may be on its way to one follower without an acknowledgement."""
+    """The maximum number of unacknowledged appends per follower."""
     chunk_bytes: int = 256 * 1024
     inflight_chunks: int = 4
 
     apply_entries: int = 256
     apply_bytes: int = 256 * 1024
-    """Entries applied in one step, and how large together: a peer that catches up on full entries must still hear its
-    leader. The entry that goes beyond the bytes is the last of its step; so is the one with which a heartbeat's time is
-    over, since a small entry can mean much work, and a busy machine is slow.
+    """The amount of log applied per step, so that a peer stays responsive while it catches up.
+
+    Applying also stops after one heartbeat interval, because a small entry can be expensive.
     """
     waiting_reads: int = 65_536
     bootstrap_wait_s: float = 3.0
-    """`found=True`: how long to wait for all peers before founding with a majority of them."""
+    """How long a forced bootstrap waits for all peers before it proceeds with a majority."""
 
     def __post_init__(self) -> None:
         if not 0 < 3 * self.heartbeat_s < self.election_min_s < self.election_max_s:

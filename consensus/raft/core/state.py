@@ -1,11 +1,9 @@
-"""What one Raft has counted since it was opened, for metrics and for tests.
+"""The observable state of a Raft node (figure 2 of the Raft paper) and its counters.
 
-What one Raft knows at this moment: the state of the paper's figure 2, as far as others look at it.
+Invariants:
 
-Laws:
-- These are plain attributes, because everybody asks for them, many times in every step. They are kept where they
-  change: by the engine and the log. For all others they are there to be read.
-- `commit_index` is committed by the cluster *and* flushed here.
+- Only the engine and the log write these values. They are plain attributes because every step reads them many times.
+- `commit_index` covers only entries that are both committed and flushed locally.
 """
 
 import msgspec
@@ -15,19 +13,21 @@ from quorate.consensus.protocol.ports import PeerId
 
 
 class RaftCounters(msgspec.Struct):
+    """Event counts since startup, for metrics and tests."""
+
     elections: int = 0
-    """Times it became leader."""
+    """The number of elections that this peer won."""
     stale_terms: int = 0
     rejects: int = 0
     cuts: int = 0
-    """Times a real conflict cut the log."""
+    """The number of log truncations caused by conflicting entries."""
     contradictions: int = 0
-    """Appends that contradict what is committed here; must stay 0."""
+    """The number of appends that conflicted with committed entries. It must stay 0."""
     two_leaders: int = 0
-    """Appends of a second leader in one term; must stay 0."""
+    """The number of appends from a second leader in one term. It must stay 0."""
     malformed: int = 0
     strangers: int = 0
-    """Messages from peers that are not in the cluster."""
+    """The number of messages from peers outside the cluster."""
     stale_epochs: int = 0
     corrections: int = 0
     snapshots_taken: int = 0
@@ -46,23 +46,23 @@ class RaftCounters(msgspec.Struct):
 class RaftState:
     def __init__(self) -> None:
         self.role = "follower"
-        """`leader`, `candidate`, `follower`, or `learner` while this disk has no vote."""
+        """One of `leader`, `candidate`, `follower`, or `learner` if this peer is not a voter."""
         self.leading = False
         self.leader: PeerId | None = None
         self.term = 0
         self.election_at = 0.0
-        """Monotonic second at which this peer has waited for a leader long enough."""
+        """The monotonic time at which the election timer expires."""
         self.first_of_term = 0
-        """Index of the entry with which this leader began."""
+        """The index of the first entry of this leader's term."""
         self.config = RaftConfig(0, {})
-        """Who is a member and who votes, by the newest entry of the log that says so."""
+        """The latest configuration in the log."""
         self.busy = True
-        """Something takes several steps here: the founding, a handover, a snapshot, somebody who leaves."""
+        """Whether a bootstrap, leadership transfer, snapshot or member removal is in progress."""
         self.last_index = 0
         self.flushed_index = 0
-        """The last index that is durable here: a cut lowers it at once, a flush raises it."""
+        """The last locally durable index. A truncation lowers it immediately."""
         self.committed = 0
-        """As far as this process knows; not all of it need be durable here."""
+        """The cluster's commit index as known here. It can exceed `flushed_index`."""
         self.commit_index = 0
         self.applied_index = 0
 
@@ -76,7 +76,7 @@ class RaftState:
 
     @property
     def ready_to_serve(self) -> bool:
-        """It leads, and an entry of its own term is committed."""
+        """Whether this peer is the leader and has committed an entry of its term."""
         return self.leading and self.commit_index >= self.first_of_term
 
     @property

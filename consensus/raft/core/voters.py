@@ -1,13 +1,13 @@
-"""Whose disk speaks for whom.
+"""Decide by disk ID which peers count as voters.
 
-Laws:
-- A peer counts (in commits, votes, check-quorum) only with the disk that the newest configuration in our log names as
-  the voter of its id.
-- We campaign if that is our own disk, or if it was by the last configuration we know to be committed: the newer one may
-  never be, and until then nobody else may hold what we hold (Ongaro's thesis, section 4.2.2).
-- A disk that takes another's place is a voter of its own: the old one is out, by a committed entry, before the new one
-  is in. That proves that votes which the old one may have cast, and the new one forgot, elected nobody.
-- What we are by the last committed configuration is remembered in the identity file, so that a start can say it.
+Invariants:
+
+- A peer counts in commits, elections and check-quorum only with the disk named in the latest configuration.
+- This peer may campaign if it is a voter in the latest or the last committed configuration. It may be the only peer
+  that has the newest entries (Raft thesis, section 4.2.2).
+- A replacement disk is a new voter. The old disk's removal commits first, which proves that its forgotten votes elected
+  no leader.
+- This peer's role in the last committed configuration is stored in the identity file.
 """
 
 from collections.abc import Callable
@@ -29,21 +29,21 @@ class VoterEligibility:
     ) -> None:
         self.identity = identity
         self.startup_incarnation = identity.incarnation
-        """By which other peers know this process, however far the folder has skipped ahead since."""
+        """The incarnation sent in handshakes. It does not change if the stored incarnation advances."""
         self._log = log
         self._roster = roster
         self._save = save
         self._identities: dict[PeerId, tuple[str, int]] = {identity.peer: (identity.disk, identity.incarnation)}
         self.addresses: dict[PeerId, str] = {}
-        """Where each says that it is."""
+        """The address that each peer reported in its handshake."""
         self.eligible: frozenset[PeerId] = frozenset()
-        """Whose disk, as far as heard, is the one that votes in its name."""
+        """The voters whose reported disk ID matches the configuration."""
         self.can_campaign = False
         self._recompute()
         roster.when_changed(self._recompute)
 
     def _recompute(self) -> None:
-        """The disks with the newest configuration in our log."""
+        """Compare the reported disk IDs with the latest configuration."""
         identity, roster = self.identity, self._roster
         self.eligible = frozenset(
             peer for peer, (disk, _) in self._identities.items() if roster.voters.get(peer) == disk
@@ -60,19 +60,20 @@ class VoterEligibility:
     def voter(self) -> bool:
         return self._roster.is_voter
 
-    def should_answer(self, disk: str, frm: PeerId) -> bool:
-        """Whether to answer a candidate. It may know that we vote while our own log does not, and the other way round:
-        the one whose configuration is newer must not depend on the other's.
+    def should_answer(self, disk: str, sender: PeerId) -> bool:
+        """Return whether this peer may vote for a candidate.
+
+        It is enough that either side's configuration names this disk as a voter, because either one may be outdated.
         """
-        return disk == self.identity.disk or (self.voter and frm in self.eligible)
+        return disk == self.identity.disk or (self.voter and sender in self.eligible)
 
     def disk_of(self, peer: PeerId) -> str | None:
-        """As its last hello said."""
-        heard = self._identities.get(peer)
-        return heard[0] if heard else None
+        """Return the disk ID from a peer's last handshake."""
+        known = self._identities.get(peer)
+        return known[0] if known else None
 
     def on_hello(self, hello: Hello) -> str | None:
-        """Remember whom we talk to. A reason if this is an older life of the same disk."""
+        """Record a peer's identity. Return the reason to reject it if a newer incarnation of its disk is known."""
         known = self._identities.get(hello.peer)
         if known is not None and known[0] == hello.disk and hello.incarnation < known[1]:
             return f"{hello.peer} greets as incarnation {hello.incarnation}, but {known[1]} was here already"
@@ -81,7 +82,7 @@ class VoterEligibility:
         return None
 
     def update_address(self, hello: Hello) -> bool:
-        """Whether the sender is somewhere else than we knew. Remembers it."""
+        """Record the sender's address and return whether it changed."""
         before = self.addresses.get(hello.peer, "")
         self.addresses[hello.peer] = hello.address
         return before != hello.address
@@ -95,14 +96,14 @@ class VoterEligibility:
         self._save(self.identity)
 
     def record_flush(self, mark: Position) -> list[DiskOp]:
-        """With the first flush of each file of the journal, after it and before anybody is told."""
+        """Return operations that store the flush mark in the identity file, on the first flush of each segment."""
         if segment_of(mark) <= segment_of(self.identity.flushed):
             return []
         self.identity = msgspec.structs.replace(self.identity, flushed=mark)
         return write_identity(self.identity)
 
     def on_commit(self, commit_index: int) -> None:
-        """What a newer committed configuration makes of this peer is remembered."""
+        """Persist this peer's role when a newer configuration commits."""
         identity = self.identity
         if self._log.config.index <= identity.config_index:
             return
@@ -112,7 +113,7 @@ class VoterEligibility:
 
 
 def role_in(config: RaftConfig, identity: DiskIdentity) -> DiskRole:
-    """Of that disk; "removed" for one that was a member before."""
+    """Return this disk's role in a configuration, or "removed" if it is a former member."""
     member = config.members.get(identity.peer)
     if member is None:
         return "removed" if identity.role else ""

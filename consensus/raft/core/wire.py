@@ -1,4 +1,4 @@
-"""How a Raft message gets to another peer."""
+"""Send Raft messages to connected peers."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ from quorate.consensus.protocol.ports import PeerId
 
 
 class RaftWire:
-    """Messages to peers we are not connected to are dropped: every one of them is repeated by whoever needs it."""
+    """Drops messages for disconnected peers. Raft retries whatever it still needs."""
 
     def __init__(self, send: Callable[[PeerId, RaftMessage], object]) -> None:
         self.connected: set[PeerId] = set()

@@ -1,4 +1,4 @@
-"""Changes of members, as the peer that was asked follows them."""
+"""Tests for membership requests, cleanup after removal, and automatic voter replacement."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -15,7 +15,7 @@ def config(index: int, members: str) -> SimpleNamespace:
 
 
 def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[MembershipManager, ConfChangeRequest]:
-    """Somebody asks this peer, in that life of it, to remove c; what it says to the leader."""
+    """Request the removal of peer c, and return the manager and the message that it sends to the leader."""
     sent: list[Any] = []
 
     def send(_to: str, message: Any) -> bool:
@@ -38,8 +38,7 @@ def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[Membershi
     return membership, message
 
 
-def test_an_answer_to_an_earlier_life_is_none_to_this_one() -> None:
-    """Numbered from 1 in each life, a wish would count as done because another one is."""
+def test_reply_to_previous_incarnation_is_ignored() -> None:
     replies: list[Outcome] = []
     _, before = request_removal(7, replies)
     membership, now = request_removal(8, replies)
@@ -49,32 +48,30 @@ def test_an_answer_to_an_earlier_life_is_none_to_this_one() -> None:
     assert len(replies) == 1
 
 
-def test_a_peer_that_is_removed_takes_its_pause_along_though_it_was_the_leader() -> None:
-    """Once it is committed, not before. Who comes under its id later would run nothing, for no reason to be seen."""
-    offered: list[Any] = []
+def test_new_leader_deletes_pause_of_removed_peer_after_commit() -> None:
+    proposed: list[Any] = []
     raft = SimpleNamespace(config=config(0, ""), applied_index=1, ready_to_serve=False)
     peer: Any = SimpleNamespace(
         raft=raft,
         machine=SimpleNamespace(pauses={("peer", "b"): None, ("peer", "c"): None}),
-        proposer=SimpleNamespace(offer=lambda command, *_: offered.append(command)),
+        proposer=SimpleNamespace(offer=lambda command, *_: proposed.append(command)),
         now=lambda: 0.0,
     )
-    departed = RemovedPeerCleanup(peer)
-    raft.config = config(0, "abc")  # founded
-    departed.step()
+    cleanup = RemovedPeerCleanup(peer)
+    raft.config = config(0, "abc")  # The cluster is bootstrapped.
+    cleanup.step()
     raft.config = config(5, "ab")
-    departed.step()
+    cleanup.step()
     raft.applied_index = 5
-    departed.step()
-    assert not offered, "somebody else leads"
+    cleanup.step()
+    assert not proposed, "somebody else leads"
     raft.ready_to_serve = True
-    departed.step()
-    departed.step()
-    assert offered == [Resume("peer", "c")]
+    cleanup.step()
+    cleanup.step()
+    assert proposed == [Resume("peer", "c")]
 
 
-def test_a_voter_that_is_away_is_replaced_by_a_peer_that_knows_the_clusters_level() -> None:
-    """Another would be turned away as soon as it connects anew, and its vote with it."""
+def test_offline_voter_is_replaced_by_compatible_nonvoter() -> None:
     changes: list[ConfChange] = []
     roles = {"a": "voter", "b": "voter", "c": "voter", "d": "nonvoter", "e": "nonvoter"}
     members = {peer: SimpleNamespace(role=role) for peer, role in roles.items()}
@@ -89,7 +86,7 @@ def test_a_voter_that_is_away_is_replaced_by_a_peer_that_knows_the_clusters_leve
         ),
         upgrading=SimpleNamespace(fits=lambda one: one == "d"),
     )
-    replacing = VoterReplacer(peer)
-    replacing.step(0.0)
-    replacing.step(6.0)
+    replacer = VoterReplacer(peer)
+    replacer.step(0.0)
+    replacer.step(6.0)
     assert changes == [ConfChange("d", "voter")]

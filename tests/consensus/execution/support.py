@@ -1,4 +1,4 @@
-"""A planner whose peer has threads enough."""
+"""A factory for planners that are not limited by the number of workers."""
 
 from quorate.consensus.execution.planner import Planner
 from quorate.scheduling.placement.strategies import PlacementPolicy
@@ -6,5 +6,5 @@ from quorate.scheduling.placement.strategies import PlacementPolicy
 BUILT_IN = PlacementPolicy()
 
 
-def make_planner(peer: str, patience_s: float, placing: PlacementPolicy = BUILT_IN) -> Planner:
-    return Planner(peer, patience_s, placing, lambda _handler: 1_000)
+def make_planner(peer: str, steal_delay_s: float, policy: PlacementPolicy = BUILT_IN) -> Planner:
+    return Planner(peer, steal_delay_s, policy, lambda _handler: 1_000)

@@ -1,4 +1,4 @@
-"""A task that needs nearly all of a peer is not passed over for ever by small ones that fit into every gap."""
+"""Tests that small tasks cannot starve a task that needs most of a peer's resources."""
 
 from random import Random
 
@@ -24,7 +24,7 @@ def big(number: int = BIG, cpu: int = CPU, **more: object) -> NewTask:
 
 
 class Cluster:
-    """Planners over one log. Every attempt runs for as many steps as it is said to."""
+    """Several planners that share one state machine. Each attempt runs for a random number of steps."""
 
     def __init__(self, *peers: str, cpu: int = CPU) -> None:
         self.log = LogHarness()
@@ -35,10 +35,10 @@ class Cluster:
             info = PeerDescriptor("", 10, ("h",), resources={"cpu": cpu})
             self.log.done(OpenSession(peer, 1, TTL_MS * 1_000, info), peer)
 
-    def step(self, chance: Random) -> list[TaskId]:
-        """What ends now ends, every peer claims what it would, time passes. The tasks that were granted."""
+    def step(self, rng: Random) -> list[TaskId]:
+        """Finish due attempts, let each peer claim and advance the time. Return the granted tasks."""
         log, granted = self.log, []
-        for ended in [one for one, at in self.ends.items() if at <= self.now]:
+        for ended in [task_id for task_id, at in self.ends.items() if at <= self.now]:
             del self.ends[ended]
             log.done(Finish(ended, log.machine.tasks[ended].fence, (SetResult(b"1"),)))
         for peer, planner in self.planners.items():
@@ -49,7 +49,7 @@ class Cluster:
                 planner.on_claim_resolved(task.id)
                 if fence:
                     granted.append(task.id)
-                    self.ends[task.id] = self.now + chance.randint(1, LONGEST_STEPS)
+                    self.ends[task.id] = self.now + rng.randint(1, LONGEST_STEPS)
         self.now += 1
         log.wait(STEP_MS)
         return granted
@@ -57,14 +57,14 @@ class Cluster:
 
 @settings(max_examples=20, deadline=None, phases=(Phase.explicit, Phase.generate))
 @given(seed=st.integers(0, 1 << 32), peers=st.integers(1, 3))
-def test_once_it_has_waited_its_time_it_runs_when_what_runs_on_one_peer_has_ended(seed: int, peers: int) -> None:
-    chance = Random(seed)
+def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
+    rng = Random(seed)
     cluster = Cluster(*"abc"[:peers])
     last = 1
     began: int | None = None
     cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in range(2, 14)])
     last = 13
-    cluster.step(chance)
+    cluster.step(rng)
     cluster.log.submit(big())
     bound = STARVATION_MS // STEP_MS + LONGEST_STEPS + 5
     for step in range(bound):
@@ -72,14 +72,14 @@ def test_once_it_has_waited_its_time_it_runs_when_what_runs_on_one_peer_has_ende
         last += len(more)
         if more:
             cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in more])
-        if id_of(BIG) in cluster.step(chance):
+        if id_of(BIG) in cluster.step(rng):
             began = step
             break
     assert began is not None, f"after {bound * STEP_MS / 1_000} s it is still passed over"
 
 
 def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
-    """One small task runs on each peer, and the large one has been passed over for its time."""
+    """Return a cluster with one small task on each peer and a large task that qualifies for a reservation."""
     cluster = Cluster(*peers)
     for number, peer in enumerate(peers, 100):
         where = (Constraint("peer", "=", (peer,)),)
@@ -91,7 +91,7 @@ def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
 
 
 def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
-    """Submits them, and says which of them are chosen by anybody within a second."""
+    """Submit small tasks and return the ready tasks that any planner chooses."""
     log = cluster.log
     log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 500}), **more) for n in numbers])
     chosen = set()
@@ -101,7 +101,7 @@ def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
     return sorted(chosen)
 
 
-def test_until_its_time_has_passed_and_if_it_runs_elsewhere_nobody_keeps_anything_for_it() -> None:
+def test_no_reservation_before_delay_or_if_task_fits_elsewhere() -> None:
     cluster = Cluster("a")
     cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)
@@ -115,16 +115,16 @@ def test_until_its_time_has_passed_and_if_it_runs_elsewhere_nobody_keeps_anythin
     assert submit_small(cluster, 4) == [id_of(2), id_of(3), id_of(4)], "b has room for it, so a keeps nothing"
 
 
-def test_one_peer_keeps_room_the_others_go_on_and_all_agree_which() -> None:
+def test_exactly_one_peer_reserves_capacity() -> None:
     cluster = cluster_with_starved_task("a", "b", "c")
-    keeper = cluster.log.machine.reserving_peer(cluster.log.task(BIG))
+    reserving_peer = cluster.log.machine.reserving_peer(cluster.log.task(BIG))
     submit_small(cluster, *range(2, 14))
     for peer in "abc":
         chosen = make_planner(peer, 0.0).choose(cluster.log.machine, (), 10, 0.0)
-        assert bool(chosen) is (peer != keeper)
+        assert bool(chosen) is (peer != reserving_peer)
 
 
-def test_what_stands_before_it_or_requires_nothing_that_it_lacks_goes_on() -> None:
+def test_reservation_allows_higher_priority_and_unrelated_tasks() -> None:
     cluster = cluster_with_starved_task("a")
     assert submit_small(cluster, 2, priority=5) == [id_of(2)]
     cluster.log.submit(new(3))
@@ -134,7 +134,7 @@ def test_what_stands_before_it_or_requires_nothing_that_it_lacks_goes_on() -> No
     ]
 
 
-def test_many_large_tasks_of_many_sizes_hide_nothing_that_requires_nothing() -> None:
+def test_many_large_tasks_do_not_block_task_without_requirements() -> None:
     cluster = Cluster("a")
     cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)

@@ -1,4 +1,4 @@
-"""How a peer does, as it tells with its renewals."""
+"""Tests for the load figures that a peer reports."""
 
 import math
 
@@ -17,36 +17,36 @@ DONE = Succeeded(b"1", ran_ms=10)
 HANDED_BACK = Returned("draining")
 
 
-def test_a_peer_that_has_run_nothing_says_nothing_of_run_times() -> None:
+def test_idle_peer_reports_empty_load() -> None:
     assert LoadMeter(0.0).load(5.0) == PeerLoad()
 
 
 @given(st.lists(st.tuples(st.floats(0, 5), st.sampled_from([DONE, FAILED, HANDED_BACK])), max_size=40))
-def test_figures_are_what_a_list_of_everything_that_ever_ended_would_give(steps: list[tuple[float, Ran]]) -> None:
-    """The naive model keeps every attempt and weighs it by its age."""
+def test_load_matches_reference_model(steps: list[tuple[float, Ran]]) -> None:
+    """The model stores every attempt and weights it by age."""
     meter, now = LoadMeter(0.0), 0.0
-    kept: list[tuple[float, Succeeded | Failed]] = []
-    for pause_s, ending in steps:
+    attempts: list[tuple[float, Succeeded | Failed]] = []
+    for pause_s, outcome in steps:
         now += pause_s
         meter.load(now)
-        meter.record_attempt(ending)
-        if not isinstance(ending, Returned):
-            kept.append((now, ending))
+        meter.record_attempt(outcome)
+        if not isinstance(outcome, Returned):
+            attempts.append((now, outcome))
     now += 1.0
-    weights = [math.exp((at - now) / DECAY_S) for at, _ in kept]
+    weights = [math.exp((at - now) / DECAY_S) for at, _ in attempts]
     load = meter.load(now)
-    if not kept:
+    if not attempts:
         assert load == PeerLoad()
         return
-    whole = sum(weights)
-    failed = sum(weight for weight, (_, ending) in zip(weights, kept, strict=True) if ending is FAILED)
-    ran_ms = sum(weight * ending.ran_ms for weight, (_, ending) in zip(weights, kept, strict=True))
-    assert load.per_minute == pytest.approx(whole, abs=0.51)
-    assert load.failed == pytest.approx(1000 * failed / whole, abs=0.51)
-    assert load.mean_ms == pytest.approx(ran_ms / whole, abs=0.51)
+    total = sum(weights)
+    failed = sum(weight for weight, (_, outcome) in zip(weights, attempts, strict=True) if outcome is FAILED)
+    ran_ms = sum(weight * outcome.ran_ms for weight, (_, outcome) in zip(weights, attempts, strict=True))
+    assert load.per_minute == pytest.approx(total, abs=0.51)
+    assert load.failed == pytest.approx(1000 * failed / total, abs=0.51)
+    assert load.mean_ms == pytest.approx(ran_ms / total, abs=0.51)
 
 
-def test_shares_of_the_machine_stay_shares() -> None:
+def test_host_usage_is_clamped() -> None:
     meter = LoadMeter(0.0)
     meter.record_host_usage(1.7, -0.2)
     assert meter.load(1.0) == PeerLoad(cpu=1_000, memory=0)

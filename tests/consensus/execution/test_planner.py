@@ -1,4 +1,4 @@
-"""Which ready tasks a peer claims: its own by strategy, others' after patience, none that it may not or cannot hold."""
+"""Tests for how the planner chooses the tasks to claim."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -33,28 +33,28 @@ def cluster(**peers: dict[str, Any]) -> LogHarness:
 BUILT_IN = PlacementPolicy()
 
 
-def chosen(machine: StateMachine, peer: str, placing: PlacementPolicy = BUILT_IN) -> list[TaskId]:
-    """By a peer with ten free places that sees the tasks for the first time."""
-    return [task.id for task in make_planner(peer, PATIENCE_S, placing).choose(machine, (), 10, 0.0)]
+def chosen(machine: StateMachine, peer: str, policy: PlacementPolicy = BUILT_IN) -> list[TaskId]:
+    """Return the tasks that a new planner with ten free slots chooses."""
+    return [task.id for task in make_planner(peer, PATIENCE_S, policy).choose(machine, (), 10, 0.0)]
 
 
-def submit(log: LogHarness, count: int, **terms: Any) -> list[TaskId]:
+def submit(log: LogHarness, count: int, **options: Any) -> list[TaskId]:
     ids = [id_of(n) for n in range(1, count + 1)]
-    made = TaskOptions(**terms) if terms else None
-    log.done(Submit(tuple([new(n, terms=made) for n in range(1, count + 1)]), log.machine.index))
+    task_options = TaskOptions(**options) if options else None
+    log.done(Submit(tuple([new(n, terms=task_options) for n in range(1, count + 1)]), log.machine.index))
     return ids
 
 
-def test_plain_tasks_are_dealt_by_affinity_each_to_one_peer() -> None:
+def test_plain_tasks_are_assigned_to_one_peer_by_affinity() -> None:
     log = cluster(a={}, b={}, c={})
     tasks = submit(log, 12)
-    dealt = {peer: chosen(log.machine, peer) for peer in "abc"}
-    assert sorted(task for some in dealt.values() for task in some) == sorted(tasks)
-    for peer, some in dealt.items():
-        assert some == [task for task in tasks if by_affinity(task, "abc")[0] == peer]
+    assigned = {peer: chosen(log.machine, peer) for peer in "abc"}
+    assert sorted(task for chosen_ids in assigned.values() for task in chosen_ids) == sorted(tasks)
+    for peer, chosen_ids in assigned.items():
+        assert chosen_ids == [task for task in tasks if by_affinity(task, "abc")[0] == peer]
 
 
-def test_only_peers_that_may_run_a_task_claim_it_however_long_it_waits() -> None:
+def test_unsuitable_peer_never_claims_task() -> None:
     log = cluster(a={"region": "us"}, b={"region": "eu"})
     tasks = submit(log, 4, where=IN_EU)
     planner = make_planner("a", PATIENCE_S)
@@ -62,7 +62,7 @@ def test_only_peers_that_may_run_a_task_claim_it_however_long_it_waits() -> None
     assert chosen(log.machine, "b") == tasks
 
 
-def test_a_peer_claims_no_more_than_it_has_free() -> None:
+def test_claims_are_limited_by_free_resources() -> None:
     log = cluster(a={"resources": {"cpu": 4_000}})
     tasks = submit(log, 5, requires={"cpu": 1_500})
     planner = make_planner("a", PATIENCE_S)
@@ -75,7 +75,7 @@ def test_a_peer_claims_no_more_than_it_has_free() -> None:
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:1], "that claim was not granted"
 
 
-def test_what_needs_too_much_hides_nothing_behind_it() -> None:
+def test_tasks_that_do_not_fit_do_not_block_later_tasks() -> None:
     log = cluster(a={"resources": {"cpu": 1_000}})
     big = [new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in range(1, 200)]
     log.submit(*big, new(200))
@@ -83,97 +83,103 @@ def test_what_needs_too_much_hides_nothing_behind_it() -> None:
     assert chosen(log.machine, "a") == [id_of(200)]
 
 
-def test_the_cheapest_peer_comes_first_and_the_others_after_patience() -> None:
+def test_cheapest_peer_claims_first_and_others_after_steal_delay() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000}, c={"cost": 9_000})
     tasks = submit(log, 3, strategy="cost")
     assert chosen(log.machine, "b") == tasks
-    for peer, patience in (("a", 1), ("c", 2)):
+    for peer, rank in (("a", 1), ("c", 2)):
         planner = make_planner(peer, PATIENCE_S)
         assert planner.choose(log.machine, (), 10, 0.0) == []
-        assert planner.choose(log.machine, (), 10, (patience - 0.1) * PATIENCE_S) == []
-        assert [task.id for task in planner.choose(log.machine, (), 10, patience * PATIENCE_S)] == tasks
+        assert planner.choose(log.machine, (), 10, (rank - 0.1) * PATIENCE_S) == []
+        assert [task.id for task in planner.choose(log.machine, (), 10, rank * PATIENCE_S)] == tasks
 
 
-def test_nothing_is_claimed_ahead_of_the_threads_but_what_will_soon_find_one() -> None:
-    """Ten places are free for short tasks, two threads for the long ones: what is long stands in nobody's way here."""
+def test_prefetch_is_limited_by_slots_for_handler() -> None:
     log = cluster(a={})
-    places = {"h": 10}
-    planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: places[handler])
+    slots = {"h": 10}
+    planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: slots[handler])
     tasks = submit(log, 12)
     assert [task.id for task in planner.choose(log.machine, (), 10, 0.0)] == tasks[:10]
-    places["h"] = 2
+    slots["h"] = 2
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:2]
     planner.on_claim_sent(tasks[0])
     assert [task.id for task in planner.choose(log.machine, (), 8, 0.0)] == tasks[1:2]
     assert planner.choose(log.machine, (tasks[0], tasks[1]), 8, 0.0) == []
 
 
-def test_each_task_opens_when_its_own_patience_ends_and_the_planner_wakes_then() -> None:
+def test_planner_wakes_when_each_steal_delay_ends() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
-    terms = TaskOptions(strategy="cost")
-    log.submit(new(1, terms=terms))
+    options = TaskOptions(strategy="cost")
+    log.submit(new(1, terms=options))
     planner = make_planner("a", PATIENCE_S)
     assert planner.choose(log.machine, (), 10, 0.0) == []
-    log.submit(new(2, terms=terms))
+    log.submit(new(2, terms=options))
     assert planner.choose(log.machine, (), 10, 0.6 * PATIENCE_S) == []
     assert planner.due == PATIENCE_S
     assert [task.id for task in planner.choose(log.machine, (), 10, planner.due)] == [id_of(1)]
     assert planner.due == 0.6 * PATIENCE_S + PATIENCE_S
 
 
-def test_nothing_is_dealt_again_before_state_places_or_time_have_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planner_skips_pass_when_inputs_are_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     submit(log, 2, strategy="cost")
-    looks: list[int] = []
+    scans: list[int] = []
     ready = log.machine.assignment_candidates
 
     def watched(session: PeerSession, limit: int) -> list[Task]:
-        looks.append(limit)
+        scans.append(limit)
         return ready(session, limit)
 
     monkeypatch.setattr(log.machine, "assignment_candidates", watched)
     planner = make_planner("a", PATIENCE_S)
-    for free, now, looked in ((10, 0.0, 1), (10, 0.01, 1), (9, 0.01, 2), (9, 0.02, 2), (0, 0.02, 2), (9, 0.02, 3)):
+    for free, now, expected_scans in (
+        (10, 0.0, 1),
+        (10, 0.01, 1),
+        (9, 0.01, 2),
+        (9, 0.02, 2),
+        (0, 0.02, 2),
+        (9, 0.02, 3),
+    ):
         assert planner.choose(log.machine, (), free, now) == []
-        assert len(looks) == looked
+        assert len(scans) == expected_scans
     planner.on_claim_resolved(id_of(3))
     assert planner.choose(log.machine, (), 9, 0.02) == []
     log.submit(new(4, terms=TaskOptions(strategy="cost")))
     assert planner.choose(log.machine, (), 9, 0.02) == []
-    assert len(looks) == 5
+    assert len(scans) == 5
     assert [task.id for task in planner.choose(log.machine, (), 9, PATIENCE_S)][:2] == [id_of(1), id_of(2)]
 
 
-def test_when_the_favourite_is_full_the_next_takes_it_at_once() -> None:
+def test_next_peer_claims_immediately_when_preferred_peer_is_full() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000, "slots": 0})
     tasks = submit(log, 2, strategy="cost")
     assert chosen(log.machine, "a") == tasks
 
 
 @pytest.mark.parametrize("strategy", PlacementPolicy().names)
-def test_by_every_strategy_each_task_has_one_favourite(strategy: str) -> None:
+def test_every_strategy_assigns_each_task_to_one_peer(strategy: str) -> None:
     log = cluster(a={"cost": 1_000, "region": "eu"}, b={"cost": 2_000, "region": "us"}, c={"region": "eu"})
     tasks = submit(log, 12, strategy=strategy, origin="eu")
-    dealt = [task for peer in "abc" for task in chosen(log.machine, peer)]
-    assert sorted(dealt) == sorted(tasks)
+    assigned = [task for peer in "abc" for task in chosen(log.machine, peer)]
+    assert sorted(assigned) == sorted(tasks)
 
 
 def reversed_names(_wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
     return sorted((candidate.peer for candidate in candidates), reverse=True)
 
 
-def test_the_default_strategy_holds_for_plain_tasks_too_and_nobody_takes_its_own_at_once() -> None:
+def test_custom_default_strategy_applies_and_disables_immediate_claims() -> None:
     log = cluster(a={}, b={})
-    placing = PlacementPolicy("last", plugins={"last": reversed_names})
+    policy = PlacementPolicy("last", plugins={"last": reversed_names})
     tasks = submit(log, 4)
-    assert chosen(log.machine, "b", placing) == tasks
-    assert chosen(log.machine, "a", placing) == []
-    assert not make_planner("a", PATIENCE_S, placing).can_claim_immediately(new(9), log.machine)
+    assert chosen(log.machine, "b", policy) == tasks
+    assert chosen(log.machine, "a", policy) == []
+    assert not make_planner("a", PATIENCE_S, policy).can_claim_immediately(new(9), log.machine)
     assert make_planner("a", PATIENCE_S).can_claim_immediately(new(9), log.machine)
     assert not make_planner("a", PATIENCE_S).can_claim_immediately(new(9, terms=TaskOptions(where=IN_EU)), log.machine)
 
 
-def test_a_strategy_that_is_rolled_out_ranks_the_peers_for_its_share_of_the_tasks_until_it_is_taken_back() -> None:
+def test_strategy_rollout_applies_to_its_share_until_rolled_back() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     tasks = submit(log, 10)
     by_affinity_a = chosen(log.machine, "a")
@@ -188,7 +194,7 @@ def test_a_strategy_that_is_rolled_out_ranks_the_peers_for_its_share_of_the_task
     assert chosen(log.machine, "a") == by_affinity_a
 
 
-def test_peers_with_different_strategies_claim_the_same_task_and_one_gets_it() -> None:
+def test_competing_claims_grant_task_to_one_peer() -> None:
     log = cluster(a={}, b={})
     submit(log, 1)
     first = PlacementPolicy("first", plugins={"first": lambda _w, _c, _weights: ["a"]})
@@ -198,24 +204,24 @@ def test_peers_with_different_strategies_claim_the_same_task_and_one_gets_it() -
     assert log.task(1).peer == "a"
 
 
-def test_placement_recommends_in_the_planners_order_and_says_what_others_lack() -> None:
+def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
     log = cluster(
         a={"cost": 2_000, "resources": {"gpu": 1_000}, "region": "eu"},
         b={"cost": 1_000, "resources": {"gpu": 2_000}, "region": "eu"},
         c={"resources": {"gpu": 500}, "region": "us"},
     )
     submit(log, 1, strategy="cost", requires={"gpu": 1_000}, where=IN_EU)
-    found = explain_placement(log.machine, log.task(1), PlacementPolicy())
-    assert [one.peer for one in found.recommended] == ["b", "a"]
-    assert found.strategy == "cost"
-    assert [(one.peer, one.missing) for one in found.unsuitable] == [("c", ("region = eu", "gpu 1: it has 0.5"))]
-    assert (found.ahead, found.starts_in_ms) == (0, 0)
+    advice = explain_placement(log.machine, log.task(1), PlacementPolicy())
+    assert [item.peer for item in advice.recommended] == ["b", "a"]
+    assert advice.strategy == "cost"
+    assert [(item.peer, item.missing) for item in advice.unsuitable] == [("c", ("region = eu", "gpu 1: it has 0.5"))]
+    assert (advice.ahead, advice.starts_in_ms) == (0, 0)
 
 
-def test_placement_of_a_task_for_nobody_recommends_nobody_and_promises_no_start() -> None:
+def test_placement_without_suitable_peer_has_no_start_estimate() -> None:
     log = cluster(a={})
     log.submit(new(1, handler="other"))
-    found = explain_placement(log.machine, log.task(1), PlacementPolicy())
-    assert found.recommended == ()
-    assert found.starts_in_ms is None
-    assert [one.missing for one in found.unsuitable] == [("handler other",)]
+    advice = explain_placement(log.machine, log.task(1), PlacementPolicy())
+    assert advice.recommended == ()
+    assert advice.starts_in_ms is None
+    assert [item.missing for item in advice.unsuitable] == [("handler other",)]

@@ -1,4 +1,4 @@
-"""Strategies of one's own, asked by the peer that ran the attempt."""
+"""Tests for recovery strategy plugins that handle failed attempts."""
 
 import pytest
 
@@ -11,7 +11,7 @@ FAILED = Failed(TaskError("MemoryError", "too large"), 40, ("MemoryError", "Exce
 
 
 class StubStrategy:
-    """Does as it is told, once it has looked at the case."""
+    """Records each failure, and returns or raises the configured value."""
 
     name = "own"
 
@@ -23,7 +23,7 @@ class StubStrategy:
         self.cases.append(case)
         if isinstance(self.decision, Exception):
             raise self.decision
-        return self.decision  # type: ignore[return-value]  # what anybody's code might give
+        return self.decision  # type: ignore[return-value]  # A plugin can return anything.
 
 
 def running() -> LogHarness:
@@ -34,32 +34,32 @@ def running() -> LogHarness:
     return log
 
 
-def test_what_a_strategy_decides_becomes_the_plan_with_its_name() -> None:
-    log, own = running(), StubStrategy(RecoveryDecision("retry", 500))
-    planned = RecoveryPlanner({"resources": own}).plan(log.machine, log.task(1), FAILED)
+def test_plan_contains_decision_and_strategy_name() -> None:
+    log, strategy = running(), StubStrategy(RecoveryDecision("retry", 500))
+    planned = RecoveryPlanner({"resources": strategy}).plan(log.machine, log.task(1), FAILED)
     assert (planned.failure, planned.action, planned.strategy, planned.delay_ms) == ("resources", "retry", "own", 500)
     assert planned.recovery_ms == 540, "the delay, and as long as the failed attempt took"
-    assert (own.cases[0].dependents, own.cases[0].failures) == (1, 1)
+    assert (strategy.cases[0].dependents, strategy.cases[0].failures) == (1, 1)
 
 
-def test_it_is_asked_about_its_own_failure_type_only() -> None:
-    log, own = running(), StubStrategy(RecoveryDecision("hold"))
-    planned = RecoveryPlanner({"timeout": own}).plan(log.machine, log.task(1), FAILED)
-    assert (planned.action, planned.strategy, own.cases) == ("fail", "built-in", [])
+def test_strategy_is_called_only_for_its_failure_type() -> None:
+    log, strategy = running(), StubStrategy(RecoveryDecision("hold"))
+    planned = RecoveryPlanner({"timeout": strategy}).plan(log.machine, log.task(1), FAILED)
+    assert (planned.action, planned.strategy, strategy.cases) == ("fail", "built-in", [])
 
 
 INVALID_DECISIONS: list[object] = [
     RuntimeError("no"),
     None,
     "retry",
-    RecoveryDecision("explode"),  # type: ignore[arg-type]  # anybody's code
+    RecoveryDecision("explode"),  # type: ignore[arg-type]  # A plugin can return anything.
     RecoveryDecision("retry", -1),
     RecoveryDecision("retry", 1 << 60),
 ]
 
 
 @pytest.mark.parametrize("decision", INVALID_DECISIONS)
-def test_one_that_raises_or_decides_nonsense_is_passed_over_and_the_plan_says_so(decision: object) -> None:
+def test_faulty_strategy_falls_back_to_built_in_rule(decision: object) -> None:
     log = running()
     planned = RecoveryPlanner({"resources": StubStrategy(decision)}).plan(log.machine, log.task(1), FAILED)
     assert planned.action == "fail"

@@ -1,4 +1,4 @@
-"""Life signs of many programs share operations, and each is answered in its own time."""
+"""Tests for batching client keepalives."""
 
 from quorate.consensus.intake.keepalive import MAX_BATCH, KeepaliveBatcher
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
@@ -13,7 +13,7 @@ TIMEOUT_S = 5.0
 
 
 class IsolatedReplica:
-    """A peer that reaches no leader until `hear`."""
+    """A replica stub whose proposals stay pending until `apply_pending` is called."""
 
     def __init__(self) -> None:
         self.at = 0.0
@@ -27,11 +27,11 @@ class IsolatedReplica:
         return False
 
     def renew(self, session: str, timeout_s: float = TIMEOUT_S) -> None:
-        def told(outcome: Outcome, _index: int) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
             assert session not in self.outcomes
             self.outcomes[session] = (self.at, outcome)
 
-        self.keepalives.renew(session, self.at + timeout_s, told)
+        self.keepalives.renew(session, self.at + timeout_s, on_outcome)
 
     def run(self, seconds: float) -> None:
         until = self.at + seconds
@@ -40,31 +40,30 @@ class IsolatedReplica:
             self.keepalives.step(self.at)
             self.proposer.expire(self.at)
 
-    def apply_pending(self, *gone: str) -> None:
-        """Everything under way is applied."""
+    def apply_pending(self, *expired: str) -> None:
+        """Apply all pending proposals, reporting the given sessions as expired."""
         for number in self.proposer.numbers():
             self.operations += 1
-            self.proposer.on_applied(number, Done(list(gone)), 7)
+            self.proposer.on_applied(number, Done(list(expired)), 7)
 
 
-def test_each_is_answered_by_its_own_deadline_however_long_others_can_wait() -> None:
-    """Without a majority whoever came while another was under way used to wait for the most patient of the next."""
+def test_each_keepalive_times_out_at_its_own_deadline() -> None:
     peer = IsolatedReplica()
-    came: dict[str, float] = {}
+    arrived: dict[str, float] = {}
     for number in range(40):
-        came[f"s{number}"] = peer.at
+        arrived[f"s{number}"] = peer.at
         peer.renew(f"s{number}", 1.0 if number % 7 == 3 else 60.0 if number % 7 == 5 else TIMEOUT_S)
         peer.run(0.2)
     peer.run(60.0)
-    assert peer.outcomes.keys() == came.keys()
+    assert peer.outcomes.keys() == arrived.keys()
     for number in range(40):
         at, outcome = peer.outcomes[f"s{number}"]
         timeout_s = 1.0 if number % 7 == 3 else 60.0 if number % 7 == 5 else TIMEOUT_S
         assert not isinstance(outcome, Done)
-        assert came[f"s{number}"] + timeout_s <= at <= came[f"s{number}"] + timeout_s + 2 * STEP_S
+        assert arrived[f"s{number}"] + timeout_s <= at <= arrived[f"s{number}"] + timeout_s + 2 * STEP_S
 
 
-def test_a_thousand_that_come_while_one_is_under_way_share_the_next() -> None:
+def test_concurrent_keepalives_share_one_operation() -> None:
     peer = IsolatedReplica()
     for number in range(MAX_BATCH + 1):
         peer.renew(f"s{number}")
@@ -77,8 +76,7 @@ def test_a_thousand_that_come_while_one_is_under_way_share_the_next() -> None:
     assert (len(peer.outcomes), ended) == (MAX_BATCH + 1, ["s7"])
 
 
-def test_without_a_majority_they_do_not_cost_one_operation_each() -> None:
-    """Their deadlines are a few milliseconds apart."""
+def test_keepalives_stay_batched_without_quorum() -> None:
     peer = IsolatedReplica()
     for number in range(300):
         peer.renew(f"s{number}", TIMEOUT_S + number / 1_000)
@@ -88,14 +86,14 @@ def test_without_a_majority_they_do_not_cost_one_operation_each() -> None:
     assert peer.proposer._next - operations <= 3
 
 
-def test_refused_is_only_what_can_never_reach_the_log() -> None:
+def test_keepalive_is_rejected_only_if_it_cannot_reach_the_log() -> None:
     peer = IsolatedReplica()
     for session, timeout_s in {"first": 1.0, "never sent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
         peer.renew(session, timeout_s)
     peer.run(3.0)
-    (going_on,) = peer.proposer.pending.values()
-    assert b"hasty" in going_on.data
-    assert b"never sent" not in going_on.data
+    (in_flight,) = peer.proposer.pending.values()
+    assert b"hasty" in in_flight.data
+    assert b"never sent" not in in_flight.data
     peer.apply_pending()
-    told = {session: type(outcome) for session, (_, outcome) in peer.outcomes.items()}
-    assert told == {"first": Refused, "never sent": Refused, "hasty": Unknown, "patient": Done}
+    outcomes = {session: type(outcome) for session, (_, outcome) in peer.outcomes.items()}
+    assert outcomes == {"first": Refused, "never sent": Refused, "hasty": Unknown, "patient": Done}

@@ -1,4 +1,4 @@
-"""What islands did stays on the disk until the log has it, and comes back after a crash."""
+"""Tests that offline results survive crashes and stay on disk until they are uploaded."""
 
 from collections.abc import Callable, Sequence
 
@@ -9,7 +9,7 @@ from quorate.scheduling.model.task import TaskId
 
 
 class InstantDisk:
-    """A disk that is always done."""
+    """An in-memory disk whose writes complete immediately."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytearray] = {}
@@ -40,68 +40,71 @@ class InstantDisk:
         done()
 
 
-def open_log(folder: InstantDisk, heard_ms: int = 0) -> OfflineLog:
-    return OfflineLog(folder, folder, lambda: heard_ms)
+def open_log(disk: InstantDisk, heard_ms: int = 0) -> OfflineLog:
+    return OfflineLog(disk, disk, lambda: heard_ms)
 
 
 def make_result(n: int) -> OfflineResult:
     return OfflineResult(TaskId(f"{n:026}"), None, 7, "c", 1, 1_000 << 16, (1_001 << 16) + n, (SetResult(b"%d" % n),))
 
 
-def append_results(diary: OfflineLog, *numbers: int) -> None:
+def append_results(log: OfflineLog, *numbers: int) -> None:
     for n in numbers:
-        diary.append(make_result(n), lambda: None)
+        log.append(make_result(n), lambda: None)
 
 
-def test_a_branch_goes_on_after_a_restart_and_what_was_torn_at_its_end_is_as_if_not_done() -> None:
-    folder = InstantDisk()
-    diary = open_log(folder)
-    diary.begin(5_000)
-    diary.record_members(("a", "c"))
-    append_results(diary, 1, 2)
-    (name,) = folder.files
-    del folder.files[name][-3:]
-    again = open_log(folder)
-    again.begin(9_000)
-    append_results(again, 3)
-    (entries,) = open_log(folder).episodes.values()
-    assert (entries.started_ms, entries.seen) == (5_000, {"a", "c"})
-    assert [one.ops for one in entries.results] == [make_result(1).ops, make_result(3).ops]
+def test_episode_continues_after_restart_and_drops_torn_record() -> None:
+    disk = InstantDisk()
+    log = open_log(disk)
+    log.begin(5_000)
+    log.record_members(("a", "c"))
+    append_results(log, 1, 2)
+    (name,) = disk.files
+    del disk.files[name][-3:]
+    reopened = open_log(disk)
+    reopened.begin(9_000)
+    append_results(reopened, 3)
+    (episode,) = open_log(disk).episodes.values()
+    assert (episode.started_ms, episode.seen) == (5_000, {"a", "c"})
+    assert [item.ops for item in episode.results] == [make_result(1).ops, make_result(3).ops]
 
 
-def test_a_cut_after_a_healed_one_is_a_branch_of_its_own_whatever_the_wall_clock_says() -> None:
-    folder = InstantDisk()
-    diary = open_log(folder)
-    diary.begin(5_000)
-    append_results(diary, 1)
-    diary.mark_healed(6_000)
-    diary.begin(4_000)
-    append_results(diary, 2)
-    found = open_log(folder).episodes
-    assert {cut: (one.healed_ms, len(one.results)) for cut, one in found.items()} == {5_000: (6_000, 1), 5_001: (0, 1)}
+def test_new_partition_starts_new_episode_even_if_clock_went_back() -> None:
+    disk = InstantDisk()
+    log = open_log(disk)
+    log.begin(5_000)
+    append_results(log, 1)
+    log.mark_healed(6_000)
+    log.begin(4_000)
+    append_results(log, 2)
+    found = open_log(disk).episodes
+    assert {started: (item.healed_ms, len(item.results)) for started, item in found.items()} == {
+        5_000: (6_000, 1),
+        5_001: (0, 1),
+    }
 
 
-def test_a_deed_that_is_told_twice_is_noted_once_and_a_branch_that_the_log_has_leaves_nothing() -> None:
-    folder = InstantDisk()
-    diary = open_log(folder)
-    diary.begin(5_000)
-    append_results(diary, 1, 1)
-    (entries,) = diary.episodes.values()
-    assert (len(entries.results), diary.pending_upload) == (1, 1)
-    diary.delete(entries)
-    assert (diary.results, diary.episodes, folder.files) == ({}, {}, {})
+def test_duplicate_result_is_stored_once_and_delete_removes_episode() -> None:
+    disk = InstantDisk()
+    log = open_log(disk)
+    log.begin(5_000)
+    append_results(log, 1, 1)
+    (episode,) = log.episodes.values()
+    assert (len(episode.results), log.pending_upload) == (1, 1)
+    log.delete(episode)
+    assert (log.results, log.episodes, disk.files) == ({}, {}, {})
 
 
-def test_a_cut_in_which_nothing_was_done_is_no_file() -> None:
-    folder = InstantDisk()
-    diary = open_log(folder)
-    diary.begin(5_000)
-    diary.record_members(("a", "c"))
-    diary.mark_healed(6_000)
-    assert folder.files == {}
+def test_episode_without_results_creates_no_file() -> None:
+    disk = InstantDisk()
+    log = open_log(disk)
+    log.begin(5_000)
+    log.record_members(("a", "c"))
+    log.mark_healed(6_000)
+    assert disk.files == {}
 
 
-def test_a_clock_that_was_set_back_gives_no_branch_the_name_of_one_that_the_log_has_heard() -> None:
-    diary = open_log(InstantDisk(), heard_ms=5_000)
-    assert diary.begin(4_000).started_ms == 5_001
+def test_episode_id_is_never_reused_after_clock_goes_back() -> None:
+    log = open_log(InstantDisk(), heard_ms=5_000)
+    assert log.begin(4_000).started_ms == 5_001
     assert open_log(InstantDisk(), heard_ms=5_000).begin(6_000).started_ms == 6_000

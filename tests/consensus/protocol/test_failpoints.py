@@ -1,4 +1,4 @@
-"""The places where a peer may die are named, each is somewhere in the code, and in production they do nothing."""
+"""Tests that the list of failpoints matches the code."""
 
 import ast
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ CALLS = {"reach", "_reach"}
 
 
 def _reached() -> Iterator[tuple[str, str]]:
-    """(where, point) of every call in the source; a name that is no constant is told as what it looks like."""
+    """Yield the source location and the argument of every failpoint call."""
     for path in sorted(ROOT.rglob("*.py")):
         if path.name == "points.py":
             continue
@@ -29,21 +29,20 @@ def _name(called: ast.expr) -> str:
     return called.id if isinstance(called, ast.Name) else ""
 
 
-def test_every_named_point_is_reached_somewhere() -> None:
+def test_every_listed_failpoint_is_used() -> None:
     assert set(FAILPOINTS) - {point for _, point in _reached()} == set()
 
 
-def test_every_call_reaches_a_named_point() -> None:
+def test_every_used_failpoint_is_listed() -> None:
     assert [(where, point) for where, point in _reached() if point not in FAILPOINTS] == []
 
 
-def test_there_are_enough_points_and_each_says_what_is_lost() -> None:
+def test_failpoints_have_descriptions() -> None:
     assert len(FAILPOINTS) >= 35
-    assert [point for point, lost in FAILPOINTS.items() if len(lost.split()) < 5] == []
+    assert [point for point, description in FAILPOINTS.items() if len(description.split()) < 5] == []
 
 
-def test_unwatched_every_point_is_passed_by() -> None:
-    """In production a process does not die, nor count anything, at a point."""
+def test_failpoints_do_nothing_in_production() -> None:
     before = dict(vars(type(NO_FAILPOINTS)))
     for point in FAILPOINTS:
         NO_FAILPOINTS.hit(point)

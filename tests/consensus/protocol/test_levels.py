@@ -1,4 +1,4 @@
-"""What may be said at which feature level, and in which words."""
+"""Tests for encoding commands at different feature levels."""
 
 from pathlib import Path
 
@@ -33,12 +33,12 @@ def test_every_command_has_one_level() -> None:
 
 
 @pytest.mark.parametrize("path", VOCABULARIES, ids=lambda path: str(path.parent.name))
-def test_what_an_older_version_could_say_is_what_its_level_lists(path: Path) -> None:
-    """Whatever was added since, a command or a field, has a higher level; nothing is renamed, moved or taken away."""
-    kept = msgspec.json.decode(path.read_bytes(), type=CommandSchema)
-    now = command_schema(kept.level)
-    for name in sorted(kept.fields.keys() | now.fields.keys()):
-        assert now.fields.get(name) == kept.fields.get(name), (
+def test_recorded_command_schemas_match_their_feature_level(path: Path) -> None:
+    """New commands and fields need a higher level. Existing ones must not be renamed, reordered or removed."""
+    recorded = msgspec.json.decode(path.read_bytes(), type=CommandSchema)
+    current = command_schema(recorded.level)
+    for name in sorted(recorded.fields.keys() | current.fields.keys()):
+        assert current.fields.get(name) == recorded.fields.get(name), (
             f"give what is new in {name} a level: consensus/protocol/levels.py"
         )
 
@@ -47,7 +47,7 @@ def session(*declared: Declaration) -> OpenSession:
     return OpenSession("a", 1, 5_000, PeerDescriptor("", 4, ("h",), declared=declared))
 
 
-def test_at_an_older_level_newer_fields_are_left_out_while_they_say_nothing() -> None:
+def test_unset_new_fields_are_omitted_at_older_level() -> None:
     plain = session(Declaration("h", retry=Retry(max=2)))
     older = encode(plain, 1)
     assert b"idempotent" not in older
@@ -57,17 +57,16 @@ def test_at_an_older_level_newer_fields_are_left_out_while_they_say_nothing() ->
     assert msgspec.msgpack.decode(encode(tasks, 1), type=Command) == tasks
 
 
-def test_what_an_older_level_cannot_say_is_told_before_it_is_sent() -> None:
+def test_new_command_is_rejected_at_older_level() -> None:
     new = RevokeJoinToken("summer")
     for command in (new, IdempotentCommand("k", encode(new, NEWEST))):
-        with pytest.raises(FeatureLevelError) as needs:
+        with pytest.raises(FeatureLevelError) as raised:
             encode(command, 1)
-        assert needs.value.level == 2
+        assert raised.value.level == 2
         assert msgspec.msgpack.decode(encode(command, 2), type=Command) == command
 
 
-def test_a_newer_field_that_matters_waits_until_all_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is not left out of what somebody has asked for."""
+def test_set_new_field_is_rejected_at_older_level(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(levels, "_FIELDS", {Cancel: {"reason": 2}})
     levels._has_newer_fields.cache_clear()
     assert msgspec.msgpack.decode(encode(Cancel(TaskId("0" * 26)), 1)) == ["cancel", "0" * 26]
@@ -76,14 +75,14 @@ def test_a_newer_field_that_matters_waits_until_all_know_it(monkeypatch: pytest.
     levels._has_newer_fields.cache_clear()
 
 
-def test_a_hint_is_left_out_where_it_is_not_understood() -> None:
-    """Otherwise a new version could open no session, and run nothing, until all others have it too."""
+def test_hint_is_omitted_at_older_level() -> None:
+    """Otherwise an upgraded peer could not open a session until all peers were upgraded."""
     new, plain = Declaration("h", queue="q", idempotent=True), Declaration("h", queue="q")
     assert msgspec.msgpack.decode(encode(session(new), 1), type=Command) == session(plain)
     assert msgspec.msgpack.decode(encode(session(new), 2), type=Command) == session(new)
 
 
-def test_a_command_that_stands_in_another_one_is_said_in_the_same_words() -> None:
+def test_wrapped_command_is_encoded_at_same_level() -> None:
     inner = Cancel(TaskId("0" * 26), "enough")
     once = msgspec.msgpack.decode(encode(IdempotentCommand("k", encode(inner, NEWEST)), 1), type=IdempotentCommand)
     assert msgspec.msgpack.decode(once.command, type=Command) == inner

@@ -1,4 +1,4 @@
-"""Random trouble for a lab world, from its seed."""
+"""Seeded fault injection for a `LabCluster`."""
 
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
@@ -6,7 +6,7 @@ from tests.consensus.raft.lab import LabCluster
 
 
 class LabChaos:
-    """Clients, and faults at random moments, until `quiet`."""
+    """Generates writes and faults at random times until `quiet` is set."""
 
     def __init__(self, world: LabCluster, *, faults: tuple[str, ...], every_s: float, client_s: float) -> None:
         self.world = world
@@ -62,8 +62,8 @@ class LabChaos:
         self._crash_and_restart(peer, power=True)
 
     def _blackout(self, peer: PeerId) -> None:
-        for each in self.world.ids:
-            self._crash_and_restart(each, power=True)
+        for member in self.world.ids:
+            self._crash_and_restart(member, power=True)
 
     def _drop(self, peer: PeerId) -> None:
         self.world.drop(peer, self.world.rng.choice([other for other in self.world.ids if other != peer]))
@@ -73,7 +73,7 @@ class LabChaos:
         self.world.after(self.world.rng.uniform(0.3, 4.0), self.world.heal)
 
     def _one_way(self, peer: PeerId) -> None:
-        """It sends into the void, or hears nothing, while its connections look fine."""
+        """Drop a peer's inbound or outbound messages while its connections stay open."""
         deaf = self.world.rng.random() < 0.5
         for other in self.world.ids:
             if other != peer:
@@ -84,18 +84,18 @@ class LabChaos:
         node = self.world.nodes[peer]
         node.flush_s = (0.05, 0.3)
 
-        def mend() -> None:
+        def restore() -> None:
             node.flush_s = (0.0002, 0.002)
 
-        self.world.after(self.world.rng.uniform(0.5, 3.0), mend)
+        self.world.after(self.world.rng.uniform(0.5, 3.0), restore)
 
     def _slow_net(self, peer: PeerId) -> None:
         self.world.delay_s = (0.05, 0.3)
 
-        def mend() -> None:
+        def restore() -> None:
             self.world.delay_s = (0.0005, 0.005)
 
-        self.world.after(self.world.rng.uniform(0.5, 3.0), mend)
+        self.world.after(self.world.rng.uniform(0.5, 3.0), restore)
 
     def _compact(self, peer: PeerId) -> None:
         node = self.world.nodes[peer]
@@ -110,7 +110,7 @@ class LabChaos:
             node.schedule_step()
 
     def _wipe(self, peer: PeerId) -> None:
-        """A lost disk, but never while another one is not counted yet: a majority of the disks survives."""
+        """Wipe a disk, but only if all peers are voters, so that a majority of the disks survives."""
         world = self.world
         settled = all(node.up and node.r.is_voter(node.peer) for node in world.nodes.values())
         leader = world.leader()
@@ -120,14 +120,14 @@ class LabChaos:
         world.after(world.rng.uniform(0.05, 2.0), lambda: self._up(peer))
 
     def _member(self, peer: PeerId) -> None:
-        """Somebody wants it in, out, or without a vote."""
+        """Request a random membership change for the peer."""
         for node in self.world.up():
             if node.r.leading:
                 node.r.change(ConfChange(peer, self.world.rng.choice(("voter", "voter", "nonvoter", None))))
                 node.schedule_step()
 
     def heal(self) -> None:
-        """No more faults; everybody is back, everything is fast."""
+        """Stop injecting faults, restart all peers and restore normal latencies."""
         self.quiet = True
         world = self.world
         world.heal()
@@ -140,7 +140,7 @@ class LabChaos:
         self._add_all_members()
 
     def _add_all_members(self) -> None:
-        """Whoever is out would not hold the same at the end."""
+        """Add removed peers back, so that all logs can be compared at the end."""
         world = self.world
         until = world.now + 60.0
         while outside := sorted(set(world.ids) - world.wait_for_leader(60.0).r.config.members.keys()):
@@ -149,7 +149,7 @@ class LabChaos:
             world.run(0.2)
 
     def converge(self) -> None:
-        """Within a minute a fresh entry is applied by everybody, and all hold the same."""
+        """Heal the cluster, and check that all peers apply a new entry within a minute and have equal logs."""
         world = self.world
         self.heal()
         world.wait_for_leader(60.0)

@@ -1,7 +1,7 @@
-"""A small deterministic world for `Raft`: virtual time, FIFO connections that drop and part, disks with a page cache.
+"""A small deterministic simulator for `Raft` alone, with virtual time, faulty connections and a page cache.
 
-Law: a run is a function of its seed. Whatever Raft promises is checked while it runs: one leader per term, leader
-completeness, equal entries at equal indexes, nothing acknowledged lost, and progress once the world is healed.
+The seed determines the run. The simulator checks election safety, leader completeness, log matching, durability of
+acknowledged entries, and progress after faults end.
 """
 
 import heapq
@@ -27,18 +27,18 @@ SMALL = RaftSettings(
     chunk_bytes=300,
     inflight_chunks=2,
 )
-"""Limits so low that every one of them is met within seconds."""
+"""Limits low enough that a run reaches each of them within seconds."""
 
 
 NAMES = [*"abcdefgh", *(f"p{number}" for number in range(8, 40))]
 
 
 class RaftViolationError(AssertionError):
-    """A promise of Raft was seen broken."""
+    """A Raft safety property was violated."""
 
 
 class LabNode:
-    """One peer: its disk outlives its process."""
+    """A simulated peer whose disk survives restarts."""
 
     def __init__(self, world: "LabCluster", peer: PeerId) -> None:
         self.world = world
@@ -108,7 +108,7 @@ class LabNode:
         part.items = self.toy.items[: len(self.toy.items) // 10 * 10]
         return part.digest()
 
-    # --- what Raft calls
+    # --- Raft callbacks
 
     def _send(self, to: PeerId, message: RaftMessage) -> None:
         self.world.send(self.peer, to, message)
@@ -130,16 +130,16 @@ class LabNode:
             raise RaftViolationError(f"{self.peer} goes back to {index}")
         self.toy, self.incoming = self.incoming, None
 
-    # --- the shell
+    # --- driver
 
     def schedule_step(self) -> None:
         if not self._step_due and self.raft is not None:
             self._step_due = True
-            life = self.incarnation
-            self.world.after(0.0, lambda: self._step(life))
+            incarnation = self.incarnation
+            self.world.after(0.0, lambda: self._step(incarnation))
 
-    def _step(self, life: int) -> None:
-        if life != self.incarnation or self.raft is None:
+    def _step(self, incarnation: int) -> None:
+        if incarnation != self.incarnation or self.raft is None:
             return
         self._step_due = False
         self.raft.step()
@@ -149,10 +149,10 @@ class LabNode:
         if wake < self._wake or self._wake <= self.world.now:
             self._wake = wake
             if wake < float("inf"):
-                self.world.at(wake, lambda: self._woken(life))
+                self.world.at(wake, lambda: self._woken(incarnation))
 
-    def _woken(self, life: int) -> None:
-        if life == self.incarnation:
+    def _woken(self, incarnation: int) -> None:
+        if incarnation == self.incarnation:
             self._wake = float("inf")
             self.schedule_step()
 
@@ -162,11 +162,11 @@ class LabNode:
         if self._disk_busy or not self.disk.batches:
             return
         self._disk_busy = True
-        life = self.incarnation
-        self.world.after(self.world.rng.uniform(*self.flush_s), lambda: self._flushed(life))
+        incarnation = self.incarnation
+        self.world.after(self.world.rng.uniform(*self.flush_s), lambda: self._flushed(incarnation))
 
-    def _flushed(self, life: int) -> None:
-        if life != self.incarnation or self.raft is None:
+    def _flushed(self, incarnation: int) -> None:
+        if incarnation != self.incarnation or self.raft is None:
             return
         self._disk_busy = False
         ticket = self.disk.finish_batch()
@@ -191,7 +191,7 @@ class LabNode:
 
 
 class LabCluster:
-    """Is itself the clock of its peers. `spares`: machines beyond those that found the cluster."""
+    """A simulated cluster that also serves as the peers' clock. `spares` are extra peers that can be added later."""
 
     def __init__(self, seed: int, peers: int = 3, settings: RaftSettings = SMALL, spares: int = 0) -> None:
         self.seed = seed
@@ -201,7 +201,7 @@ class LabCluster:
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self.voters: tuple[PeerId, ...] = tuple("abcde"[:peers])
-        """Who founds it."""
+        """The peers that bootstrap the cluster."""
         self.ids: tuple[PeerId, ...] = (*self.voters, *(NAMES[at] for at in range(peers, peers + spares)))
         self.nodes = {peer: LabNode(self, peer) for peer in self.ids}
         self.delay_s = (0.0005, 0.005)
@@ -263,7 +263,7 @@ class LabCluster:
         return [node for node in self.nodes.values() if node.up]
 
     def leader(self) -> LabNode | None:
-        """The one that is ready to serve, if there is exactly one such."""
+        """Return the ready leader with the highest term, if any."""
         found = [node for node in self.up() if node.r.ready_to_serve]
         return max(found, key=lambda node: node.r.term) if found else None
 
@@ -288,25 +288,25 @@ class LabCluster:
 
     # --- network
 
-    def send(self, frm: PeerId, to: PeerId, message: RaftMessage) -> None:
-        pair = frozenset((frm, to))
-        if pair not in self._open or not self.filter(frm, to, message):
+    def send(self, sender: PeerId, to: PeerId, message: RaftMessage) -> None:
+        pair = frozenset((sender, to))
+        if pair not in self._open or not self.filter(sender, to, message):
             return
         decoded = decode_message(encode_message(message))
         epoch = self._epoch.get(pair, 0)
-        when = max(self.now + self.rng.uniform(*self.delay_s), self._last.get((frm, to), 0.0) + 1e-6)
-        self._last[frm, to] = when
-        self.at(when, lambda: self._arrive(frm, to, decoded, pair, epoch))
+        when = max(self.now + self.rng.uniform(*self.delay_s), self._last.get((sender, to), 0.0) + 1e-6)
+        self._last[sender, to] = when
+        self.at(when, lambda: self._arrive(sender, to, decoded, pair, epoch))
 
-    def _arrive(self, frm: PeerId, to: PeerId, message: object, pair: frozenset[PeerId], epoch: int) -> None:
+    def _arrive(self, sender: PeerId, to: PeerId, message: object, pair: frozenset[PeerId], epoch: int) -> None:
         node = self.nodes[to]
-        if self._epoch.get(pair, 0) != epoch or (frm, to) in self.blocked or node.raft is None:
+        if self._epoch.get(pair, 0) != epoch or (sender, to) in self.blocked or node.raft is None:
             return
-        node.raft.receive(frm, message)  # type: ignore[arg-type]  # only Raft messages travel here
+        node.raft.receive(sender, message)  # type: ignore[arg-type]  # only Raft messages travel here
         node.schedule_step()
 
     def drop(self, one: PeerId, other: PeerId) -> None:
-        """The connection breaks; what is on its way is lost. It comes back by itself."""
+        """Break a connection and lose its messages in flight. It reconnects automatically."""
         pair = frozenset((one, other))
         self._epoch[pair] = self._epoch.get(pair, 0) + 1
         if pair in self._open:
@@ -340,7 +340,7 @@ class LabCluster:
             node.schedule_step()
 
     def partition(self, *sides: Sequence[PeerId]) -> None:
-        """Nothing passes between the sides; their connections break."""
+        """Partition the network into the given sides."""
         for one in self.ids:
             for other in self.ids:
                 apart = not any(one in side and other in side for side in sides)
@@ -352,7 +352,7 @@ class LabCluster:
     def heal(self) -> None:
         self.blocked.clear()
 
-    # --- what must hold
+    # --- safety checks
 
     def check_leader(self, node: LabNode) -> None:
         raft = node.r
@@ -369,12 +369,12 @@ class LabCluster:
         last = node.toy.items[-1][0] if node.toy.items else 0
         if index <= last:
             raise RaftViolationError(f"{node.peer} applies {index} after {last}")
-        for asked in self.proposed[node.peer]:
-            if asked == (index, term, entry):
+        for proposal in self.proposed[node.peer]:
+            if proposal == (index, term, entry):
                 self.acked.setdefault(entry, index)
 
     def propose(self, entry: bytes) -> bool:
-        """At whoever leads. It counts as acknowledged when that very peer has applied it."""
+        """Propose an entry on the leader. It counts as acknowledged once that peer applies it."""
         leader = self.leader()
         return leader is not None and self.propose_at(leader, entry)
 
@@ -386,7 +386,7 @@ class LabCluster:
         return True
 
     def check_all(self) -> None:
-        """After healing: everybody holds the same, and all that was acknowledged."""
+        """Check that all peers applied the same entries, including every acknowledged one."""
         items = {node.peer: node.toy.items for node in self.up()}
         longest = max(items.values(), key=len)
         for peer, own in items.items():

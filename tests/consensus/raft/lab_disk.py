@@ -1,4 +1,4 @@
-"""A disk for the lab: a page cache, durable sectors, and what is left of both after a kill or a power failure."""
+"""An in-memory disk that models process crashes and power loss."""
 
 import random
 from collections import deque
@@ -10,9 +10,7 @@ SECTOR = 512
 
 
 class LabDisk:
-    """What a killed process had written stays; what was not synced when the power went is there or not, sector by
-    sector.
-    """
+    """A disk on which unsynced writes survive a process crash, while a power loss drops random sectors of them."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -44,7 +42,7 @@ class LabDisk:
         ticket, ops = self.batches.popleft()
         for op in ops:
             self._do(op)
-        for op in ops:  # what an earlier process left in other files stays as it is
+        for op in ops:  # Other files stay unsynced.
             self._unsynced.pop(op.new if isinstance(op, Rename) else op.name, None)
         return ticket
 
@@ -76,7 +74,7 @@ class LabDisk:
         file[offset : offset + len(data)] = data
 
     def kill(self) -> None:
-        """kill -9: of the batch in execution a prefix happened, the others never."""
+        """Simulate `kill -9`: execute a random prefix of the current batch and drop the rest."""
         if self.batches:
             _, ops = self.batches[0]
             for op in ops[: self.rng.randint(0, len(ops))]:

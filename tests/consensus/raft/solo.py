@@ -1,4 +1,4 @@
-"""One `Raft`, peer `a`, driven by hand: messages in, messages out, flushes when we say so."""
+"""A single `Raft` node, peer `a`, whose messages and flushes the test controls."""
 
 import random
 from typing import TypeVar
@@ -39,7 +39,7 @@ class SoloRaft:
         self.poison = b""
         self.apply_s = 0.0
         self.stalls: list[float] = []
-        """Seconds for which the process stands still at the next looks at the clock, the last one first."""
+        """Process stalls in seconds, consumed from the end of the list by the next clock reads."""
         self.raft = Raft(
             me="a",
             listed=self.voters,
@@ -71,7 +71,7 @@ class SoloRaft:
     def wall_ms(self) -> int:
         return 0
 
-    # --- what Raft calls
+    # --- Raft callbacks
 
     def _apply(self, index: int, term: int, entry: bytes) -> None:
         self.toy.items.append((index, term, entry))
@@ -92,7 +92,7 @@ class SoloRaft:
     # --- driving
 
     def bootstrapped(self) -> "SoloRaft":
-        """With b, c ... on disks named after them, all connected."""
+        """Connect the other peers and bootstrap the cluster."""
         disks = {peer: f"disk of {peer}" for peer in self.voters} | {"a": self.raft.disk_id}
         for peer in self.voters[1:]:
             hello = Hello(1, "lab", "", peer, disks[peer], 1, disks, 0)
@@ -104,68 +104,70 @@ class SoloRaft:
         return self
 
     def reconnected(self) -> "SoloRaft":
-        """After a restart: the others are there again."""
-        founding, disks = self.raft.hello().bootstrap_id, self.raft.hello().disks
+        """Reconnect the other peers after a restart."""
+        bootstrap_id, disks = self.raft.hello().bootstrap_id, self.raft.hello().disks
         for peer in self.voters[1:]:
-            assert self.raft.on_hello(Hello(1, "lab", founding, peer, disks[peer], 1, disks, 0)) is None
+            assert self.raft.on_hello(Hello(1, "lab", bootstrap_id, peer, disks[peer], 1, disks, 0)) is None
             self.raft.connected(peer)
         return self
 
     def step(self) -> None:
-        """One step; what it writes stays on its way."""
+        """Run one step without completing its disk writes."""
         self.raft.step()
 
     def flush(self) -> None:
-        """What is on its way becomes durable."""
+        """Complete the pending disk writes."""
         while self.disk.batches:
             self.raft.flushed(self.disk.finish_batch())
 
     def settle(self) -> None:
-        """Steps and flushes until nothing is left to write."""
+        """Step and flush until the node is idle."""
         for _ in range(60):
             self.raft.step()
             self.flush()
 
-    def deliver(self, frm: str, message: RaftMessage) -> None:
-        self.raft.receive(frm, message)
+    def deliver(self, sender: str, message: RaftMessage) -> None:
+        self.raft.receive(sender, message)
 
     def append(
-        self, frm: str, term: int, previous: tuple[int, int], items: list[bytes], commit: int = 1, *, probe: int = 0
+        self, sender: str, term: int, previous: tuple[int, int], items: list[bytes], commit: int = 1, *, probe: int = 0
     ) -> None:
-        entries = [(REGULAR + item, previous[0] + 1 + place, term) for place, item in enumerate(items)]
-        self.deliver(frm, AppendEntries(term, *previous, commit, 0, probe, entries))
+        entries = [(REGULAR + item, previous[0] + 1 + offset, term) for offset, item in enumerate(items)]
+        self.deliver(sender, AppendEntries(term, *previous, commit, 0, probe, entries))
 
     def become_leader(self) -> None:
         self.now += 5.0
         self.raft.step()
-        asked = self.take(PreVote)[-1].term
+        term = self.take(PreVote)[-1].term
         for peer in self.voters[1:]:
-            self.deliver(peer, PreVoteReply(asked, granted=True, term=self.raft.term))
+            self.deliver(peer, PreVoteReply(term, granted=True, term=self.raft.term))
         self.settle()
-        assert self.take(RequestVote)[-1].term == asked
+        assert self.take(RequestVote)[-1].term == term
         for peer in self.voters[1 : len(self.voters) // 2 + 1]:
-            self.deliver(peer, RequestVoteReply(asked, granted=True))
+            self.deliver(peer, RequestVoteReply(term, granted=True))
         self.settle()
         assert self.raft.role == "leader"
 
-    def acknowledge(self, frm: str, match: int, *, term: int | None = None, epoch: int | None = None) -> None:
-        """As that follower would: `epoch` None echoes the newest one sent to it."""
+    def acknowledge(self, sender: str, match: int, *, term: int | None = None, epoch: int | None = None) -> None:
+        """Deliver a follower's acknowledgement. `epoch` defaults to the latest one sent to that follower."""
         if epoch is None:
-            epoch = max(message.epoch for to, message in self.sent if to == frm and isinstance(message, AppendEntries))
+            epoch = max(
+                message.epoch for to, message in self.sent if to == sender and isinstance(message, AppendEntries)
+            )
         term = self.raft.term if term is None else term
         probe = max((message.probe for _, message in self.sent if isinstance(message, AppendEntries)), default=0)
-        self.deliver(frm, AppendEntriesReply(term, True, match, frm in self.voters, epoch, probe, 0, 0, b""))
+        self.deliver(sender, AppendEntriesReply(term, True, match, sender in self.voters, epoch, probe, 0, 0, b""))
 
-    def reject(self, frm: str, go_on_after: int, *, epoch: int) -> None:
-        self.deliver(frm, AppendEntriesReply(self.raft.term, False, go_on_after, True, epoch, 0, 0, 0, b""))
+    def reject(self, sender: str, resume_after: int, *, epoch: int) -> None:
+        self.deliver(sender, AppendEntriesReply(self.raft.term, False, resume_after, True, epoch, 0, 0, 0, b""))
 
-    # --- looking
+    # --- inspection
 
     def all(self, kind: type[M], to: str = "") -> list[M]:
         return [message for peer, message in self.sent if isinstance(message, kind) and to in ("", peer)]
 
     def take(self, kind: type[M], to: str = "") -> list[M]:
-        """And forget them."""
+        """Remove and return the sent messages of a type."""
         found = self.all(kind, to)
         self.sent = [(peer, message) for peer, message in self.sent if message not in found]
         return found
@@ -176,7 +178,7 @@ class SoloRaft:
 
 
 def snapshot_file(index: int, term: int, items: list[tuple[int, int, bytes]], disks: dict[str, str]) -> bytes:
-    """A snapshot as a leader would send it."""
+    """Build a snapshot file as a leader would send it."""
     writer = SnapshotWriter()
     parts = [writer.begin(SnapshotHeader("lab", index, term, initial_config(disks)))]
     parts += [writer.chunk(msgspec.msgpack.encode(items[at : at + 5])) for at in range(0, len(items), 5)]

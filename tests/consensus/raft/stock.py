@@ -1,7 +1,6 @@
-"""PySyncObj 0.3.17 as it is, driven by hand: messages in, messages out, ticks when we say so.
+"""Unmodified PySyncObj 0.3.17, whose messages and ticks the test controls.
 
-Only its clock and its chance are ours, so that a scenario runs the same way each time. Journal, serializer, codec, log
-and receive rules are its own.
+Only the clock and the random source are replaced, to make scenarios reproducible.
 """
 
 import logging
@@ -41,14 +40,14 @@ class _Outbox(Transport):  # type: ignore[misc]  # the engine carries no types
         return True
 
     def addNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
-        """A connection to it would be made."""
+        """Do nothing, because the test has no connections to open."""
 
     def dropNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
-        """Its connection would be closed."""
+        """Do nothing, because the test has no connections to close."""
 
 
 class StockPeer:
-    """Peer `a` of `peers`, with a replicated list."""
+    """Peer `a` of an unmodified PySyncObj cluster that replicates a list."""
 
     def __init__(self, peers: int = 3, **settings: Any) -> None:
         module = ModuleType("pysyncobj.syncobj")
@@ -85,14 +84,14 @@ class StockPeer:
         self.clock.now += seconds
         self.sync.doTick(0.0)
 
-    def deliver(self, frm: str, **message: Any) -> None:
-        self.outbox._onMessageReceived(self.nodes[frm], message)
+    def deliver(self, sender: str, **message: Any) -> None:
+        self.outbox._onMessageReceived(self.nodes[sender], message)
 
-    def append(self, frm: str, term: int, previous: tuple[int, int], items: list[Any], commit: int = 1) -> None:
-        """`items` become entries after `previous` (index, term)."""
-        entries = [(self.command(item), previous[0] + 1 + place, term) for place, item in enumerate(items)]
+    def append(self, sender: str, term: int, previous: tuple[int, int], items: list[Any], commit: int = 1) -> None:
+        """Deliver `items` as the entries after `previous`, an (index, term) pair."""
+        entries = [(self.command(item), previous[0] + 1 + offset, term) for offset, item in enumerate(items)]
         self.deliver(
-            frm,
+            sender,
             type="append_entries",
             term=term,
             commit_index=commit,
@@ -114,10 +113,10 @@ class StockPeer:
         assert self.sync._isLeader()
 
     def close(self) -> None:
-        """Give back the files, at the end of a scenario that had some."""
+        """Close the journal files."""
         self.private("raftLog")._destroy()
 
-    # --- looking
+    # --- inspection
 
     def sent(self, kind: str) -> list[dict[str, Any]]:
         return [message for _, message in self.outbox.sent if message["type"] == kind]
@@ -130,5 +129,5 @@ class StockPeer:
         return getattr(self.sync, f"_SyncObj__{name}")
 
     def index_of(self, name: str, kind: str) -> int:
-        """`kind`: NextIndex or MatchIndex."""
+        """Return a follower's `NextIndex` or `MatchIndex`."""
         return int(self.private(f"raft{kind}")[self.nodes[name]])

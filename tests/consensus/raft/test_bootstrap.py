@@ -1,4 +1,4 @@
-"""Who may vote: founding, lost disks, foreign folders."""
+"""Tests for cluster bootstrap, wiped disks and foreign data directories."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from tests.consensus.raft.lab_disk import LabDisk
 from tests.consensus.raft.solo import SoloRaft
 
 
-def test_empty_folders_found_only_when_every_listed_peer_has_answered() -> None:
+def test_bootstrap_waits_for_all_listed_peers() -> None:
     world = LabCluster(1)
     world.start("a", "b")
     world.run(20.0)
@@ -30,12 +30,12 @@ def test_empty_folders_found_only_when_every_listed_peer_has_answered() -> None:
     assert len({node.r.hello().bootstrap_id for node in world.up()}) == 1
 
 
-def test_nobody_founds_on_claims_that_differ() -> None:
-    """Whoever heard another disk of somebody may have founded, or may yet found, with that one."""
+def test_bootstrap_waits_until_disk_ids_agree() -> None:
+    """A peer that saw a different disk ID could otherwise bootstrap a second cluster."""
     solo = SoloRaft()
     disks = {"a": solo.raft.disk_id, "b": "disk of b", "c": "disk of c"}
-    for peer, heard in (("b", {**disks, "c": "an older disk of c"}), ("c", disks)):
-        assert solo.raft.on_hello(Hello(1, "lab", "", peer, disks[peer], 1, heard, 0)) is None
+    for peer, reported in (("b", {**disks, "c": "an older disk of c"}), ("c", disks)):
+        assert solo.raft.on_hello(Hello(1, "lab", "", peer, disks[peer], 1, reported, 0)) is None
         solo.raft.connected(peer)
     solo.settle()
     assert solo.raft.hello().bootstrap_id == ""
@@ -45,7 +45,7 @@ def test_nobody_founds_on_claims_that_differ() -> None:
     assert solo.raft.config.voters == disks
 
 
-def test_an_unfounded_peer_joins_the_founding_that_names_its_disk_as_a_voter() -> None:
+def test_peer_joins_as_voter_if_bootstrap_names_its_disk() -> None:
     solo = SoloRaft()
     disks = {"a": solo.raft.disk_id, "b": "disk of b", "c": "disk of c"}
     assert solo.raft.on_hello(Hello(1, "lab", "founding", "b", "disk of b", 1, disks, 0)) is None
@@ -53,7 +53,7 @@ def test_an_unfounded_peer_joins_the_founding_that_names_its_disk_as_a_voter() -
     assert (solo.raft.role, solo.raft.hello().bootstrap_id) == ("follower", "founding")
 
 
-def test_found_at_the_operators_word_needs_only_a_majority_and_the_rest_learn_first() -> None:
+def test_forced_bootstrap_needs_only_a_majority() -> None:
     world = LabCluster(2)
     world.nodes["a"].found = True
     world.start("a", "b")
@@ -68,7 +68,7 @@ def test_found_at_the_operators_word_needs_only_a_majority_and_the_rest_learn_fi
     assert [entry for _, _, entry in world.nodes["c"].toy.items] == [b"before c"]
 
 
-def test_found_at_the_operators_word_never_founds_alone_of_three() -> None:
+def test_forced_bootstrap_fails_without_a_majority() -> None:
     world = LabCluster(3)
     world.nodes["a"].found = True
     world.start("a")
@@ -76,7 +76,7 @@ def test_found_at_the_operators_word_never_founds_alone_of_three() -> None:
     assert not world.nodes["a"].r.bootstrapped
 
 
-def test_one_peer_alone_founds_and_leads_at_once() -> None:
+def test_single_peer_bootstraps_and_leads_immediately() -> None:
     world = LabCluster(4, peers=1).start()
     world.wait_for_leader(0.1)
     assert world.propose(b"x")
@@ -84,7 +84,7 @@ def test_one_peer_alone_founds_and_leads_at_once() -> None:
     assert world.acked == {b"x": 3}
 
 
-def test_a_wiped_peer_neither_votes_nor_counts_until_the_others_have_committed_its_new_disk() -> None:
+def test_wiped_peer_cannot_vote_until_its_new_disk_is_committed() -> None:
     world = LabCluster(5).start()
     leader = world.wait_for_leader()
     lost, third = (peer for peer in world.voters if peer != leader.peer)
@@ -95,9 +95,9 @@ def test_a_wiped_peer_neither_votes_nor_counts_until_the_others_have_committed_i
     world.run(10.0)
     assert world.nodes[lost].r.role == "learner"
     assert world.leader() is None, "one disk that remembers and one that does not are no majority"
-    asked = world.nodes[lost].r
-    asked.receive(leader.peer, RequestVote(99, 10_000, 98))
-    assert asked.term < 99 or asked._p.core.log.vote is None
+    target = world.nodes[lost].r
+    target.receive(leader.peer, RequestVote(99, 10_000, 98))
+    assert target.term < 99 or target._p.core.log.vote is None
     world.restart(third)
     world.until(lambda: world.nodes[lost].r.role == "follower", 20.0, "it votes again")
     config = world.wait_for_leader().r.config
@@ -105,7 +105,7 @@ def test_a_wiped_peer_neither_votes_nor_counts_until_the_others_have_committed_i
     world.check_all()
 
 
-def test_a_returned_learner_remembers_that_it_votes_again() -> None:
+def test_promotion_of_wiped_peer_survives_restart() -> None:
     world = LabCluster(6).start()
     leader = world.wait_for_leader()
     lost = next(peer for peer in world.voters if peer != leader.peer)
@@ -121,7 +121,7 @@ def test_a_returned_learner_remembers_that_it_votes_again() -> None:
     assert world.nodes[lost].recovery.kind == "restarted"
 
 
-def test_a_learner_grants_no_votes_and_asks_for_none() -> None:
+def test_learner_neither_grants_nor_requests_votes() -> None:
     solo = SoloRaft()
     disks = {"a": "an older disk of a", "b": "disk of b", "c": "disk of c"}
     for peer in "bc":
@@ -139,20 +139,20 @@ def test_a_learner_grants_no_votes_and_asks_for_none() -> None:
     assert solo.all(PreVote) == []
 
 
-def test_votes_from_another_disk_of_a_voter_are_not_counted() -> None:
+def test_vote_from_unknown_disk_is_not_counted() -> None:
     solo = SoloRaft().bootstrapped()
     disks = solo.raft.config.voters
     hello = Hello(1, "lab", solo.raft.hello().bootstrap_id, "b", "another disk", 1, disks, 0)
     assert solo.raft.on_hello(hello) is None
     solo.now += 5.0
     solo.step()
-    asked = solo.take(PreVote)[-1].term
-    solo.deliver("b", PreVoteReply(asked, granted=True, term=0))
+    term = solo.take(PreVote)[-1].term
+    solo.deliver("b", PreVoteReply(term, granted=True, term=0))
     solo.settle()
     assert solo.all(RequestVote) == []
-    solo.deliver("c", PreVoteReply(asked, granted=True, term=0))
+    solo.deliver("c", PreVoteReply(term, granted=True, term=0))
     solo.settle()
-    solo.deliver("b", RequestVoteReply(asked, granted=True))
+    solo.deliver("b", RequestVoteReply(term, granted=True))
     assert solo.raft.role == "candidate"
 
 
@@ -167,7 +167,7 @@ def test_votes_from_another_disk_of_a_voter_are_not_counted() -> None:
         (Hello(1, "lab", "", "b", "disk of b", 0, {}, 0), "incarnation 0"),
     ],
 )
-def test_greetings_that_do_not_fit_are_refused_with_the_reason(hello: Hello, reason: str) -> None:
+def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) -> None:
     solo = SoloRaft().bootstrapped()
     before = solo.raft.hello()
     refused = solo.raft.on_hello(hello)
@@ -176,20 +176,20 @@ def test_greetings_that_do_not_fit_are_refused_with_the_reason(hello: Hello, rea
     assert solo.raft.hello() == before
 
 
-def test_a_cluster_hears_that_it_was_given_up_from_the_disk_that_left_it_and_from_no_other() -> None:
+def test_only_a_voters_own_disk_can_mark_cluster_abandoned() -> None:
     solo = SoloRaft().bootstrapped()
-    for disk, left_by in (("a new disk of b", ""), (solo.raft.config.voters["b"], "b")):
+    for disk, abandoned_by in (("a new disk of b", ""), (solo.raft.config.voters["b"], "b")):
         assert solo.raft.on_hello(Hello(1, "lab", "recovered-1", "b", disk, 2, {}, 0)) is not None
-        assert solo.raft.abandoned_by == left_by
+        assert solo.raft.abandoned_by == abandoned_by
 
 
-def test_the_incarnation_rises_with_every_start_and_is_durable_before_a_greeting() -> None:
+def test_incarnation_increases_and_is_durable_before_handshake() -> None:
     disk = LabDisk(LabCluster(0).rng)
     solo = SoloRaft(disk=disk)
     first = solo.raft.hello().incarnation
-    again = _unflushed(disk)
-    assert again.hello().incarnation == first + 1
-    assert not again.can_send_hello
+    restarted = _unflushed(disk)
+    assert restarted.hello().incarnation == first + 1
+    assert not restarted.can_send_hello
     disk.batches.clear()
     third = SoloRaft(disk=disk)
     assert third.raft.hello().incarnation == first + 1, "the second never came as far as the disk, and greeted nobody"
@@ -204,7 +204,7 @@ def _unflushed(disk: LabDisk) -> Raft:
     return world.nodes["a"].r
 
 
-def test_folders_of_others_are_refused_and_left_alone() -> None:
+def test_foreign_data_directory_is_rejected_and_unchanged() -> None:
     solo = SoloRaft().bootstrapped()
     before = {name: bytes(data) for name, data in solo.disk.files.items()}
 

@@ -1,4 +1,4 @@
-"""Taking snapshots beside everything else."""
+"""Tests for incremental snapshots."""
 
 from itertools import pairwise
 
@@ -11,31 +11,30 @@ from tests.consensus.raft.toy import ToySnapshot
 SLICE_S = 0.002
 
 
-def test_a_snapshot_has_a_fifth_of_the_time_and_ends_though_nothing_else_happens(
+def test_snapshot_uses_a_fifth_of_the_time_and_finishes_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whoever waits for this peer meanwhile waits for one slice at most, and not for one after the other."""
-    sliced: list[float] = []
+    chunk_times: list[float] = []
 
     class SlowWalk(ToySnapshot):
         def chunk(self, limit_bytes: int) -> bytes | None:
-            alone.now += SLICE_S
-            sliced.append(alone.now)
+            node.now += SLICE_S
+            chunk_times.append(node.now)
             return super().chunk(limit_bytes)
 
     monkeypatch.setattr(solo, "ToySnapshot", SlowWalk)
-    alone = SoloRaft(peers=1)
+    node = SoloRaft(peers=1)
     for number in range(50):
-        assert alone.raft.propose(b"%d" % number)
-        alone.settle()
-    alone.raft.snapshot_now()
-    began, taken = alone.now, alone.raft.counters["snapshots_taken"]
-    while alone.raft.counters["snapshots_taken"] == taken:
-        assert alone.now < began + 5.0
-        alone.step()
-        alone.flush()
-        alone.now = max(alone.now, alone.raft.wake_at())
-    rests = [after - before - SLICE_S for before, after in pairwise(sliced)]
-    assert len(rests) >= 5
-    assert min(rests) >= 4 * SLICE_S
-    assert max(rests) < 5 * SLICE_S
+        assert node.raft.propose(b"%d" % number)
+        node.settle()
+    node.raft.snapshot_now()
+    began, taken = node.now, node.raft.counters["snapshots_taken"]
+    while node.raft.counters["snapshots_taken"] == taken:
+        assert node.now < began + 5.0
+        node.step()
+        node.flush()
+        node.now = max(node.now, node.raft.wake_at())
+    pauses = [after - before - SLICE_S for before, after in pairwise(chunk_times)]
+    assert len(pauses) >= 5
+    assert min(pauses) >= 4 * SLICE_S
+    assert max(pauses) < 5 * SLICE_S

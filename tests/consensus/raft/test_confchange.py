@@ -1,4 +1,4 @@
-"""Members come and go while the cluster works."""
+"""Tests for membership changes in a running Raft cluster."""
 
 import pytest
 from msgspec.structs import replace
@@ -11,17 +11,17 @@ from tests.consensus.raft.solo import SoloRaft
 
 
 def change(world: LabCluster, peer: PeerId, role: Role | None, within_s: float = 20.0) -> LabNode:
-    """Asked of whoever leads, again and again, until it is committed. The leader then."""
-    until, asked = world.now + within_s, False
+    """Retry a membership change until it commits, and return the leader."""
+    until, requested = world.now + within_s, False
     while world.now < until:
         leader = world.leader()
-        said = leader.r.change(ConfChange(peer, role)) if leader is not None else None
-        if isinstance(said, ConfChangeRejection):
-            assert (asked, role, said.reason) == (True, None, "unknown_peer"), said
+        result = leader.r.change(ConfChange(peer, role)) if leader is not None else None
+        if isinstance(result, ConfChangeRejection):
+            assert (requested, role, result.reason) == (True, None, "unknown_peer"), result
             return world.wait_for_leader()
-        if leader is not None and said is not None:
-            asked = True
-            if leader.r.commit_index >= said:
+        if leader is not None and result is not None:
+            requested = True
+            if leader.r.commit_index >= result:
                 return leader
             leader.schedule_step()
         world.run(0.02)
@@ -34,9 +34,9 @@ def is_voter(world: LabCluster, peer: PeerId) -> bool:
 
 
 def rejection_reason(world: LabCluster, peer: PeerId, role: Role | None) -> str:
-    said = world.wait_for_leader().r.change(ConfChange(peer, role))
-    assert isinstance(said, ConfChangeRejection), said
-    return said.reason
+    result = world.wait_for_leader().r.change(ConfChange(peer, role))
+    assert isinstance(result, ConfChangeRejection), result
+    return result.reason
 
 
 def write(world: LabCluster, count: int = 30) -> None:
@@ -45,7 +45,7 @@ def write(world: LabCluster, count: int = 30) -> None:
         world.run(0.01)
 
 
-def test_a_new_peer_learns_first_and_then_votes() -> None:
+def test_new_peer_joins_as_learner_and_is_promoted() -> None:
     world = LabCluster(1, spares=1).start()
     world.start("d")
     write(world, 200)
@@ -64,17 +64,17 @@ def test_a_new_peer_learns_first_and_then_votes() -> None:
     world.check_all()
 
 
-def test_whoever_is_removed_hears_of_it_and_is_needed_no_more() -> None:
+def test_removed_peer_learns_of_its_removal() -> None:
     world = LabCluster(2).start()
-    gone = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
-    change(world, gone, None)
-    world.until(lambda: world.nodes[gone].r.removed, 2.0, "it has heard")
-    world.kill(gone)
+    removed = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
+    change(world, removed, None)
+    world.until(lambda: world.nodes[removed].r.removed, 2.0, "it has heard")
+    world.kill(removed)
     write(world)
-    assert set(world.wait_for_leader().r.config.members) == set(world.voters) - {gone}
+    assert set(world.wait_for_leader().r.config.members) == set(world.voters) - {removed}
 
 
-def test_a_leader_that_is_removed_hands_on_once_that_is_committed() -> None:
+def test_removed_leader_transfers_leadership_after_commit() -> None:
     world = LabCluster(3).start()
     old = world.wait_for_leader()
     change(world, old.peer, None)
@@ -85,7 +85,7 @@ def test_a_leader_that_is_removed_hands_on_once_that_is_committed() -> None:
     assert not old.r.propose(b"of no use")
 
 
-def test_a_dead_peer_is_replaced() -> None:
+def test_dead_peer_can_be_replaced() -> None:
     world = LabCluster(4, spares=1).start()
     dead = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
     world.kill(dead, power=True)
@@ -97,22 +97,22 @@ def test_a_dead_peer_is_replaced() -> None:
     assert set(world.wait_for_leader().r.config.voters) == {*world.voters, "d"} - {dead}
 
 
-def test_whoever_was_removed_while_it_was_away_is_turned_away_and_disturbs_nobody() -> None:
+def test_peer_removed_while_offline_is_rejected_without_disruption() -> None:
     world = LabCluster(5).start()
-    gone = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
-    world.kill(gone)
-    leader = change(world, gone, None)
+    removed = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
+    world.kill(removed)
+    leader = change(world, removed, None)
     world.run(3.0)
     term = leader.r.term
-    world.restart(gone)
+    world.restart(removed)
     world.run(20.0)
-    assert any(f"'{gone}' was removed from this cluster" in reason for reason in world.refused)
+    assert any(f"'{removed}' was removed from this cluster" in reason for reason in world.refused)
     assert (world.wait_for_leader(), leader.r.term) == (leader, term)
-    change(world, gone, "voter")
-    world.until(lambda: is_voter(world, gone), 10.0, "taken back, it votes again")
+    change(world, removed, "voter")
+    world.until(lambda: is_voter(world, removed), 10.0, "taken back, it votes again")
 
 
-def test_all_three_machines_are_replaced_while_clients_write() -> None:
+def test_all_voters_can_be_replaced_during_writes() -> None:
     world = LabCluster(6, spares=3).start()
     world.start("d", "e", "f")
     for new, old in zip("def", "abc", strict=True):
@@ -133,7 +133,7 @@ def test_all_three_machines_are_replaced_while_clients_write() -> None:
     world.check_all()
 
 
-def test_a_cluster_of_one_grows_to_three() -> None:
+def test_single_peer_cluster_grows_to_three() -> None:
     world = LabCluster(7, peers=1, spares=2).start()
     world.start("b", "c")
     write(world, 100)
@@ -145,7 +145,7 @@ def test_a_cluster_of_one_grows_to_three() -> None:
     world.wait_for_leader()
 
 
-def test_who_does_not_vote_follows_and_counts_for_nothing() -> None:
+def test_nonvoters_replicate_but_do_not_count_towards_quorum() -> None:
     world = LabCluster(8, spares=2).start()
     world.start("d", "e")
     for new in "de":
@@ -161,32 +161,31 @@ def test_who_does_not_vote_follows_and_counts_for_nothing() -> None:
     assert [world.nodes[peer].r.role for peer in "de"] == ["learner", "learner"]
 
 
-def test_a_voter_can_lose_its_vote_and_get_it_back() -> None:
+def test_voter_can_be_demoted_and_promoted() -> None:
     world = LabCluster(9).start()
-    one = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
-    change(world, one, "nonvoter")
+    follower = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
+    change(world, follower, "nonvoter")
     world.run(1.0)
-    assert set(world.wait_for_leader().r.config.voters) == set(world.voters) - {one}
-    assert not world.nodes[one].r.removed
-    change(world, one, "voter")
-    world.until(lambda: is_voter(world, one), 10.0, "it votes again")
+    assert set(world.wait_for_leader().r.config.voters) == set(world.voters) - {follower}
+    assert not world.nodes[follower].r.removed
+    change(world, follower, "voter")
+    world.until(lambda: is_voter(world, follower), 10.0, "it votes again")
 
 
-def test_a_newcomer_is_not_sent_where_another_member_is() -> None:
-    """Neither to the leader nor to anybody it has heard; once that one is removed, its place is free."""
+def test_new_member_cannot_use_address_of_existing_member() -> None:
     world = LabCluster(8, spares=1).start()
     leader = world.wait_for_leader()
     for peer in world.voters:
-        said = leader.r.change(ConfChange("d", "voter", f"{peer}:7101"))
-        assert isinstance(said, ConfChangeRejection), peer
-        assert (said.reason, f"{peer} is at {peer}:7101" in said.detail) == ("address_taken", True)
+        result = leader.r.change(ConfChange("d", "voter", f"{peer}:7101"))
+        assert isinstance(result, ConfChangeRejection), peer
+        assert (result.reason, f"{peer} is at {peer}:7101" in result.detail) == ("address_taken", True)
     assert not isinstance(leader.r.change(ConfChange("a", "voter", "a:7101")), ConfChangeRejection), "that is its own"
-    gone = next(peer for peer in world.voters if peer != leader.peer)
-    leader = change(world, gone, None)
-    assert not isinstance(leader.r.change(ConfChange("d", "voter", f"{gone}:7101")), ConfChangeRejection)
+    removed = next(peer for peer in world.voters if peer != leader.peer)
+    leader = change(world, removed, None)
+    assert not isinstance(leader.r.change(ConfChange("d", "voter", f"{removed}:7101")), ConfChangeRejection)
 
 
-def test_what_would_leave_no_majority_is_refused() -> None:
+def test_change_that_would_lose_quorum_is_rejected() -> None:
     world = LabCluster(10).start()
     leader = world.wait_for_leader()
     dead, alive = (peer for peer in world.voters if peer != leader.peer)
@@ -201,7 +200,7 @@ def test_what_would_leave_no_majority_is_refused() -> None:
     assert rejection_reason(alone, "a", "nonvoter") == "last_voter"
 
 
-def test_the_next_change_waits_for_the_last_one() -> None:
+def test_only_one_change_is_uncommitted_at_a_time() -> None:
     world = LabCluster(12, spares=2).start()
     leader = world.wait_for_leader()
     world.partition((leader.peer,), [peer for peer in world.ids if peer != leader.peer])
@@ -215,7 +214,7 @@ def test_the_next_change_waits_for_the_last_one() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40, 46))
-def test_promises_hold_while_members_come_and_go_and_everything_goes_wrong(seed: int) -> None:
+def test_safety_holds_under_membership_changes_and_faults(seed: int) -> None:
     world = LabCluster(seed, spares=2).start()
     world.start("d", "e")
     chaos = LabChaos(
@@ -230,8 +229,7 @@ def test_promises_hold_while_members_come_and_go_and_everything_goes_wrong(seed:
     assert len(world.acked) > 20
 
 
-def test_thirty_peers_follow_three_voters() -> None:
-    """A commit waits for two disks, however many there are."""
+def test_three_voters_commit_independently_of_27_nonvoters() -> None:
     world = LabCluster(13, spares=27).start()
     world.start(*world.ids[3:])
     for peer in world.ids[3:]:
@@ -245,8 +243,8 @@ def test_thirty_peers_follow_three_voters() -> None:
     assert len(world.acked) == 40
 
 
-def test_a_new_leader_that_does_not_yet_know_what_is_committed_makes_no_voter_of_who_lacks_it() -> None:
-    """After a restart it knows of no commit, and by that measure a learner with next to nothing had caught up."""
+def test_new_leader_does_not_promote_lagging_learner() -> None:
+    """A restarted leader has a low commit index, which must not make the learner look caught up."""
     solo = SoloRaft().bootstrapped()
     solo.become_leader()
     solo.acknowledge("b", solo.raft.last_index)

@@ -1,4 +1,4 @@
-"""What a follower says it has."""
+"""Tests for how a follower appends and acknowledges entries."""
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
 from quorate.consensus.raft.core.log import REGULAR
@@ -7,7 +7,7 @@ from tests.consensus.raft.solo import SoloRaft
 
 
 def follower_with_entries(count: int) -> SoloRaft:
-    """Entries 2 and on of term 1, flushed and acknowledged to b."""
+    """Return a follower that has acknowledged `count` entries from leader b in term 1."""
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [b"%d" % number for number in range(count)])
     solo.settle()
@@ -15,7 +15,7 @@ def follower_with_entries(count: int) -> SoloRaft:
     return solo
 
 
-def test_what_another_leader_verified_is_not_verified_for_this_one() -> None:
+def test_new_leader_resets_verified_index() -> None:
     solo = follower_with_entries(9)
     solo.append("c", 2, (3, 1), [], commit=10)
     solo.settle()
@@ -26,8 +26,8 @@ def test_what_another_leader_verified_is_not_verified_for_this_one() -> None:
     assert solo.applied == [b"0", b"1", b"2", b"3"]
 
 
-def test_who_catches_up_on_costly_entries_hears_its_leader_in_between() -> None:
-    """Else it would campaign against him, and nobody would lead for as long as there is something to catch up on."""
+def test_applying_slow_entries_yields_after_one_heartbeat() -> None:
+    """Otherwise a follower that is catching up would miss heartbeats and start elections."""
     solo = follower_with_entries(50)
     solo.apply_s = SMALL.heartbeat_s / 4
     solo.append("b", 1, (51, 1), [], commit=51)
@@ -39,7 +39,7 @@ def test_who_catches_up_on_costly_entries_hears_its_leader_in_between() -> None:
     assert len(solo.applied) == 50
 
 
-def test_what_replaced_a_cut_tail_is_acknowledged_only_when_it_is_flushed_itself() -> None:
+def test_entries_after_truncation_are_acknowledged_only_once_flushed() -> None:
     solo = follower_with_entries(9)
     solo.append("c", 2, (3, 1), [b"new %d" % number for number in range(7)])
     solo.step()
@@ -49,7 +49,7 @@ def test_what_replaced_a_cut_tail_is_acknowledged_only_when_it_is_flushed_itself
     assert solo.take(AppendEntriesReply, "c")[-1].match == 10
 
 
-def test_a_cut_while_a_flush_is_under_way_is_not_covered_by_it() -> None:
+def test_flush_in_progress_does_not_cover_entries_after_truncation() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [b"%d" % number for number in range(9)])
     solo.step()
@@ -62,8 +62,8 @@ def test_a_cut_while_a_flush_is_under_way_is_not_covered_by_it() -> None:
     assert solo.take(AppendEntriesReply, "c")[-1].match == 10
 
 
-def test_a_term_is_acknowledged_only_when_it_is_flushed() -> None:
-    """Otherwise a restart would forget it, and an older leader could cut what was acknowledged."""
+def test_term_is_acknowledged_only_once_flushed() -> None:
+    """Otherwise a restart would lose the term, and an older leader could truncate acknowledged entries."""
     solo = follower_with_entries(3)
     solo.append("c", 2, (4, 1), [])
     solo.step()
@@ -72,7 +72,7 @@ def test_a_term_is_acknowledged_only_when_it_is_flushed() -> None:
     assert solo.take(AppendEntriesReply, "c")[-1].term == 2
 
 
-def test_a_fresh_probe_is_echoed_though_news_are_still_on_their_way_to_the_disk() -> None:
+def test_read_probe_is_echoed_during_flush() -> None:
     solo = follower_with_entries(3)
     solo.append("b", 1, (4, 1), [b"x"], probe=7)
     solo.step()
@@ -82,7 +82,7 @@ def test_a_fresh_probe_is_echoed_though_news_are_still_on_their_way_to_the_disk(
     assert solo.take(AppendEntriesReply)[-1].match == 5
 
 
-def test_heartbeats_are_answered_while_the_disk_is_slow_but_only_with_what_is_flushed() -> None:
+def test_slow_disk_answers_heartbeats_with_flushed_index() -> None:
     solo = follower_with_entries(3)
     solo.append("b", 1, (4, 1), [b"x"])
     solo.step()
@@ -96,7 +96,7 @@ def test_heartbeats_are_answered_while_the_disk_is_slow_but_only_with_what_is_fl
     assert solo.take(AppendEntriesReply)[-1].match == 5
 
 
-def test_one_jump_back_reaches_what_is_surely_common() -> None:
+def test_rejection_points_to_commit_index_or_end_of_log() -> None:
     solo = follower_with_entries(9)
     solo.append("b", 1, (10, 1), [], commit=4)
     solo.settle()
@@ -112,7 +112,7 @@ def test_one_jump_back_reaches_what_is_surely_common() -> None:
     assert solo.raft.last_index == 10
 
 
-def test_what_contradicts_the_committed_is_refused_and_counted() -> None:
+def test_append_conflicting_with_committed_entry_is_ignored_and_counted() -> None:
     solo = follower_with_entries(9)
     solo.append("b", 1, (10, 1), [], commit=8)
     solo.settle()
@@ -123,7 +123,7 @@ def test_what_contradicts_the_committed_is_refused_and_counted() -> None:
     assert solo.applied == [b"%d" % number for number in range(7)]
 
 
-def test_appends_that_overlap_what_was_compacted_are_taken_from_where_the_log_begins() -> None:
+def test_append_overlapping_compacted_entries_is_accepted() -> None:
     solo = SoloRaft().bootstrapped()
     items = [b"%d" % number for number in range(100)]
     solo.append("b", 1, (1, 0), items, commit=101)

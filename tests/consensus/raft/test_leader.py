@@ -1,4 +1,4 @@
-"""What a leader does, and when it stops being one."""
+"""Tests for Raft elections, replication and ReadIndex on the leader."""
 
 import random
 
@@ -33,7 +33,7 @@ def make_leader() -> SoloRaft:
 # --- elections
 
 
-def test_whoever_hears_a_leader_promises_nobody_a_vote() -> None:
+def test_pre_vote_is_denied_while_leader_is_active() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [])
     solo.deliver("c", PreVote(2, 10, 1))
@@ -44,7 +44,7 @@ def test_whoever_hears_a_leader_promises_nobody_a_vote() -> None:
     assert solo.raft.term == 1, "a promise changes no term"
 
 
-def test_nobody_promises_a_vote_to_whom_lacks_entries() -> None:
+def test_pre_vote_is_denied_to_outdated_log() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 3, (1, 0), [b"x"])
     solo.settle()
@@ -54,8 +54,7 @@ def test_nobody_promises_a_vote_to_whom_lacks_entries() -> None:
         assert [reply.granted for reply in solo.take(PreVoteReply)] == [granted]
 
 
-def test_disks_that_hang_for_longer_than_an_election_cost_no_leader() -> None:
-    """Another leader would have to wait for the same disks."""
+def test_slow_disks_do_not_cause_an_election() -> None:
     world = LabCluster(1).start()
     leader = world.wait_for_leader()
     term = leader.r.term
@@ -69,12 +68,12 @@ def test_disks_that_hang_for_longer_than_an_election_cost_no_leader() -> None:
     world.check_all()
 
 
-def test_a_peer_that_was_cut_off_comes_back_without_disturbing_anybody() -> None:
+def test_partitioned_follower_rejoins_without_an_election() -> None:
     world = LabCluster(1).start()
     leader = world.wait_for_leader()
-    away = next(peer for peer in world.voters if peer != leader.peer)
+    isolated = next(peer for peer in world.voters if peer != leader.peer)
     term = leader.r.term
-    world.partition((away,), [peer for peer in world.voters if peer != away])
+    world.partition((isolated,), [peer for peer in world.voters if peer != isolated])
     world.run(20.0)
     world.heal()
     world.run(3.0)
@@ -82,7 +81,7 @@ def test_a_peer_that_was_cut_off_comes_back_without_disturbing_anybody() -> None
     assert leader.r.role == "leader"
 
 
-def test_a_leader_without_a_majority_steps_down_within_the_greatest_election_timeout() -> None:
+def test_leader_without_quorum_steps_down_within_election_timeout() -> None:
     world = LabCluster(2).start()
     leader = world.wait_for_leader()
     world.partition((leader.peer,), [peer for peer in world.voters if peer != leader.peer])
@@ -92,9 +91,8 @@ def test_a_leader_without_a_majority_steps_down_within_the_greatest_election_tim
 
 
 @pytest.mark.parametrize("peers", [2, 3, 4, 5])
-def test_a_leader_leads_exactly_as_long_as_a_majority_has_answered_lately(peers: int) -> None:
-    """Whoever answers, and in whatever order."""
-    chance = random.Random(peers)
+def test_leader_stays_exactly_while_majority_responds(peers: int) -> None:
+    rng = random.Random(peers)
     for _ in range(10):
         solo = SoloRaft(peers).bootstrapped()
         solo.become_leader()
@@ -102,15 +100,15 @@ def test_a_leader_leads_exactly_as_long_as_a_majority_has_answered_lately(peers:
         while solo.raft.leading:
             solo.now += 0.071
             for peer in answered:
-                if chance.random() < 0.07:
+                if rng.random() < 0.07:
                     solo.acknowledge(peer, 1)
                     answered[peer] = solo.now
             solo.step()
-            lately = [peer for peer, at in answered.items() if solo.now - at < SMALL.election_max_s]
-            assert solo.raft.leading == (1 + len(lately) > peers / 2)
+            recent = [peer for peer, at in answered.items() if solo.now - at < SMALL.election_max_s]
+            assert solo.raft.leading == (1 + len(recent) > peers / 2)
 
 
-def test_leadership_is_handed_over_faster_than_an_election_timeout() -> None:
+def test_leadership_transfer_is_faster_than_election_timeout() -> None:
     world = LabCluster(3).start()
     old = world.wait_for_leader()
     world.run(0.2)
@@ -122,7 +120,7 @@ def test_leadership_is_handed_over_faster_than_an_election_timeout() -> None:
     assert not world.nodes[old.peer].r.transfer(None), "only a leader hands over"
 
 
-def test_a_handover_to_somebody_who_lags_waits_until_he_has_everything() -> None:
+def test_leadership_transfer_waits_for_target_to_catch_up() -> None:
     solo = make_leader()
     assert solo.raft.propose(b"x")
     solo.settle()
@@ -138,7 +136,7 @@ def test_a_handover_to_somebody_who_lags_waits_until_he_has_everything() -> None
     assert solo.raft.propose(b"y"), "given up: it leads on"
 
 
-def test_whoever_stood_down_leads_no_more_but_still_votes() -> None:
+def test_peer_that_stood_down_votes_but_does_not_campaign() -> None:
     world = LabCluster(4).start()
     first = world.wait_for_leader()
     first.r.stand_down()
@@ -155,7 +153,7 @@ def test_whoever_stood_down_leads_no_more_but_still_votes() -> None:
 # --- replication
 
 
-def test_an_append_leaves_before_the_leader_has_flushed_it() -> None:
+def test_leader_sends_entries_before_flushing_them() -> None:
     solo = make_leader()
     assert solo.raft.propose(b"x")
     solo.step()
@@ -165,7 +163,7 @@ def test_an_append_leaves_before_the_leader_has_flushed_it() -> None:
 
 
 @pytest.mark.parametrize(("entry_bytes", "messages"), [(99, SMALL.inflight_messages), (999, 4)])
-def test_at_most_so_many_messages_and_bytes_are_on_their_way_to_one_follower(entry_bytes: int, messages: int) -> None:
+def test_messages_and_bytes_in_flight_are_bounded(entry_bytes: int, messages: int) -> None:
     solo = make_leader()
     for _ in range(200):
         assert solo.raft.propose(b"x" * entry_bytes)
@@ -177,7 +175,7 @@ def test_at_most_so_many_messages_and_bytes_are_on_their_way_to_one_follower(ent
     assert len([message for message in solo.take(AppendEntries, "b") if message.entries]) == 2
 
 
-def test_followers_learn_of_a_commit_at_once() -> None:
+def test_commit_index_is_sent_immediately() -> None:
     solo = make_leader()
     assert solo.raft.propose(b"x")
     solo.settle()
@@ -188,40 +186,40 @@ def test_followers_learn_of_a_commit_at_once() -> None:
     assert len(solo.all(AppendEntries)) == 2
 
 
-def test_a_follower_far_behind_gets_the_snapshot_and_then_the_log() -> None:
+def test_lagging_follower_receives_snapshot_then_log() -> None:
     world = LabCluster(5).start()
     leader = world.wait_for_leader()
-    late = next(peer for peer in world.voters if peer != leader.peer)
-    world.kill(late)
+    lagging = next(peer for peer in world.voters if peer != leader.peer)
+    world.kill(lagging)
     for number in range(300):
         assert world.propose(b"%d" % number)
         world.run(0.003)
-    world.restart(late)
-    world.until(lambda: len(world.nodes[late].toy.items) == 300, 10.0)
-    assert world.nodes[late].r.counters["snapshots_installed"] >= 1
+    world.restart(lagging)
+    world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
+    assert world.nodes[lagging].r.counters["snapshots_installed"] >= 1
     world.check_all()
 
 
-def test_a_transfer_goes_on_where_a_broken_connection_left_it() -> None:
+def test_snapshot_transfer_resumes_after_reconnect() -> None:
     world = LabCluster(6).start()
     leader = world.wait_for_leader()
-    late = next(peer for peer in world.voters if peer != leader.peer)
-    world.kill(late)
+    lagging = next(peer for peer in world.voters if peer != leader.peer)
+    world.kill(lagging)
     for number in range(300):
         assert world.propose(b"%d" % number)
         world.run(0.003)
     chunks: list[int] = []
 
     def watch(_frm: str, to: str, message: object) -> bool:
-        if to == late and isinstance(message, SnapshotChunk) and message.data:
+        if to == lagging and isinstance(message, SnapshotChunk) and message.data:
             chunks.append(message.offset)
             if len(chunks) == 8:
-                world.after(0.0, lambda: world.drop(leader.peer, late))
+                world.after(0.0, lambda: world.drop(leader.peer, lagging))
         return True
 
     world.filter = watch
-    world.restart(late)
-    world.until(lambda: world.nodes[late].toy.items[-1:] and len(world.nodes[late].toy.items) == 300, 10.0)
+    world.restart(lagging)
+    world.until(lambda: world.nodes[lagging].toy.items[-1:] and len(world.nodes[lagging].toy.items) == 300, 10.0)
     assert chunks.count(0) >= 2, "begun again"
     assert len(chunks) < 2 * len(set(chunks)), "but not from the beginning"
 
@@ -229,58 +227,58 @@ def test_a_transfer_goes_on_where_a_broken_connection_left_it() -> None:
 # --- reads
 
 
-def test_a_read_index_waits_for_a_majority_that_was_asked_after_the_read() -> None:
+def test_read_index_requires_probe_sent_after_read_began() -> None:
     solo = make_leader()
-    got: list[int | None] = []
+    results: list[int | None] = []
     solo.acknowledge("b", solo.raft.last_index, epoch=_epoch(solo))
-    solo.raft.read_index(got.append)
-    solo.raft.read_index(got.append)
+    solo.raft.read_index(results.append)
+    solo.raft.read_index(results.append)
     solo.step()
     probes = {message.probe for message in solo.all(AppendEntries)}
     assert len(probes) == 1, "both reads share it"
-    assert got == []
+    assert results == []
     solo.deliver("b", AppendEntriesReply(solo.raft.term, True, 1, True, _epoch(solo), probes.pop() - 1, 0, 0, b""))
     solo.step()
-    assert got == [], "an echo of an older probe confirms nothing"
+    assert results == [], "an echo of an older probe confirms nothing"
     solo.acknowledge("b", solo.raft.last_index)
     solo.step()
-    assert got == [solo.raft.commit_index] * 2
+    assert results == [solo.raft.commit_index] * 2
 
 
 def _epoch(solo: SoloRaft) -> int:
     return solo.raft._p.replication.progress["b"].epoch
 
 
-def test_a_new_leader_gives_no_index_before_it_has_committed_in_its_own_term() -> None:
+def test_read_index_waits_for_commit_in_current_term() -> None:
     solo = SoloRaft().bootstrapped()
     solo.become_leader()
-    got: list[int | None] = []
-    solo.raft.read_index(got.append)
+    results: list[int | None] = []
+    solo.raft.read_index(results.append)
     solo.settle()
-    assert got == []
+    assert results == []
     solo.acknowledge("b", solo.raft.last_index)
     solo.settle()
     solo.acknowledge("b", solo.raft.last_index)
     solo.settle()
-    assert got == [solo.raft.last_index]
+    assert results == [solo.raft.last_index]
 
 
-def test_a_deposed_leader_confirms_no_read() -> None:
+def test_deposed_leader_confirms_no_read() -> None:
     world = LabCluster(7).start()
     old = world.wait_for_leader()
     world.propose(b"old")
     world.run(0.5)
     world.partition((old.peer,), [peer for peer in world.voters if peer != old.peer])
-    got: list[int | None] = []
+    results: list[int | None] = []
     for _ in range(50):
-        old.r.read_index(got.append)
+        old.r.read_index(results.append)
         old.schedule_step()
         world.run(0.1)
-    assert got
-    assert set(got) == {None}
+    assert results
+    assert set(results) == {None}
 
 
-def test_every_peer_can_read_and_sees_what_was_acknowledged_before() -> None:
+def test_read_index_on_any_peer_covers_acknowledged_writes() -> None:
     world = LabCluster(8).start()
     world.wait_for_leader()
     for number in range(30):
@@ -288,33 +286,33 @@ def test_every_peer_can_read_and_sees_what_was_acknowledged_before() -> None:
         assert world.propose(entry)
         world.until(lambda entry=entry: entry in world.acked)  # type: ignore[misc]  # bound now
         for node in world.up():
-            got: list[int | None] = []
-            node.r.read_index(got.append)
+            results: list[int | None] = []
+            node.r.read_index(results.append)
             node.schedule_step()
-            world.until(lambda got=got: got, 2.0)  # type: ignore[misc]  # bound now
-            index = got[0]
+            world.until(lambda results=results: results, 2.0)  # type: ignore[misc]  # bound now
+            index = results[0]
             assert index is not None
             assert index >= world.acked[entry]
 
 
-def test_reads_write_nothing_to_the_disk() -> None:
+def test_reads_cause_no_disk_writes() -> None:
     world = LabCluster(9).start()
     leader = world.wait_for_leader()
     world.run(1.0)
     before = [node.r.counters["flushes"] for node in world.up()]
-    got: list[int | None] = []
+    results: list[int | None] = []
     for _ in range(20):
-        leader.r.read_index(got.append)
+        leader.r.read_index(results.append)
         leader.schedule_step()
         world.run(0.05)
-    assert len(got) == 20
+    assert len(results) == 20
     assert [node.r.counters["flushes"] for node in world.up()] == before
 
 
-# --- the rest
+# --- other behaviour
 
 
-def test_state_hashes_of_a_majority_are_put_side_by_side() -> None:
+def test_leader_collects_state_hashes_from_majority() -> None:
     world = LabCluster(10).start()
     leader = world.wait_for_leader()
     for number in range(40):
@@ -329,7 +327,7 @@ def test_state_hashes_of_a_majority_are_put_side_by_side() -> None:
         assert len(set(hashes.values())) == 1
 
 
-def test_writes_of_others_ride_in_the_same_order_of_flushes() -> None:
+def test_non_raft_writes_share_the_flush_order() -> None:
     solo = make_leader()
     done: list[str] = []
     assert solo.raft.propose(b"x")
@@ -344,8 +342,7 @@ def test_writes_of_others_ride_in_the_same_order_of_flushes() -> None:
     assert solo.raft.flushed_index == solo.raft.last_index
 
 
-def test_an_entry_is_in_the_log_at_once_though_the_process_was_stopped_just_then() -> None:
-    """Whoever proposed it looks for it at the end of the log."""
+def test_propose_appends_synchronously_despite_process_stall() -> None:
     solo = make_leader()
     before = solo.raft.last_index
     solo.stalls = [5.0, 1e-6]
@@ -354,7 +351,7 @@ def test_an_entry_is_in_the_log_at_once_though_the_process_was_stopped_just_then
     assert solo.raft.last_index == before + 1
 
 
-def test_an_entry_that_fits_no_frame_is_refused_and_changes_nothing() -> None:
+def test_oversized_entry_is_rejected() -> None:
     solo = make_leader()
     before = solo.raft.last_index
     with pytest.raises(ValueError, match=rf"at most {MAX_ENTRY_BYTES}"):
@@ -362,7 +359,7 @@ def test_an_entry_that_fits_no_frame_is_refused_and_changes_nothing() -> None:
     assert solo.raft.last_index == before
 
 
-def test_messages_of_strangers_are_counted_and_dropped() -> None:
+def test_messages_from_non_members_are_counted_and_dropped() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("x", 50, (1, 0), [b"x"], commit=2)
     solo.settle()
@@ -370,7 +367,7 @@ def test_messages_of_strangers_are_counted_and_dropped() -> None:
     assert (solo.raft.term, solo.raft.last_index) == (0, 1)
 
 
-def test_an_append_with_gaps_is_malformed_and_changes_nothing() -> None:
+def test_append_with_index_gap_is_dropped() -> None:
     solo = SoloRaft().bootstrapped()
     solo.deliver("b", AppendEntries(1, 1, 0, 3, 0, 0, [(b"\x00x", 2, 1), (b"\x00y", 4, 1)]))
     solo.settle()
@@ -378,7 +375,7 @@ def test_an_append_with_gaps_is_malformed_and_changes_nothing() -> None:
     assert solo.raft.last_index == 1
 
 
-def test_nothing_is_applied_while_the_state_machine_asks_for_a_pause() -> None:
+def test_applying_pauses_while_can_apply_is_false() -> None:
     world = LabCluster(11).start()
     leader = world.wait_for_leader()
     other = next(node for node in world.up() if node is not leader)
@@ -394,6 +391,6 @@ def test_nothing_is_applied_while_the_state_machine_asks_for_a_pause() -> None:
     world.until(lambda: len(other.toy.items) == 20, 1.0)
 
 
-def test_timers_that_cannot_work_are_refused() -> None:
+def test_inconsistent_timers_are_rejected() -> None:
     with pytest.raises(ValueError, match=r"heartbeat 0\.5 s, election 0\.6 to 1\.2 s"):
         RaftSettings(heartbeat_s=0.5)

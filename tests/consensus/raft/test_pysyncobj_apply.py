@@ -1,4 +1,7 @@
-"""Holes of PySyncObj 0.3.17 in applying and answering: wrong on the stock engine, right on ours."""
+"""Defects of PySyncObj 0.3.17 in applying entries. Each is reproduced and then shown to be fixed in Quorate.
+
+The labels in the test names refer to the table in `consensus/DESIGN.md`.
+"""
 
 import pytest
 
@@ -7,12 +10,12 @@ from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
 
 
-def test_s6_stock_takes_the_answer_to_an_earlier_life_for_its_own() -> None:
+def test_s6_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
     before = StockPeer()
     before.append("b", term=1, previous=(1, 0), items=[])
     before.sync.put("A")
     before.tick()
-    (asked,) = before.sent("apply_command")
+    (request,) = before.sent("apply_command")
 
     after = StockPeer()  # the same peer after kill -9
     after.append("b", term=1, previous=(1, 0), items=[])
@@ -22,12 +25,12 @@ def test_s6_stock_takes_the_answer_to_an_earlier_life_for_its_own() -> None:
     after.deliver("b", type="apply_command_response", request_id=1, log_idx=2, log_term=1)
     after.append("b", term=1, previous=(1, 0), items=["A"], commit=2)
     after.tick()
-    assert asked["type"] == "apply_command"
+    assert request["type"] == "apply_command"
     assert after.sync.items == ["A"]
     assert answers == [0], "B is answered with success and is nowhere"
 
 
-def test_s6_ours_forwards_nothing_and_believes_no_answer_to_another_life() -> None:
+def test_s6_quorate_ignores_reply_meant_for_previous_process() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [])
     ours.settle()
@@ -38,23 +41,23 @@ def test_s6_ours_forwards_nothing_and_believes_no_answer_to_another_life() -> No
     earlier.settle()
     earlier.raft.read_index(lambda _index: None)
     earlier.settle()
-    (question,) = earlier.take(ReadIndexRequest)
+    (old_request,) = earlier.take(ReadIndexRequest)
 
-    again = SoloRaft(disk=earlier.disk).reconnected()
-    again.append("b", 1, (1, 0), [])
-    again.settle()
+    restarted = SoloRaft(disk=earlier.disk).reconnected()
+    restarted.append("b", 1, (1, 0), [])
+    restarted.settle()
     answers: list[int | None] = []
-    again.raft.read_index(answers.append)
-    again.settle()
-    (asked,) = again.take(ReadIndexRequest)
-    assert asked.request != question.request
-    again.deliver("b", ReadIndexReply(question.request, 1))
+    restarted.raft.read_index(answers.append)
+    restarted.settle()
+    (request,) = restarted.take(ReadIndexRequest)
+    assert request.request != old_request.request
+    restarted.deliver("b", ReadIndexReply(old_request.request, 1))
     assert answers == []
-    again.deliver("b", ReadIndexReply(asked.request, 1))
+    restarted.deliver("b", ReadIndexReply(request.request, 1))
     assert answers == [1]
 
 
-def test_s9_stock_runs_a_poison_command_again_and_again() -> None:
+def test_s9_pysyncobj_reapplies_failing_command_forever() -> None:
     stock = StockPeer(peers=1)
     stock.tick(5.0)
     stock.sync.fail()
@@ -66,7 +69,7 @@ def test_s9_stock_runs_a_poison_command_again_and_again() -> None:
     assert stock.sync.items == ["half of it"] * 5
 
 
-def test_s9_ours_stops_rather_than_run_an_entry_twice() -> None:
+def test_s9_quorate_stops_instead_of_reapplying_entry() -> None:
     ours = SoloRaft().bootstrapped()
     ours.poison = b"bad"
     ours.append("b", 1, (1, 0), [b"good", b"bad", b"after it"], commit=4)
@@ -78,7 +81,7 @@ def test_s9_ours_stops_rather_than_run_an_entry_twice() -> None:
     assert ours.applied == [b"good", b"bad"]
 
 
-def test_s10_stock_applies_twice_when_a_callback_raises() -> None:
+def test_s10_pysyncobj_applies_twice_when_callback_raises() -> None:
     def broken(_result: object, _error: object) -> None:
         raise RuntimeError("the caller has gone")
 
@@ -92,7 +95,7 @@ def test_s10_stock_applies_twice_when_a_callback_raises() -> None:
     assert stock.sync.items == ["once", "once"]
 
 
-def test_s10_ours_applies_once_though_an_answer_raises() -> None:
+def test_s10_quorate_applies_once_when_callback_raises() -> None:
     def broken(_index: int | None) -> None:
         raise RuntimeError("the caller has gone")
 
@@ -109,7 +112,7 @@ def test_s10_ours_applies_once_though_an_answer_raises() -> None:
     assert ours.applied == [b"once", b"twice"]
 
 
-def test_s11_stock_applies_what_follows_an_unknown_version_twice() -> None:
+def test_s11_pysyncobj_applies_entries_after_unknown_version_twice() -> None:
     stock = StockPeer()
     version = b"\x03" + stock.module.pickle.dumps(99)
     entries = [(version, 2, 1), (stock.command("x"), 3, 1)]
@@ -120,7 +123,7 @@ def test_s11_stock_applies_what_follows_an_unknown_version_twice() -> None:
     assert stock.sync.items == ["x", "x"]
 
 
-def test_s11_ours_knows_no_versions() -> None:
+def test_s11_quorate_ignores_version_entries() -> None:
     ours = SoloRaft().bootstrapped()
     entries = [(b"\x03anything", 2, 1), (b"\x00x", 3, 1), (b"\x07", 4, 1)]
     ours.deliver("b", AppendEntries(1, 1, 0, 4, 0, 0, entries))
@@ -129,7 +132,7 @@ def test_s11_ours_knows_no_versions() -> None:
     assert ours.raft.applied_index == 4
 
 
-def test_l4_stock_raises_though_it_has_queued_the_command() -> None:
+def test_l4_pysyncobj_raises_after_queueing_command() -> None:
     stock = StockPeer(appendEntriesUseBatch=False)
     queue = stock.private("commandsQueue")._FastQueue__queue
 
@@ -143,7 +146,7 @@ def test_l4_stock_raises_though_it_has_queued_the_command() -> None:
     assert last[1] == (len(queue) - 1,), "refused, and queued all the same"
 
 
-def test_l4_ours_takes_any_number_between_two_steps() -> None:
+def test_l4_quorate_accepts_many_proposals_between_steps() -> None:
     ours = SoloRaft(peers=1)
     ours.settle()
     first = ours.raft.last_index

@@ -1,4 +1,7 @@
-"""Holes of PySyncObj 0.3.17 on the disk: wrong on the stock engine with real files, right on ours."""
+"""Storage defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
+
+The labels in the test names refer to the table in `consensus/DESIGN.md`.
+"""
 
 import os
 from collections.abc import Iterator
@@ -15,22 +18,22 @@ from tests.consensus.raft.lab_disk import LabDisk
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
 
-# The stock engine leaves its meta file to the garbage collector.
+# PySyncObj never closes its metadata file.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 
 
 class Killed(BaseException):
-    """kill -9, at this very place."""
+    """Simulates `kill -9` at the point where it is raised."""
 
 
 def _kill(*_anything: object) -> None:
     raise Killed
 
 
-# --- stock ---
+# --- unmodified PySyncObj
 
 
-def test_s3_stock_throws_away_the_log_after_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s3_pysyncobj_loses_entries_after_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files: dict[str, Any] = {
         "journalFile": str(tmp_path / "journal"),
         "fullDumpFile": str(tmp_path / "dump"),
@@ -51,19 +54,19 @@ def test_s3_stock_throws_away_the_log_after_a_snapshot(tmp_path: Path, monkeypat
     put(range(50, 70))  # the snapshot is renamed at the end of this tick
     monkeypatch.setattr(type(stock.sync), "_SyncObj__tryLogCompaction", _kill)
     with pytest.raises(Killed):
-        stock.tick()  # answers 20 more, and dies before it trims the journal
+        stock.tick()  # Acknowledges 20 more commands, then crashes before trimming the journal.
     assert answered == [0] * 70
 
-    again = StockPeer(peers=1, **files)
-    again.sync.items = []
+    restarted = StockPeer(peers=1, **files)
+    restarted.sync.items = []
     for _ in range(10):
-        again.tick(5.0)
-    assert again.sync.items == list(range(50)), "20 acknowledged commands are gone"
+        restarted.tick(5.0)
+    assert restarted.sync.items == list(range(50)), "20 acknowledged commands are gone"
     stock.close()
-    again.close()
+    restarted.close()
 
 
-def test_s4_stock_loses_the_log_while_it_trims_it(tmp_path: Path) -> None:
+def test_s4_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -> None:
     class Dying(FileJournal):  # type: ignore[misc]  # the engine carries no types
         added = 0
 
@@ -78,14 +81,14 @@ def test_s4_stock_loses_the_log_while_it_trims_it(tmp_path: Path) -> None:
         journal.add(b"x", index, 1)
     with pytest.raises(Killed):
         journal.deleteEntriesTo(100)
-    again = FileJournal(str(tmp_path / "journal"))
-    assert len(again) == 99, "of 900"
-    assert again[-1][1] == 199
+    restarted = FileJournal(str(tmp_path / "journal"))
+    assert len(restarted) == 99, "of 900"
+    assert restarted[-1][1] == 199
     journal._destroy()
-    again._destroy()
+    restarted._destroy()
 
 
-def test_s12_stock_flushes_nothing_before_it_promises(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s12_pysyncobj_votes_and_acknowledges_without_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushes: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda _fd: flushes.append("fsync"))
     monkeypatch.setattr(os, "fdatasync", lambda _fd: flushes.append("fdatasync"))
@@ -98,18 +101,18 @@ def test_s12_stock_flushes_nothing_before_it_promises(tmp_path: Path, monkeypatc
     stock.close()
 
 
-def test_s12_stock_reads_changed_bytes_without_a_word(tmp_path: Path) -> None:
+def test_s12_pysyncobj_does_not_detect_corruption(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     journal = FileJournal(str(path))
     journal.add(b"pay 1 to bob", 1, 1)
     journal._destroy()
     path.write_bytes(path.read_bytes().replace(b"bob", b"eve"))
-    again = FileJournal(str(path))
-    assert again[0] == (b"pay 1 to eve", 1, 1)
-    again._destroy()
+    restarted = FileJournal(str(path))
+    assert restarted[0] == (b"pay 1 to eve", 1, 1)
+    restarted._destroy()
 
 
-def test_s13_stock_without_a_dump_file_loses_everything_in_a_clean_restart(tmp_path: Path) -> None:
+def test_s13_pysyncobj_without_dump_file_loses_data_on_restart(tmp_path: Path) -> None:
     files: dict[str, Any] = {"journalFile": str(tmp_path / "journal"), "logCompactionMinEntries": 20}
     stock = StockPeer(peers=1, **files)
     stock.tick(5.0)
@@ -120,14 +123,14 @@ def test_s13_stock_without_a_dump_file_loses_everything_in_a_clean_restart(tmp_p
         stock.tick()
     assert len(stock.sync.items) == 100
     stock.close()
-    again = StockPeer(peers=1, **files)
+    restarted = StockPeer(peers=1, **files)
     for _ in range(20):
-        again.tick(5.0)
-    assert len(again.sync.items) < 100
-    again.close()
+        restarted.tick(5.0)
+    assert len(restarted.sync.items) < 100
+    restarted.close()
 
 
-def test_l5_stock_runs_on_empty_when_its_dump_is_damaged(tmp_path: Path) -> None:
+def test_l5_pysyncobj_starts_empty_with_corrupt_dump(tmp_path: Path) -> None:
     dump = tmp_path / "dump"
     files: dict[str, Any] = {"journalFile": str(tmp_path / "journal"), "fullDumpFile": str(dump), "useFork": False}
     stock = StockPeer(peers=1, **files)
@@ -141,19 +144,19 @@ def test_l5_stock_runs_on_empty_when_its_dump_is_damaged(tmp_path: Path) -> None
         stock.tick()
     stock.close()
     dump.write_bytes(b"rot" + dump.read_bytes()[3:])
-    again = StockPeer(peers=1, **files)
+    restarted = StockPeer(peers=1, **files)
     for _ in range(10):
-        again.tick(5.0)
-    assert again.sync._isLeader()
-    assert len(again.sync.items) < 50, "and it leads"
-    again.close()
+        restarted.tick(5.0)
+    assert restarted.sync._isLeader()
+    assert len(restarted.sync.items) < 50, "and it leads"
+    restarted.close()
 
 
-# --- ours ---
+# --- Quorate
 
 
 class CrashingDisk(LabDisk):
-    """Executes so many operations, then the machine is dead: no batch finishes any more."""
+    """A disk that raises `Killed` after a given number of operations."""
 
     def __init__(self, disk: LabDisk, operations: int) -> None:
         super().__init__(disk.rng)
@@ -171,7 +174,7 @@ class CrashingDisk(LabDisk):
 
 
 def run_workload(disk: LabDisk, settings: RaftSettings) -> tuple[list[bytes], bool]:
-    """A peer alone in its cluster writes, takes snapshots, drops log. What it had acknowledged; whether it died."""
+    """Write, snapshot and compact on a single peer. Return the acknowledged entries and whether it crashed."""
     try:
         solo = SoloRaft(peers=1, disk=disk, settings=settings)
     except Killed:
@@ -188,18 +191,18 @@ def run_workload(disk: LabDisk, settings: RaftSettings) -> tuple[list[bytes], bo
 
 
 def crash_points(disk: LabDisk, settings: RaftSettings) -> Iterator[tuple[SoloRaft, list[bytes]]]:
-    """That life, ended after 1, 2, 3 ... disk operations: who came back, and what was acknowledged before."""
+    """Crash the workload after each disk operation, and yield the restarted peer with the acknowledged entries."""
     operations, died = 0, True
     while died:
         operations += 1
         dying = CrashingDisk(disk, operations)
         acknowledged, died = run_workload(dying, settings)
-        back = LabDisk(disk.rng)
-        back.files = dying.files
-        yield SoloRaft(peers=1, disk=back, settings=settings), acknowledged
+        recovered = LabDisk(disk.rng)
+        recovered.files = dying.files
+        yield SoloRaft(peers=1, disk=recovered, settings=settings), acknowledged
 
 
-def test_s3_s4_ours_loses_nothing_at_any_crash_point_of_snapshot_and_compaction() -> None:
+def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
     settings = RaftSettings(keep_entries=2, segment_bytes=2_048, snapshot_step_bytes=200)
     first = SoloRaft(peers=1, settings=settings)
     for number in range(15):
@@ -207,17 +210,17 @@ def test_s3_s4_ours_loses_nothing_at_any_crash_point_of_snapshot_and_compaction(
         first.settle()
     points = 0
     removed_segments = 0
-    for back, acknowledged in crash_points(first.disk, settings):
+    for recovered, acknowledged in crash_points(first.disk, settings):
         points += 1
-        removed_segments += "journal-0000000000000001" not in back.disk.names()
-        back.settle()
-        assert back.applied[: len(acknowledged)] == acknowledged
-        assert back.applied[:15] == [b"%d" % number for number in range(15)]
+        removed_segments += "journal-0000000000000001" not in recovered.disk.names()
+        recovered.settle()
+        assert recovered.applied[: len(acknowledged)] == acknowledged
+        assert recovered.applied[:15] == [b"%d" % number for number in range(15)]
     assert points > 60
     assert removed_segments > 5, "the log was dropped in some of them"
 
 
-def test_s12_ours_promises_nothing_before_it_is_flushed() -> None:
+def test_s12_quorate_votes_and_acknowledges_only_after_fsync() -> None:
     ours = SoloRaft().bootstrapped()
     ours.deliver("b", RequestVote(3, 1, 0))
     ours.step()
@@ -234,7 +237,7 @@ def test_s12_ours_promises_nothing_before_it_is_flushed() -> None:
     assert ours.applied == [b"x"]
 
 
-def test_s12_ours_asks_for_votes_when_its_own_is_flushed() -> None:
+def test_s12_quorate_requests_votes_only_after_flushing_its_own() -> None:
     ours = SoloRaft().bootstrapped()
     ours.now += 5.0
     ours.step()
@@ -247,7 +250,7 @@ def test_s12_ours_asks_for_votes_when_its_own_is_flushed() -> None:
     assert len(ours.take(RequestVote)) == 2
 
 
-def test_s12_ours_counts_its_own_log_only_as_far_as_it_is_flushed() -> None:
+def test_s12_quorate_leader_commits_only_flushed_entries() -> None:
     ours = SoloRaft().bootstrapped()
     ours.become_leader()
     ours.acknowledge("b", ours.raft.last_index)
@@ -264,44 +267,44 @@ def test_s12_ours_counts_its_own_log_only_as_far_as_it_is_flushed() -> None:
     assert ours.raft.commit_index == before + 1
 
 
-def test_s12_ours_refuses_changed_bytes() -> None:
+def test_s12_quorate_detects_corruption() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"pay 1 to bob"], commit=2)
     ours.settle()
     (name,) = [name for name in ours.disk.names() if name.startswith("journal") and b"bob" in ours.disk.read(name)]
-    place = ours.disk.read(name).index(b"bob")
-    ours.disk.files[name][place : place + 3] = b"eve"
+    offset = ours.disk.read(name).index(b"bob")
+    ours.disk.files[name][offset : offset + 3] = b"eve"
     with pytest.raises(CorruptWalError, match=name):
         SoloRaft(disk=ours.disk)
 
 
-def test_s13_ours_has_everything_after_compaction_and_a_restart() -> None:
+def test_s13_quorate_keeps_data_after_compaction_and_restart() -> None:
     ours = SoloRaft(peers=1, settings=SMALL)
     for number in range(300):
         assert ours.raft.propose(b"%d" % number)
         ours.settle()
     assert ours.raft.counters["snapshots_taken"] >= 3
     assert ours.raft.first_index > 200
-    again = SoloRaft(peers=1, disk=ours.disk)
-    again.settle()
-    again.now += 5
-    again.settle()
-    assert again.applied == [b"%d" % number for number in range(300)]
+    restarted = SoloRaft(peers=1, disk=ours.disk)
+    restarted.settle()
+    restarted.now += 5
+    restarted.settle()
+    assert restarted.applied == [b"%d" % number for number in range(300)]
 
 
-def test_l5_ours_refuses_to_start_on_a_damaged_snapshot_and_says_what_to_do() -> None:
+def test_l5_quorate_refuses_to_start_with_corrupt_snapshot() -> None:
     ours = SoloRaft(peers=1, settings=SMALL)
     for number in range(300):
         assert ours.raft.propose(b"%d" % number)
         ours.settle()
     (name,) = [name for name in ours.disk.names() if name.startswith("snapshot-")]
-    whole = {name: bytearray(data) for name, data in ours.disk.files.items()}
-    for damage in (30, len(whole[name]) // 2, len(whole[name]) - 1):
-        ours.disk.files = {each: bytearray(data) for each, data in whole.items()}
+    intact = {name: bytearray(data) for name, data in ours.disk.files.items()}
+    for damage in (30, len(intact[name]) // 2, len(intact[name]) - 1):
+        ours.disk.files = {file: bytearray(data) for file, data in intact.items()}
         ours.disk.files[name][damage] ^= 1
         with pytest.raises(MissingSnapshotError, match="empty this folder and start again"):
             SoloRaft(peers=1, disk=ours.disk)
-    ours.disk.files = {each: bytearray(data) for each, data in whole.items() if each != name}
+    ours.disk.files = {file: bytearray(data) for file, data in intact.items() if file != name}
     with pytest.raises(MissingSnapshotError):
         SoloRaft(peers=1, disk=ours.disk)
-    assert sorted(ours.disk.files) == sorted(each for each in whole if each != name), "nothing was touched"
+    assert sorted(ours.disk.files) == sorted(file for file in intact if file != name), "nothing was touched"

@@ -1,6 +1,6 @@
-"""Holes of PySyncObj 0.3.17 in replication: each scenario goes wrong on the stock engine and right on ours.
+"""Replication defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
 
-The numbers are those of the table in consensus/DESIGN.md.
+The labels in the test names refer to the table in `consensus/DESIGN.md`.
 """
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotChunk, SnapshotReply
@@ -10,7 +10,7 @@ from tests.consensus.raft.stock import StockPeer
 DEAD = [b"dead 1", b"dead 2"]
 
 
-def test_s1_stock_commits_its_own_dead_tail_when_a_snapshot_is_announced() -> None:
+def test_s1_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=["dead 1", "dead 2"])
     stock.deliver("c", type="append_entries", term=2, commit_index=50, serialized=None)
@@ -18,7 +18,7 @@ def test_s1_stock_commits_its_own_dead_tail_when_a_snapshot_is_announced() -> No
     assert stock.sync.items == ["dead 1", "dead 2"], "never on a majority, and applied"
 
 
-def test_s1_ours_commits_nothing_on_a_snapshot_chunk() -> None:
+def test_s1_quorate_commits_nothing_on_snapshot_chunk() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), DEAD)
     ours.settle()
@@ -31,7 +31,7 @@ def test_s1_ours_commits_nothing_on_a_snapshot_chunk() -> None:
     assert ours.applied == []
 
 
-def test_s2_stock_cuts_entries_that_match_and_are_acknowledged() -> None:
+def test_s2_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
     stock = StockPeer()
     items = list(range(8))
     stock.append("b", term=1, previous=(1, 0), items=items)
@@ -42,7 +42,7 @@ def test_s2_stock_cuts_entries_that_match_and_are_acknowledged() -> None:
     assert stock.last_index == 5, "what it had acknowledged up to 9 is gone"
 
 
-def test_s2_ours_keeps_what_matches_when_it_is_sent_again() -> None:
+def test_s2_quorate_keeps_matching_entries_on_resend() -> None:
     ours = SoloRaft().bootstrapped()
     items = [b"%d" % number for number in range(8)]
     ours.append("b", 1, (1, 0), items)
@@ -58,7 +58,7 @@ def test_s2_ours_keeps_what_matches_when_it_is_sent_again() -> None:
 
 
 def _stock_snapshot(upto: int) -> bytes:
-    """What a stock peer transmits whose state holds the numbers below `upto`."""
+    """Return a PySyncObj snapshot that contains the numbers below `upto`."""
     source = StockPeer(peers=1)
     source.tick(5.0)
     for number in range(upto):
@@ -74,7 +74,7 @@ def _stock_snapshot(upto: int) -> bytes:
     return bytes(data)
 
 
-def test_s8_stock_goes_back_when_an_old_snapshot_arrives() -> None:
+def test_s8_pysyncobj_rolls_back_to_old_snapshot() -> None:
     old = _stock_snapshot(5)
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(20)), commit=21)
@@ -87,7 +87,7 @@ def test_s8_stock_goes_back_when_an_old_snapshot_arrives() -> None:
     assert stock.last_index < 21
 
 
-def test_s8_ours_never_goes_back() -> None:
+def test_s8_quorate_ignores_old_snapshot() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(20)], commit=21)
     ours.settle()
@@ -102,7 +102,7 @@ def test_s8_ours_never_goes_back() -> None:
     assert ours.installs == 0
 
 
-def test_s8_ours_keeps_a_log_that_matches_beyond_the_snapshot() -> None:
+def test_s8_quorate_keeps_matching_entries_after_snapshot() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(9)])
     ours.settle()
@@ -117,12 +117,12 @@ def test_s8_ours_keeps_a_log_that_matches_beyond_the_snapshot() -> None:
     assert ours.applied == [b"%d" % number for number in range(9)]
 
 
-def test_s8_ours_lets_a_broken_snapshot_change_nothing() -> None:
+def test_s8_quorate_discards_corrupt_snapshot() -> None:
     ours = SoloRaft().bootstrapped()
     good = snapshot_file(30, 1, [(at, 1, b"%d" % at) for at in range(2, 31)], ours.raft.hello().disks)
-    for place in (0, 20, len(good) // 2, len(good) - 1):
+    for offset in (0, 20, len(good) // 2, len(good) - 1):
         bad = bytearray(good)
-        bad[place] ^= 0x10
+        bad[offset] ^= 0x10
         ours.deliver("b", SnapshotChunk(1, 30, 1, 0, len(bad), bytes(bad), 0, 0))
         ours.settle()
         assert ours.installs == 0
@@ -133,7 +133,7 @@ def test_s8_ours_lets_a_broken_snapshot_change_nothing() -> None:
     assert (ours.installs, ours.raft.applied_index) == (1, 30)
 
 
-def test_s14_stock_believes_an_acknowledgement_of_another_term() -> None:
+def test_s14_pysyncobj_accepts_acknowledgement_from_old_term() -> None:
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(8)))
     stock.become_leader()
@@ -143,7 +143,7 @@ def test_s14_stock_believes_an_acknowledgement_of_another_term() -> None:
     assert stock.index_of("b", "MatchIndex") == 8, "said before this term, about another leader's log"
 
 
-def test_s14_ours_drops_what_belongs_to_another_term_or_flight() -> None:
+def test_s14_quorate_drops_acknowledgement_from_old_term_or_connection() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(8)])
     ours.settle()
@@ -163,7 +163,7 @@ def test_s14_ours_drops_what_belongs_to_another_term_or_flight() -> None:
     assert ours.raft.commit_index == 10
 
 
-def test_s14_ours_never_believes_more_than_it_has_sent() -> None:
+def test_s14_quorate_ignores_match_index_beyond_its_log() -> None:
     ours = SoloRaft().bootstrapped()
     ours.become_leader()
     ours.acknowledge("b", 1_000)
@@ -171,7 +171,7 @@ def test_s14_ours_never_believes_more_than_it_has_sent() -> None:
     assert ours.raft.commit_index == 1
 
 
-def test_l1_stock_lets_a_late_rejection_undo_the_correction() -> None:
+def test_l1_pysyncobj_late_rejection_overwrites_next_index() -> None:
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(80)))
     stock.become_leader()
@@ -182,7 +182,7 @@ def test_l1_stock_lets_a_late_rejection_undo_the_correction() -> None:
     assert stock.index_of("b", "NextIndex") == 60, "the answer to a later message of the same flight"
 
 
-def test_l1_ours_corrects_once_per_flight() -> None:
+def test_l1_quorate_corrects_next_index_once_per_epoch() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(80)])
     ours.settle()
@@ -197,7 +197,7 @@ def test_l1_ours_corrects_once_per_flight() -> None:
     assert ours.raft.counters["corrections"] == 1
 
 
-def test_l2_stock_says_nothing_to_a_leader_of_an_older_term() -> None:
+def test_l2_pysyncobj_does_not_answer_stale_leader() -> None:
     stock = StockPeer()
     stock.append("b", term=5, previous=(1, 0), items=[])
     stock.outbox.sent.clear()
@@ -205,14 +205,14 @@ def test_l2_stock_says_nothing_to_a_leader_of_an_older_term() -> None:
     assert stock.outbox.sent == [], "the leader of term 4 never learns why nobody answers"
 
 
-def test_l2_ours_tells_an_old_leader_the_newer_term_and_it_steps_down() -> None:
+def test_l2_quorate_makes_stale_leader_step_down() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 5, (1, 0), [])
     ours.settle()
     ours.sent.clear()
     ours.append("c", 4, (1, 0), [b"x"])
-    told = ours.take(AppendEntriesReply, "c")[-1]
-    assert (told.term, told.ok) == (5, False)
+    reply = ours.take(AppendEntriesReply, "c")[-1]
+    assert (reply.term, reply.ok) == (5, False)
     assert ours.raft.last_index == 1
 
     leader = SoloRaft().bootstrapped()

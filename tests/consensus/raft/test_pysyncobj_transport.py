@@ -1,4 +1,4 @@
-"""What of PySyncObj 0.3.17 is closed by not being used: pickles from strangers, forks, its lock manager."""
+"""Unsafe features of PySyncObj 0.3.17 that Quorate does not use: pickle, forking and the lock manager."""
 
 import ast
 import os
@@ -35,8 +35,8 @@ sys.addaudithook(_audit)
 
 @contextmanager
 def audit_events() -> Iterator[list[tuple[str, tuple[Any, ...]]]]:
-    """What the interpreter itself reports: classes looked up by a pickle, forks."""
-    global _watched  # noqa: PLW0603 - an audit hook cannot be taken away again, only silenced
+    """Collect the interpreter's audit events for unpickling and forking."""
+    global _watched  # noqa: PLW0603 - audit hooks cannot be removed, only disabled
     seen: list[tuple[str, tuple[Any, ...]]] = []
     _watched = seen
     try:
@@ -45,20 +45,20 @@ def audit_events() -> Iterator[list[tuple[str, tuple[Any, ...]]]]:
         _watched = None
 
 
-def malicious_pickle(folder: Path) -> bytes:
-    """Bytes which, unpickled by anybody, make that folder (the opcodes are those of protocol 0)."""
-    return b"cos\nmkdir\n(V%s\ntR." % str(folder).encode()
+def malicious_pickle(directory: Path) -> bytes:
+    """Return a protocol 0 pickle that creates a directory when it is loaded."""
+    return b"cos\nmkdir\n(V%s\ntR." % str(directory).encode()
 
 
-def test_j_stock_runs_the_code_of_anyone_who_connects(tmp_path: Path) -> None:
+def test_j_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     stock = SyncObj(f"127.0.0.1:{port}", [], SyncObjConf(autoTick=False))
     stock.doTick(0.0)
     target = tmp_path / "made by a stranger"
-    with socket.create_connection(("127.0.0.1", port)) as stranger:
+    with socket.create_connection(("127.0.0.1", port)) as attacker:
         body = zlib.compress(malicious_pickle(target))
-        stranger.sendall(struct.pack("i", len(body)) + body)
+        attacker.sendall(struct.pack("i", len(body)) + body)
 
         def ran() -> bool:
             stock.doTick(0.01)
@@ -68,7 +68,7 @@ def test_j_stock_runs_the_code_of_anyone_who_connects(tmp_path: Path) -> None:
     stock.destroy()
 
 
-def test_j_ours_unpickles_nothing_from_wire_log_snapshot_or_disk(tmp_path: Path) -> None:
+def test_j_quorate_never_unpickles(tmp_path: Path) -> None:
     target = tmp_path / "made by a stranger"
     bad = malicious_pickle(target)
     with audit_events() as seen:
@@ -79,8 +79,8 @@ def test_j_ours_unpickles_nothing_from_wire_log_snapshot_or_disk(tmp_path: Path)
         ours.append("b", 1, (1, 0), [bad, b"\x80\x02" + bad], commit=3)
         ours.settle()
         assert ours.applied == [bad, b"\x80\x02" + bad], "data, and nothing but data"
-        again = SoloRaft(disk=ours.disk)
-        assert again.raft.last_index == 3
+        restarted = SoloRaft(disk=ours.disk)
+        assert restarted.raft.last_index == 3
         world = LabCluster(3).start()
         world.wait_for_leader()
         for _ in range(200):
@@ -93,7 +93,7 @@ def test_j_ours_unpickles_nothing_from_wire_log_snapshot_or_disk(tmp_path: Path)
     assert not target.exists()
 
 
-def test_k_stock_forks_the_whole_process_for_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_k_pysyncobj_forks_for_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     forks: list[int] = []
 
     def fork() -> int:
@@ -111,7 +111,7 @@ def test_k_stock_forks_the_whole_process_for_a_snapshot(tmp_path: Path, monkeypa
     assert forks == [1]
 
 
-def test_k_ours_takes_snapshots_in_slices_without_a_fork() -> None:
+def test_k_quorate_takes_snapshots_without_forking() -> None:
     with audit_events() as seen:
         world = LabCluster(3).start()
         world.wait_for_leader()
@@ -122,7 +122,7 @@ def test_k_ours_takes_snapshots_in_slices_without_a_fork() -> None:
     assert seen == []
 
 
-def test_n_stock_gives_a_held_lock_to_whoever_has_the_faster_clock() -> None:
+def test_n_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
     locks = batteries._ReplLockManagerImpl(10.0)
     assert locks.acquire("door", "slow", 100.0, _doApply=True)
     assert locks.isAcquired("door", "slow", 100.0)
@@ -130,11 +130,10 @@ def test_n_stock_gives_a_held_lock_to_whoever_has_the_faster_clock() -> None:
     assert locks.isAcquired("door", "fast", 150.0)
 
 
-def test_n_ours_uses_neither_its_locks_nor_its_transport_nor_its_files() -> None:
-    """The product imports the configuration, the node and the transport's base class; and runs the audited module."""
+def test_n_quorate_imports_only_three_pysyncobj_classes() -> None:
     imported = set()
-    for folder in ("consensus", "node", "netsim", "scheduling", "quorate"):
-        for path in (ROOT / folder).rglob("*.py"):
+    for directory in ("consensus", "node", "netsim", "scheduling", "quorate"):
+        for path in (ROOT / directory).rglob("*.py"):
             for node in ast.walk(ast.parse(path.read_text("utf-8"))):
                 if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("pysyncobj"):
                     imported |= {f"{node.module}.{name.name}" for name in node.names}

@@ -1,4 +1,7 @@
-"""Holes of PySyncObj 0.3.17 in elections and configurations: wrong on the stock engine, right on ours."""
+"""Election and membership defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
+
+The labels in the test names refer to the table in `consensus/DESIGN.md`.
+"""
 
 from pathlib import Path
 
@@ -11,11 +14,11 @@ from tests.consensus.raft.lab import LabCluster
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
 
-# The stock engine leaves its meta file to the garbage collector.
+# PySyncObj never closes its metadata file.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 
 
-def test_s15_stock_counts_one_voter_twice() -> None:
+def test_s15_pysyncobj_counts_duplicate_vote() -> None:
     stock = StockPeer(peers=5)
     stock.tick(5.0)
     for _ in range(2):
@@ -23,35 +26,35 @@ def test_s15_stock_counts_one_voter_twice() -> None:
     assert stock.sync._isLeader(), "two of five are no majority"
 
 
-def test_s15_ours_counts_each_voter_once() -> None:
+def test_s15_quorate_ignores_duplicate_vote() -> None:
     ours = SoloRaft(peers=5).bootstrapped()
     ours.now += 5.0
     ours.step()
-    asked = ours.take(PreVote)[-1].term
+    term = ours.take(PreVote)[-1].term
     for peer in "bc":
-        ours.deliver(peer, PreVoteReply(asked, granted=True, term=0))
+        ours.deliver(peer, PreVoteReply(term, granted=True, term=0))
     ours.settle()
     for _ in range(5):
-        ours.deliver("b", RequestVoteReply(asked, granted=True))
+        ours.deliver("b", RequestVoteReply(term, granted=True))
     ours.settle()
     assert ours.raft.role == "candidate"
-    ours.deliver("c", RequestVoteReply(asked, granted=True))
+    ours.deliver("c", RequestVoteReply(term, granted=True))
     ours.settle()
     assert ours.raft.role == "leader"
 
 
-def test_s15_ours_counts_one_pre_vote_once() -> None:
+def test_s15_quorate_ignores_duplicate_pre_vote() -> None:
     ours = SoloRaft(peers=5).bootstrapped()
     ours.now += 5.0
     ours.step()
-    asked = ours.take(PreVote)[-1].term
+    term = ours.take(PreVote)[-1].term
     for _ in range(5):
-        ours.deliver("b", PreVoteReply(asked, granted=True, term=0))
+        ours.deliver("b", PreVoteReply(term, granted=True, term=0))
     ours.settle()
     assert (ours.raft.role, ours.raft.term) == ("follower", 0), "it has not even campaigned"
 
 
-def test_l3_stock_does_not_repeat_a_vote_that_was_lost() -> None:
+def test_l3_pysyncobj_does_not_resend_lost_vote() -> None:
     stock = StockPeer()
     request = {"type": "request_vote", "term": 3, "last_log_index": 1, "last_log_term": 0}
     stock.deliver("b", **request)
@@ -59,7 +62,7 @@ def test_l3_stock_does_not_repeat_a_vote_that_was_lost() -> None:
     assert len(stock.sent("response_vote")) == 1
 
 
-def test_l3_ours_repeats_its_vote_to_the_same_candidate_and_to_nobody_else() -> None:
+def test_l3_quorate_resends_vote_only_to_same_candidate() -> None:
     ours = SoloRaft().bootstrapped()
     for _ in range(2):
         ours.deliver("b", RequestVote(3, 1, 0))
@@ -70,7 +73,7 @@ def test_l3_ours_repeats_its_vote_to_the_same_candidate_and_to_nobody_else() -> 
     assert ours.take(RequestVoteReply, "c") == [RequestVoteReply(3, granted=False)]
 
 
-def test_s5_stock_lets_two_changes_be_under_way_at_once() -> None:
+def test_s5_pysyncobj_allows_concurrent_membership_changes() -> None:
     stock = StockPeer(dynamicMembershipChange=True)
     stock.become_leader()
     stock.tick(0.2)
@@ -85,7 +88,7 @@ def test_s5_stock_lets_two_changes_be_under_way_at_once() -> None:
     assert stock.sync.raftCommitIndex < stock.last_index - 1
 
 
-def test_s5_ours_changes_one_thing_at_a_time() -> None:
+def test_s5_quorate_allows_one_membership_change_at_a_time() -> None:
     world = LabCluster(5, peers=5).start()
     world.wait_for_leader()
     lost = [peer for peer in world.voters if peer != world.wait_for_leader().peer][:2]
@@ -93,22 +96,22 @@ def test_s5_ours_changes_one_thing_at_a_time() -> None:
         world.wipe(peer)
     for peer in lost:
         world.restart(peer)
-    most = 0
+    max_uncommitted = 0
 
     def admitted() -> bool:
-        nonlocal most
+        nonlocal max_uncommitted
         for node in world.up():
             parts = node.r._p
             log, commit_index = parts.core.log, node.r.committed
             changes = [config for config in log._configs if config.index > commit_index]
-            most = max(most, len(changes) if node.r.role == "leader" else 0)
+            max_uncommitted = max(max_uncommitted, len(changes) if node.r.role == "leader" else 0)
         return all(world.nodes[peer].r.is_voter(peer) for peer in lost)
 
     world.until(admitted, 30.0, "both return as voters")
-    assert most == 1
+    assert max_uncommitted == 1
 
 
-def test_s7_stock_forgets_a_configuration_it_has_written(tmp_path: Path) -> None:
+def test_s7_pysyncobj_ignores_logged_configuration_after_restart(tmp_path: Path) -> None:
     journal = str(tmp_path / "journal")
     stock = StockPeer(dynamicMembershipChange=True, journalFile=journal)
     change = b"\x02" + stock.module.pickle.dumps(["add", "d", stock.nodes["d"]])
@@ -116,15 +119,15 @@ def test_s7_stock_forgets_a_configuration_it_has_written(tmp_path: Path) -> None
     stock.deliver("b", type="append_entries", **message)
     assert {node.id for node in stock.sync.otherNodes} == set("bcd")
 
-    again = StockPeer(dynamicMembershipChange=True, journalFile=journal)
-    again.tick()
-    assert again.last_index == 2
-    assert {node.id for node in again.sync.otherNodes} == set("bc"), "its log says otherwise, and it may campaign"
+    restarted = StockPeer(dynamicMembershipChange=True, journalFile=journal)
+    restarted.tick()
+    assert restarted.last_index == 2
+    assert {node.id for node in restarted.sync.otherNodes} == set("bc"), "its log says otherwise, and it may campaign"
     stock.close()
-    again.close()
+    restarted.close()
 
 
-def test_s7_ours_obeys_the_newest_configuration_of_its_log_from_the_start() -> None:
+def test_s7_quorate_uses_latest_logged_configuration_after_restart() -> None:
     ours = SoloRaft().bootstrapped()
     disks = {**ours.raft.config.voters, "b": "new disk of b"}
     ours.deliver("b", _append_config(disks))
@@ -132,19 +135,19 @@ def test_s7_ours_obeys_the_newest_configuration_of_its_log_from_the_start() -> N
     assert ours.raft.config == RaftConfig(2, _members(disks))
     assert not ours.raft.is_voter("b"), "it spoke from its old disk"
 
-    again = SoloRaft(disk=ours.disk)
-    assert again.raft.commit_index == 1
-    assert again.raft.config == RaftConfig(2, _members(disks))
+    restarted = SoloRaft(disk=ours.disk)
+    assert restarted.raft.commit_index == 1
+    assert restarted.raft.config == RaftConfig(2, _members(disks))
 
 
-def test_s7_ours_takes_a_configuration_back_that_was_cut_off() -> None:
+def test_s7_quorate_reverts_truncated_configuration() -> None:
     ours = SoloRaft().bootstrapped()
-    founding = ours.raft.config
-    ours.deliver("b", _append_config({**founding.voters, "b": "new disk of b"}))
+    initial = ours.raft.config
+    ours.deliver("b", _append_config({**initial.voters, "b": "new disk of b"}))
     ours.settle()
     ours.append("c", 2, (1, 0), [b"another history"])
     ours.settle()
-    assert ours.raft.config == founding
+    assert ours.raft.config == initial
 
 
 def _append_config(disks: dict[str, str]) -> AppendEntries:

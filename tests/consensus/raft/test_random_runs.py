@@ -1,8 +1,7 @@
-"""Seeded random runs: whatever Raft promises holds while everything goes wrong, and the cluster recovers afterwards.
+"""Seeded random fault runs against Raft.
 
-Checked while it runs (lab.py): one leader per term, the same entry at the same index on every peer, nothing applied
-twice or out of order. Checked after healing: everybody holds the same, all that was acknowledged among it, and
-something new goes through.
+During a run, `lab.py` checks election safety and that all peers apply the same entries once and in order. Afterwards,
+the cluster must have every acknowledged entry and accept a new one.
 """
 
 import random
@@ -28,33 +27,33 @@ def run(seed: int, faults: tuple[str, ...], peers: int, seconds: float = 40.0) -
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_promises_hold_on_a_bad_network(seed: int) -> None:
+def test_safety_holds_under_network_faults(seed: int) -> None:
     assert len(run(seed, NETWORK, 3).acked) > 20
 
 
 @pytest.mark.parametrize("seed", range(10, 15))
-def test_promises_hold_when_disks_lose_what_was_not_flushed(seed: int) -> None:
+def test_safety_holds_when_unflushed_writes_are_lost(seed: int) -> None:
     assert len(run(seed, DISKS, 3).acked) > 20
 
 
 @pytest.mark.parametrize("seed", range(20, 25))
-def test_promises_hold_when_everything_goes_wrong_and_disks_are_lost(seed: int) -> None:
+def test_safety_holds_under_all_faults_including_disk_loss(seed: int) -> None:
     assert len(run(seed, EVERYTHING, 3).acked) > 20
 
 
 @pytest.mark.parametrize("seed", range(30, 32))
-def test_promises_hold_for_five_peers(seed: int) -> None:
+def test_safety_holds_with_five_peers(seed: int) -> None:
     assert len(run(seed, EVERYTHING, 5, 25.0).acked) > 20
 
 
-def test_a_run_is_a_function_of_its_seed() -> None:
+def test_same_seed_gives_same_run() -> None:
     one, other = run(3, EVERYTHING, 3, 15.0), run(3, EVERYTHING, 3, 15.0)
     assert one.committed == other.committed
     assert one.leaders == other.leaders
     assert one.now == other.now
 
 
-def test_all_peers_killed_at_once_again_and_again_lose_nothing() -> None:
+def test_repeated_power_loss_on_all_peers_loses_nothing() -> None:
     world = LabCluster(7).start()
     for _ in range(12):
         world.wait_for_leader()
@@ -71,7 +70,7 @@ def test_all_peers_killed_at_once_again_and_again_lose_nothing() -> None:
     world.check_all()
 
 
-def test_a_leader_is_replaced_within_two_seconds_of_its_death() -> None:
+def test_crashed_leader_is_replaced_within_two_seconds() -> None:
     for seed in range(10):
         world = LabCluster(seed).start()
         leader = world.wait_for_leader()

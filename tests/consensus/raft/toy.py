@@ -1,4 +1,4 @@
-"""The smallest state machine: a list of what was applied."""
+"""A minimal state machine for Raft tests."""
 
 import hashlib
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class ToyMachine:
-    """A replicated list, and every index at which something was applied."""
+    """A list of the applied (index, term, entry) tuples."""
 
     def __init__(self) -> None:
         self.items: list[tuple[int, int, bytes]] = []

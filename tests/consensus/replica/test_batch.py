@@ -1,10 +1,9 @@
-"""The leader's batch: bounded, and no kind of operation starves another."""
+"""Tests for the bounds and fairness of the leader's batch."""
 
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_OPS, OpBatch, QueuedOp
 
 
-def test_a_stream_of_completions_does_not_starve_a_large_submission() -> None:
-    """It does not fit beside them, and they never cease."""
+def test_continuous_completions_do_not_starve_large_submission() -> None:
     batch = OpBatch()
     large = b"s" * ENTRY_BYTES
     assert batch.add(QueuedOp("a", 1, large))
@@ -15,7 +14,7 @@ def test_a_stream_of_completions_does_not_starve_a_large_submission() -> None:
     raise AssertionError("the submission was never taken")
 
 
-def test_a_crowd_of_completions_leaves_room_for_a_submission() -> None:
+def test_entry_includes_submission_despite_many_completions() -> None:
     batch = OpBatch()
     assert batch.add(QueuedOp("a", 1, b"submission"))
     for number in range(2 * ENTRY_OPS):
@@ -23,8 +22,7 @@ def test_a_crowd_of_completions_leaves_room_for_a_submission() -> None:
     assert batch.take()[-1] == b"submission"
 
 
-def test_what_is_taken_makes_room() -> None:
-    """Bytes are counted in and out alike."""
+def test_take_frees_capacity() -> None:
     batch = OpBatch()
     for round_ in range(10):
         for number in range(3):
@@ -34,8 +32,7 @@ def test_what_is_taken_makes_room() -> None:
             assert batch.take()
 
 
-def test_what_is_sent_again_while_it_waits_is_taken_once() -> None:
-    """Repetitions of a slow cluster's peers would otherwise fill its log."""
+def test_resent_operation_is_queued_once() -> None:
     batch = OpBatch()
     for _ in range(2):
         assert batch.add(QueuedOp("a", 1, b"one"))

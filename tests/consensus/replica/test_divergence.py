@@ -1,4 +1,4 @@
-"""Who is taken for damaged when the states of peers differ."""
+"""Tests for quarantining peers whose state hashes differ."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -16,7 +16,7 @@ VOTERS = {"a": "1", "b": "2", "c": "3"}
 
 
 def quarantine_reason(*hashes: bytes) -> str:
-    """What the leader, `a`, makes of the hashes that it, `b` and `c` report for the same entry; its own first."""
+    """Return why leader a quarantines itself, or "", given the hashes of peers a, b and c."""
     raft: Any = SimpleNamespace(
         config=SimpleNamespace(voters=VOTERS, members={peer: RaftMember(disk) for peer, disk in VOTERS.items()}),
         stand_down=lambda: None,
@@ -31,7 +31,7 @@ def quarantine_reason(*hashes: bytes) -> str:
     return divergence.quarantined
 
 
-def test_a_peer_that_differs_from_a_majority_quarantines_itself_and_nobody_writes_when_all_differ() -> None:
+def test_peer_is_quarantined_unless_it_matches_a_majority() -> None:
     assert not quarantine_reason(OURS + b"1", OURS + b"1", OURS + b"2")
     assert "majority's" in quarantine_reason(OURS + b"2", OURS + b"1", OURS + b"1")
     assert "nobody" in quarantine_reason(OURS + b"1", OURS + b"2", OURS + b"3")
@@ -45,5 +45,5 @@ def test_a_peer_that_differs_from_a_majority_quarantines_itself_and_nobody_write
         (OURS + b"1", OTHER + b"2"),
     ],
 )
-def test_versions_that_keep_other_records_are_not_taken_for_damaged(hashes: tuple[bytes, ...]) -> None:
+def test_different_record_schemas_do_not_cause_quarantine(hashes: tuple[bytes, ...]) -> None:
     assert not quarantine_reason(*hashes)

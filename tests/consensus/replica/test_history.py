@@ -1,4 +1,4 @@
-"""A peer's history is complete only when every row is there: nobody answers for rows that he has not got himself."""
+"""Tests for the history backfill."""
 
 from typing import cast
 
@@ -47,7 +47,7 @@ class _Raft:
 
 
 class FakeReplica:
-    """What a gap needs of its peer, and what it sent."""
+    """A replica stub that records the messages it sends."""
 
     def __init__(self, *, ends: int, rows: int, stubs: list[int]) -> None:
         self.ticker = Ticker()
@@ -78,39 +78,36 @@ def row(end: int) -> Task:
     )  # fmt: skip
 
 
-def test_stubs_fill_only_what_follows_without_a_hole() -> None:
-    """A stub that its dependants kept says nothing of the ends after it: those are asked for."""
-    member = FakeReplica(ends=20, rows=10, stubs=[11, 18, 19, 20])
-    assert not member.gap.complete
-    member.gap.step(0.0)
-    assert member.sent == [HistoryRequest(11, 20)]
+def test_rows_after_a_missing_tombstone_are_requested() -> None:
+    replica = FakeReplica(ends=20, rows=10, stubs=[11, 18, 19, 20])
+    assert not replica.gap.complete
+    replica.gap.step(0.0)
+    assert replica.sent == [HistoryRequest(11, 20)]
 
 
-def test_stubs_that_follow_what_is_here_close_the_gap() -> None:
-    """After a restart the state itself still has what was not yet on the disk."""
-    member = FakeReplica(ends=13, rows=10, stubs=[11, 12, 13])
-    assert member.gap.complete
-    assert member.ports.history.last_end() == 13
+def test_consecutive_tombstones_complete_the_history() -> None:
+    replica = FakeReplica(ends=13, rows=10, stubs=[11, 12, 13])
+    assert replica.gap.complete
+    assert replica.ports.history.last_end() == 13
 
 
-def test_a_peer_that_lags_answers_only_for_what_it_has_seen_end() -> None:
-    """Otherwise the asker would take rows that are still to come there for rows that were pruned."""
+def test_lagging_peer_replies_only_up_to_its_last_row() -> None:
+    """Otherwise the requester would assume that the remaining rows were pruned."""
     lagging = FakeReplica(ends=15, rows=15, stubs=[])
     lagging.gap.on_request("b", HistoryRequest(10, 20))
-    told = lagging.sent[0]
-    assert isinstance(told, HistoryReply)
-    assert told.upto_end == 15
-    assert [msgspec.msgpack.decode(data, type=Task).end_seq for data in told.rows] == [11, 12, 13, 14, 15]
+    reply = lagging.sent[0]
+    assert isinstance(reply, HistoryReply)
+    assert reply.upto_end == 15
+    assert [msgspec.msgpack.decode(data, type=Task).end_seq for data in reply.rows] == [11, 12, 13, 14, 15]
     lagging.gap.on_request("b", HistoryRequest(15, 20))
     assert lagging.sent[1:] == []
 
 
-def test_who_waits_for_a_task_whose_end_came_with_the_gap_is_told() -> None:
-    """Neither an event nor a stub spoke of it here: its row is the only word."""
-    member = FakeReplica(ends=20, rows=10, stubs=[])
+def test_backfilled_row_wakes_task_waiter() -> None:
+    replica = FakeReplica(ends=20, rows=10, stubs=[])
     woken: list[Task] = []
-    member.reactor.wait(TaskId("t15"), woken.append)
+    replica.reactor.wait(TaskId("t15"), woken.append)
     rows = [msgspec.msgpack.encode(row(end)) for end in range(11, 21)]
-    member.gap.on_reply("b", HistoryReply(rows, 20))
+    replica.gap.on_reply("b", HistoryReply(rows, 20))
     assert [task.id for task in woken] == ["t15"]
-    assert member.gap.complete
+    assert replica.gap.complete

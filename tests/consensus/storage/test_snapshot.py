@@ -1,4 +1,4 @@
-"""Snapshot files: whole, or not believed."""
+"""Tests for the snapshot file format."""
 
 import random
 
@@ -34,7 +34,7 @@ def disk_with(data: bytes) -> LabDisk:
     return disk
 
 
-def test_a_snapshot_is_read_back_as_it_was_written() -> None:
+def test_snapshot_round_trips() -> None:
     data = file_of(CHUNKS)
     disk = disk_with(data)
     assert check_snapshot(disk, snapshot_name(700)) == (HEADER, len(data))
@@ -42,7 +42,7 @@ def test_a_snapshot_is_read_back_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("slice_bytes", [1, 7, 100, 10_000])
-def test_it_may_arrive_in_slices_of_any_size(slice_bytes: int) -> None:
+def test_parser_accepts_any_input_chunk_size(slice_bytes: int) -> None:
     data = file_of(CHUNKS)
     parser = SnapshotParser()
     chunks = [chunk for at in range(0, len(data), slice_bytes) for chunk in parser.feed(data[at : at + slice_bytes])]
@@ -50,16 +50,16 @@ def test_it_may_arrive_in_slices_of_any_size(slice_bytes: int) -> None:
     assert parser.finish() == HEADER
 
 
-def test_any_changed_bit_is_noticed() -> None:
+def test_flipped_bit_is_detected() -> None:
     data = file_of(CHUNKS)
-    for place in [*range(100), *range(100, len(data), 37), len(data) - 1]:
+    for offset in [*range(100), *range(100, len(data), 37), len(data) - 1]:
         bad = bytearray(data)
-        bad[place] ^= 0x04
+        bad[offset] ^= 0x04
         with pytest.raises(InvalidSnapshotError):
             check_snapshot(disk_with(bytes(bad)), snapshot_name(700))
 
 
-def test_any_missing_end_or_addition_is_noticed() -> None:
+def test_truncation_and_trailing_data_are_detected() -> None:
     data = file_of(CHUNKS)
     for length in [*range(0, len(data), 101), len(data) - 1]:
         with pytest.raises(InvalidSnapshotError):
@@ -68,16 +68,16 @@ def test_any_missing_end_or_addition_is_noticed() -> None:
         check_snapshot(disk_with(data + b"\0"), snapshot_name(700))
 
 
-def test_chunks_left_out_or_exchanged_are_noticed_though_each_is_whole() -> None:
-    whole, one = file_of([b"first", b"later"]), file_of([b"later", b"first"])
-    end = whole[-41:]
+def test_missing_or_reordered_chunks_are_detected() -> None:
+    original, swapped = file_of([b"first", b"later"]), file_of([b"later", b"first"])
+    end = original[-41:]
     with pytest.raises(InvalidSnapshotError):
-        check_snapshot(disk_with(one[:-41] + end), snapshot_name(700))
+        check_snapshot(disk_with(swapped[:-41] + end), snapshot_name(700))
     with pytest.raises(InvalidSnapshotError):
         check_snapshot(disk_with(file_of([b"first"])[:-41] + end), snapshot_name(700))
 
 
-def test_a_length_beyond_the_limit_takes_no_memory() -> None:
+def test_oversized_frame_is_rejected_before_buffering() -> None:
     parser = SnapshotParser()
     data = bytearray(file_of(CHUNKS)[:60])
     data[8:12] = (1 << 31).to_bytes(4, "little")
@@ -85,7 +85,7 @@ def test_a_length_beyond_the_limit_takes_no_memory() -> None:
         parser.feed(bytes(data))
 
 
-def test_only_finished_files_bear_the_name_of_a_snapshot() -> None:
+def test_snapshot_index_ignores_other_file_names() -> None:
     assert snapshot_index(snapshot_name(700)) == 700
     for name in (snapshot_name(700) + ".tmp", "snapshot-12", "journal-00000000000002bc", "snapshot-zzzzzzzzzzzzzzzz"):
         assert snapshot_index(name) is None

@@ -1,4 +1,4 @@
-"""The journal: what was flushed is read back or refused loudly, what was torn was never promised."""
+"""Tests that the write-ahead log recovers flushed data, discards torn writes and detects corruption."""
 
 import random
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ SEGMENT = 4_096
 
 
 class WalFixture:
-    """A journal on a lab disk."""
+    """A write-ahead log on an in-memory disk."""
 
     def __init__(self, disk: LabDisk | None = None) -> None:
         self.disk = disk or LabDisk(random.Random(0))
@@ -46,221 +46,220 @@ class WalFixture:
         return [index for _, index, _ in self.read().entries]
 
     def copy(self) -> "WalFixture":
-        twin = object.__new__(WalFixture)
-        twin.disk = LabDisk(random.Random(0))
-        twin.disk.files = {name: bytearray(data) for name, data in self.disk.files.items()}
-        return twin
+        copy = object.__new__(WalFixture)
+        copy.disk = LabDisk(random.Random(0))
+        copy.disk.files = {name: bytearray(data) for name, data in self.disk.files.items()}
+        return copy
 
 
-def test_what_was_written_is_read_back() -> None:
-    written = WalFixture()
-    written.wal.save_hard_state(3, "b")
-    written.append(2, 9)
-    written.wal.truncate(6, 1)
-    written.wal.append(6, 3, b"other")
-    written.flush()
-    log = written.read()
+def test_records_round_trip() -> None:
+    fixture = WalFixture()
+    fixture.wal.save_hard_state(3, "b")
+    fixture.append(2, 9)
+    fixture.wal.truncate(6, 1)
+    fixture.wal.append(6, 3, b"other")
+    fixture.flush()
+    log = fixture.read()
     assert (log.base_index, log.base_term, log.dropped_bytes) == (1, 0, 0)
     assert [entry[1:] for entry in log.entries] == [(2, 1), (3, 1), (4, 1), (5, 1), (6, 3)]
     assert log.entries[-1][0] == b"other"
     assert (log.tail.term, log.tail.vote) == (3, "b")
 
 
-def test_segments_follow_each_other_and_old_ones_can_be_dropped() -> None:
-    written = WalFixture().append(2, 400, size=50)
-    written.wal.save_hard_state(7, None)
-    written.flush()
-    names = written.disk.names()
+def test_segments_rotate_and_old_ones_can_be_dropped() -> None:
+    fixture = WalFixture().append(2, 400, size=50)
+    fixture.wal.save_hard_state(7, None)
+    fixture.flush()
+    names = fixture.disk.names()
     assert len(names) > 5
-    assert written.indexes == list(range(2, 401))
-    written.disk.submit(1, written.wal.drop_to(200))
-    written.disk.finish_batch()
-    assert len(written.disk.names()) < len(names)
-    log = recover(written.disk, "lab", "disk", covered=200, flushed=0)
+    assert fixture.indexes == list(range(2, 401))
+    fixture.disk.submit(1, fixture.wal.drop_to(200))
+    fixture.disk.finish_batch()
+    assert len(fixture.disk.names()) < len(names)
+    log = recover(fixture.disk, "lab", "disk", covered=200, flushed=0)
     assert 100 < log.base_index <= 200
     assert [index for _, index, _ in log.entries] == list(range(log.base_index + 1, 401))
     assert log.tail.term == 7
 
 
-def test_every_prefix_of_dropping_leaves_a_journal_that_reaches_back() -> None:
-    whole = WalFixture().append(2, 400, size=50)
-    whole.flush()
-    removals = whole.wal.drop_to(300)
+def test_interrupted_compaction_leaves_usable_log() -> None:
+    original = WalFixture().append(2, 400, size=50)
+    original.flush()
+    removals = original.wal.drop_to(300)
     assert len(removals) > 3
     for done in range(len(removals) + 1):
-        twin = whole.copy()
-        twin.disk.submit(1, removals[:done])
-        twin.disk.finish_batch()
-        log = recover(twin.disk, "lab", "disk", covered=300, flushed=0)
+        copy = original.copy()
+        copy.disk.submit(1, removals[:done])
+        copy.disk.finish_batch()
+        log = recover(copy.disk, "lab", "disk", covered=300, flushed=0)
         assert log.base_index <= 300
         assert log.entries[-1][1] == 400
 
 
-def test_a_start_goes_on_in_a_new_segment_and_changes_no_old_one() -> None:
+def test_restart_begins_new_segment_and_leaves_old_ones_unchanged() -> None:
     first = WalFixture().append(2, 5)
     first.flush()
     before = first.disk.read(segment_name(1))
-    again = WalFixture(first.disk).append(6, 9)
-    again.flush()
+    reopened = WalFixture(first.disk).append(6, 9)
+    reopened.flush()
     assert first.disk.read(segment_name(1)) == before
-    assert again.indexes == list(range(2, 10))
+    assert reopened.indexes == list(range(2, 10))
 
 
-def test_an_entry_larger_than_a_segment_gets_a_larger_one() -> None:
-    written = WalFixture().append(2, 3).append(4, 4, size=5 * SEGMENT).append(5, 6)
-    written.flush()
-    assert written.indexes == [2, 3, 4, 5, 6]
-    assert len(written.read().entries[2][0]) > 5 * SEGMENT
+def test_oversized_entry_gets_larger_segment() -> None:
+    fixture = WalFixture().append(2, 3).append(4, 4, size=5 * SEGMENT).append(5, 6)
+    fixture.flush()
+    assert fixture.indexes == [2, 3, 4, 5, 6]
+    assert len(fixture.read().entries[2][0]) > 5 * SEGMENT
 
 
-def test_flushes_change_no_metadata_because_segments_are_filled_with_zeros_ahead() -> None:
-    written = WalFixture().append(2, 30, size=50)
-    ahead = written.wal.take() + written.wal.preallocate()
+def test_next_segment_is_preallocated() -> None:
+    fixture = WalFixture().append(2, 30, size=50)
+    ahead = fixture.wal.take() + fixture.wal.preallocate()
     assert ahead[-1] == Create(segment_name(2), SEGMENT)
-    assert written.wal.preallocate() == [], "once"
-    written.append(31, 60, size=50)
-    assert all(isinstance(op, Write) for op in written.wal.take())
+    assert fixture.wal.preallocate() == [], "once"
+    fixture.append(31, 60, size=50)
+    assert all(isinstance(op, Write) for op in fixture.wal.take())
 
 
 # --- torn tails ---------------------------------------------------------------------------------------------
 
 
-def power_loss_states(writing: WalFixture) -> Iterator[tuple[int, LabDisk]]:
-    """States the disk may be in when the power goes during the flush that has begun."""
+def power_loss_states(fixture: WalFixture) -> Iterator[tuple[int, LabDisk]]:
+    """Yield possible disk states after a power loss during the current flush."""
     for seed in range(200):
         disk = LabDisk(random.Random(seed))
-        disk.files = {name: bytearray(data) for name, data in writing.disk.files.items()}
-        disk.batches.extend(writing.disk.batches)
+        disk.files = {name: bytearray(data) for name, data in fixture.disk.files.items()}
+        disk.batches.extend(fixture.disk.batches)
         disk.lose_power()
         yield seed, disk
 
 
 @pytest.mark.parametrize("size", [5, 100, 700, 3_000])
-def test_a_torn_tail_is_dropped_and_nothing_else(size: int) -> None:
-    written = WalFixture().append(2, 20)
-    written.flush()
-    written.append(21, 40, size)
-    written.begin_flush()
+def test_recovery_drops_only_the_torn_write(size: int) -> None:
+    fixture = WalFixture().append(2, 20)
+    fixture.flush()
+    fixture.append(21, 40, size)
+    fixture.begin_flush()
     lengths = set()
-    for seed, disk in power_loss_states(written):
-        again = WalFixture(disk)
-        indexes = again.indexes
+    for seed, disk in power_loss_states(fixture):
+        reopened = WalFixture(disk)
+        indexes = reopened.indexes
         assert indexes[:19] == list(range(2, 21)), f"flushed, seed {seed}"
         assert indexes == list(range(2, 2 + len(indexes))), f"a prefix, seed {seed}"
         lengths.add(len(indexes))
         last = indexes[-1]
-        again.append(last + 1, last + 30, size=40)
-        again.flush()
+        reopened.append(last + 1, last + 30, size=40)
+        reopened.flush()
         assert WalFixture(disk).indexes == list(range(2, last + 31)), "leftovers of the torn batch never come back"
     assert len(lengths) > 1
 
 
-def test_a_torn_batch_may_span_segments_and_lose_a_header() -> None:
-    written = WalFixture().append(2, 20)
-    written.flush()
-    written.append(21, 200, 100)
-    written.begin_flush()
+def test_torn_write_can_span_segments_and_lose_a_header() -> None:
+    fixture = WalFixture().append(2, 20)
+    fixture.flush()
+    fixture.append(21, 200, 100)
+    fixture.begin_flush()
     dropped = 0
-    for _, disk in power_loss_states(written):
+    for _, disk in power_loss_states(fixture):
         log = recover(disk, "lab", "disk", covered=1, flushed=0)
         assert [index for _, index, _ in log.entries][:19] == list(range(2, 21))
         dropped += log.dropped_bytes > 0
     assert dropped > 50
 
 
-def test_what_a_killed_process_left_in_memory_is_written_again_before_it_counts() -> None:
-    """kill -9 leaves bytes that no flush has proven; the next life must not take them for durable."""
+def test_unflushed_data_is_rewritten_after_process_crash() -> None:
+    """After `kill -9`, data can be readable from the page cache without being durable."""
     for seed in range(20):
-        written = WalFixture(LabDisk(random.Random(seed))).append(2, 20)
-        written.flush()
-        written.append(21, 60)
-        written.begin_flush()
-        for op in written.disk.batches.popleft()[1]:
-            written.disk._do(op)  # written; the process dies before the flush
-        again = WalFixture(written.disk)
-        assert again.indexes == list(range(2, 61))
-        again.append(61, 61)
-        again.flush()
-        again.disk.lose_power()
-        assert again.indexes == list(range(2, 62)), "flushed by the second life"
+        fixture = WalFixture(LabDisk(random.Random(seed))).append(2, 20)
+        fixture.flush()
+        fixture.append(21, 60)
+        fixture.begin_flush()
+        for op in fixture.disk.batches.popleft()[1]:
+            fixture.disk._do(op)  # written; the process dies before the flush
+        reopened = WalFixture(fixture.disk)
+        assert reopened.indexes == list(range(2, 61))
+        reopened.append(61, 61)
+        reopened.flush()
+        reopened.disk.lose_power()
+        assert reopened.indexes == list(range(2, 62)), "flushed by the second life"
 
 
-# --- damage -------------------------------------------------------------------------------------------------
+# --- corruption
 
 
 def flushed_in_batches() -> WalFixture:
-    written = WalFixture()
+    fixture = WalFixture()
     for first in range(2, 120, 6):
-        written.append(first, first + 5, size=60)
-        written.flush()
-    return written
+        fixture.append(first, first + 5, size=60)
+        fixture.flush()
+    return fixture
 
 
-def test_a_single_changed_bit_is_refused_wherever_it_is() -> None:
-    written = flushed_in_batches()
+def test_any_flipped_bit_is_detected() -> None:
+    fixture = flushed_in_batches()
     rng = random.Random(5)
     for _ in range(400):
-        twin = written.copy()
-        name = rng.choice([name for name in twin.disk.names() if any(twin.disk.read(name))])
-        place = rng.randrange(len(twin.disk.read(name).rstrip(b"\0")))
-        twin.disk.files[name][place] ^= 1 << rng.randrange(8)
+        copy = fixture.copy()
+        name = rng.choice([name for name in copy.disk.names() if any(copy.disk.read(name))])
+        offset = rng.randrange(len(copy.disk.read(name).rstrip(b"\0")))
+        copy.disk.files[name][offset] ^= 1 << rng.randrange(8)
         with pytest.raises(CorruptWalError, match=f"{name} is damaged at offset .* empty this folder"):
-            twin.read()
+            copy.read()
 
 
-def test_a_vanished_sector_below_what_was_flushed_is_damage_not_a_torn_tail() -> None:
-    written = flushed_in_batches()
-    for name in [name for name in written.disk.names() if any(written.disk.read(name))]:
-        last = name == segment_name(len(written.wal.segments))
-        used = len(written.disk.read(name).rstrip(b"\0"))
+def test_zeroed_sector_in_flushed_data_is_corruption() -> None:
+    fixture = flushed_in_batches()
+    for name in [name for name in fixture.disk.names() if any(fixture.disk.read(name))]:
+        last = name == segment_name(len(fixture.wal.segments))
+        used = len(fixture.disk.read(name).rstrip(b"\0"))
         for start in range(0, used - (2 * SECTOR if last else 0), SECTOR):
-            twin = written.copy()
-            twin.disk.files[name][start : start + SECTOR] = bytes(SECTOR)
+            copy = fixture.copy()
+            copy.disk.files[name][start : start + SECTOR] = bytes(SECTOR)
             with pytest.raises(CorruptWalError) as refused:
-                twin.read()
+                copy.read()
             assert refused.value.name == name
 
 
-def test_a_vanished_file_in_the_middle_is_noticed() -> None:
-    written = flushed_in_batches()
-    assert len(written.wal.segments) >= 3
-    del written.disk.files[segment_name(2)]
-    assert written.read().base_index > 1, "the caller compares this with its snapshot and refuses"
+def test_missing_middle_segment_is_detected() -> None:
+    fixture = flushed_in_batches()
+    assert len(fixture.wal.segments) >= 3
+    del fixture.disk.files[segment_name(2)]
+    assert fixture.read().base_index > 1, "the caller compares this with its snapshot and refuses"
 
 
-def test_zeros_in_the_contents_are_never_taken_for_a_sector_that_is_missing() -> None:
-    written = WalFixture().append(2, 3)
-    written.wal.append(4, 1, bytes(3_000))
-    written.flush()
-    assert written.read().entries[-1] == (bytes(3_000), 4, 1)
+def test_zero_payload_is_not_mistaken_for_torn_write() -> None:
+    fixture = WalFixture().append(2, 3)
+    fixture.wal.append(4, 1, bytes(3_000))
+    fixture.flush()
+    assert fixture.read().entries[-1] == (bytes(3_000), 4, 1)
     name = segment_name(1)
-    place = record_bytes(0) + 2_000
-    written.disk.files[name][place] ^= 1
+    offset = record_bytes(0) + 2_000
+    fixture.disk.files[name][offset] ^= 1
     with pytest.raises(CorruptWalError, match="checksum"):
-        written.read()
+        fixture.read()
 
 
-def test_found_the_length_in_the_header_of_a_file_is_covered_by_its_checksum() -> None:
-    """A flipped bit of it used to end the start with the decoder's error instead of a refusal."""
-    written = WalFixture().append(2, 3)
-    written.flush()
+def test_segment_header_length_is_covered_by_checksum() -> None:
+    fixture = WalFixture().append(2, 3)
+    fixture.flush()
     for bit in range(32):
-        twin = written.copy()
-        twin.disk.files[segment_name(1)][8 + bit // 8] ^= 1 << bit % 8
+        copy = fixture.copy()
+        copy.disk.files[segment_name(1)][8 + bit // 8] ^= 1 << bit % 8
         with pytest.raises(CorruptWalError, match="header of the file fails its checksum"):
-            twin.read()
+            copy.read()
 
 
-def test_files_of_another_disk_or_cluster_are_refused() -> None:
-    written = WalFixture().append(2, 3)
-    written.flush()
+def test_segments_of_another_disk_or_cluster_are_rejected() -> None:
+    fixture = WalFixture().append(2, 3)
+    fixture.flush()
     with pytest.raises(ForeignWalError, match="Files of two data folders were mixed"):
-        recover(written.disk, "lab", "another disk", covered=1, flushed=0)
+        recover(fixture.disk, "lab", "another disk", covered=1, flushed=0)
     with pytest.raises(ForeignWalError, match="cluster 'lab'"):
-        recover(written.disk, "prod", "disk", covered=1, flushed=0)
+        recover(fixture.disk, "prod", "disk", covered=1, flushed=0)
 
 
-def test_an_empty_folder_is_an_empty_log() -> None:
+def test_empty_directory_gives_empty_log() -> None:
     log = recover(LabDisk(random.Random(0)), "lab", "disk", covered=1, flushed=0)
     assert (log.base_index, log.entries, log.tail) == (1, [], EMPTY)
 
@@ -277,23 +276,23 @@ def test_an_empty_folder_is_an_empty_log() -> None:
         max_size=60,
     )
 )
-def test_any_history_is_read_back_as_a_plain_list_would_have_it(history: list[tuple[str, object]]) -> None:
-    written, log, term = WalFixture(), [(b"", 1, 0)], 0
+def test_random_operations_match_list_model(history: list[tuple[str, object]]) -> None:
+    fixture, log, term = WalFixture(), [(b"", 1, 0)], 0
     for kind, value in history:
         if kind == "append" and isinstance(value, bytes):
             log.append((value, log[-1][1] + 1, term))
-            written.wal.append(*log[-1][1:], value)
+            fixture.wal.append(*log[-1][1:], value)
         elif kind == "cut" and isinstance(value, int) and log[-1][1] - value > 1:
             del log[-value - 1 :]
-            written.wal.truncate(log[-1][1] + 1, log[-1][2])
+            fixture.wal.truncate(log[-1][1] + 1, log[-1][2])
         elif kind == "promise" and isinstance(value, int):
             term = max(term, value)
-            written.wal.save_hard_state(term, None)
+            fixture.wal.save_hard_state(term, None)
         elif kind == "flush":
-            written.flush()
+            fixture.flush()
         elif kind == "restart":
-            written.flush()
-            written = WalFixture(written.disk)
-    written.flush()
-    assert written.read().entries == log[1:]
-    assert written.read().tail.term == term
+            fixture.flush()
+            fixture = WalFixture(fixture.disk)
+    fixture.flush()
+    assert fixture.read().entries == log[1:]
+    assert fixture.read().tail.term == term
