@@ -69,15 +69,18 @@ class CrashReport(msgspec.Struct):
 
     def lines(self) -> list[str]:
         lines = [
-            f"crash states {self.states} (kills {self.of_kills}), unflushed found in {self.with_open_promises}, lost 0",
-            f"crashes in running clusters {self.starts}, each start found what was flushed, all replicas equal",
+            (
+                f"crash states: {self.states} ({self.of_kills} process kills, {self.with_open_promises} with "
+                "unflushed records), no data lost"
+            ),
+            f"crashes in running clusters: {self.starts}, no data lost, all replicas converged",
         ]
         for name, counts in (("flipped bits", self.flips), ("truncations", self.truncations)):
             total = counts.refused + counts.without_effect + counts.made_good
             lines.append(
-                f"{name} {total}: refused by name {counts.refused}, without effect {counts.without_effect}, "
-                f"noticed and made good {counts.made_good}, unnoticed 0; "
-                f"{counts.repaired} more in running clusters, all repaired"
+                f"{name}: {total} ({counts.refused} rejected at startup, {counts.without_effect} "
+                f"harmless, {counts.made_good} recovered, 0 undetected); {counts.repaired} more in "
+                "running clusters, all repaired"
             )
         return lines
 
@@ -152,7 +155,7 @@ class _TrialRunner:
         recovered = recover_state(files, settings)
         number = count_surviving_records(recovered, batch.log, batch.unacked_records, batch.directory.durable())
         if number is None:
-            raise Violation(CHECK, f"{peer} does not find what it has flushed: {_describe(recovered)}")
+            raise Violation(CHECK, f"{peer} lost flushed data; recovery found {_describe(recovered)}")
         verify_startup(files, settings, recovered, self._recording.hashes)
         return number
 
@@ -191,7 +194,7 @@ class _TrialRunner:
             elif recovery.warning:
                 counts.made_good += 1
             else:
-                raise Violation(CHECK, f"{corrupted.description}: made good, and nobody is told")
+                raise Violation(CHECK, f"{corrupted.description}: the peer recovered without a warning")
             verify_startup(corrupted.files, settings, after, self._recording.hashes)
         else:
             self._check_missing_records(corrupted, batch, after, counts)
@@ -203,7 +206,9 @@ class _TrialRunner:
         if count_surviving_wal_records(after, batch.log, batch.unacked_records) is not None:
             counts.without_effect += 1  # The missing records were never acknowledged.
             return
-        raise Violation(CHECK, f"{corrupted.description}: unnoticed, found {_describe(after)}")
+        raise Violation(
+            CHECK, f"{corrupted.description}: corruption was not detected; recovery found {_describe(after)}"
+        )
 
     # --- trials in the running cluster
 
@@ -239,4 +244,7 @@ def _files_after_clean_stop(batch: RecordedBatch) -> dict[str, bytes]:
 
 def _describe(recovered: RecoveredState) -> str:
     last = recovered.entries[-1][1] if recovered.entries else recovered.base[0]
-    return f"term {recovered.term}, vote {recovered.vote}, entries {recovered.base[0] + 1} to {last}, snapshot {recovered.snapshot[0]}"
+    return (
+        f"term {recovered.term}, vote {recovered.vote}, entries {recovered.base[0] + 1} to {last}, snapshot "
+        f"{recovered.snapshot[0]}"
+    )

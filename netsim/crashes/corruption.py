@@ -39,7 +39,9 @@ def truncate(files: dict[str, bytes], rng: SeededEntropy) -> CorruptedFiles:
         length -= length % 512
     elif kind == 1:
         length = min(length, rng.below(64))
-    return CorruptedFiles({**files, name: files[name][:length]}, f"{name} cut to {length} of {len(files[name])} bytes")
+    return CorruptedFiles(
+        {**files, name: files[name][:length]}, f"{name} truncated to {length} of {len(files[name])} bytes"
+    )
 
 
 def _pick_file(names: list[str], rng: SeededEntropy) -> str:

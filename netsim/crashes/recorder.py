@@ -67,7 +67,7 @@ class DiskRecorder:
             return disk.unacked_records  # The peer's own startup raises the same error to the caller.
         number = count_surviving_records(recovered, disk.log, disk.unacked_records, disk.directory.durable())
         if number is None:
-            raise Violation(CHECK, f"{peer} does not find what it has flushed", self.world.now)
+            raise Violation(CHECK, f"{peer} lost flushed data during recovery", self.world.now)
         return disk.unacked_records[:number]
 
     def _check_invariants(self, host: SimHost) -> None:
@@ -76,7 +76,7 @@ class DiskRecorder:
             return
         known = self.hashes.setdefault(peer.machine.index, peer.machine.state_hash)
         if known != peer.machine.state_hash:
-            raise Violation(CHECK, f"{host.id} differs at index {peer.machine.index}", self.world.now)
+            raise Violation(CHECK, f"state of {host.id} diverged at index {peer.machine.index}", self.world.now)
         if peer.raft.role == "leader" and self._leaders.setdefault(peer.raft.term, host.id) != host.id:
             raise Violation(CHECK, f"two leaders in term {peer.raft.term}", self.world.now)
 
@@ -123,7 +123,7 @@ class DiskRecorder:
             try:
                 self.world.start(peer)
             except RECOVERY_ERRORS as error:
-                raise Violation(CHECK, f"{peer} refuses what it has written itself: {error}") from error
+                raise Violation(CHECK, f"{peer} cannot recover its own files after a crash: {error}") from error
             if twice:
                 self.world.run(0.02 * self._rng.random())
 

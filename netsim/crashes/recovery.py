@@ -151,7 +151,7 @@ class _NullPorts:
     def set_peers(self, peers: Mapping[str, str]) -> None: ...
 
     def start(self, attempt: Attempt) -> None:
-        raise AssertionError(f"{attempt.task} was started by a peer that was only opened")
+        raise AssertionError(f"task {attempt.task} was started during recovery")
 
     def cancel(self, task: TaskId, fence: int) -> None: ...
 
@@ -187,9 +187,12 @@ def verify_startup(
     peer, disk, recovery = open_peer(files, settings)
     index = peer.machine.index
     if index and index in hashes and hashes[index] != peer.machine.state_hash:
-        raise Violation(CHECK, f"the state restored at index {index} is not the one the cluster had")
+        raise Violation(CHECK, f"the state restored at index {index} differs from the cluster's state at that index")
     if recovered.incarnation and recovery.incarnation != recovered.incarnation + 1:
-        raise Violation(CHECK, f"incarnation {recovery.incarnation} follows {recovered.incarnation}")
+        raise Violation(
+            CHECK,
+            (f"incarnation went from {recovered.incarnation} to {recovery.incarnation}; expected an increase of 1"),
+        )
     directory = CrashDirectory.from_files(dict(files))
     ops = disk.submitted
     after_rename = next(position + 1 for position, op in enumerate(ops) if isinstance(op, Rename))
@@ -197,13 +200,13 @@ def verify_startup(
         directory.execute(part)
         again = _recover_again(directory, settings)
         if again.incarnation != recovery.incarnation:
-            raise Violation(CHECK, f"incarnation {recovery.incarnation} was written, {again.incarnation} is read")
+            raise Violation(CHECK, f"wrote incarnation {recovery.incarnation}, but read back {again.incarnation}")
         if recovered.incarnation and not recovered.log_reset and not again.has_same_log(recovered):
-            raise Violation(CHECK, "its first batch changed what was recovered")
+            raise Violation(CHECK, "the peer's startup writes changed the recovered log")
 
 
 def _recover_again(directory: CrashDirectory, settings: PeerSettings) -> RecoveredState:
     try:
         return recover_state(directory.visible(), settings)
     except RECOVERY_ERRORS as error:
-        raise Violation(CHECK, f"after its first batch, or the start of it, it is refused: {error}") from error
+        raise Violation(CHECK, f"recovery failed after the peer's startup writes: {error}") from error

@@ -44,7 +44,7 @@ def _records(write: Write, number: int) -> Iterator[WrittenRecord]:
     while offset < len(data):
         record = read_record(data, number, offset)
         if not isinstance(record, WalRecord):
-            raise AssertionError(f"a peer wrote at offset {offset} of segment {number} what is no record: {record}")
+            raise AssertionError(f"invalid WAL record written at offset {offset} of segment {number}: {record}")
         yield WrittenRecord(record.kind, record.payload)
         offset = record.end
 

@@ -97,16 +97,16 @@ class OperationHistory:
             )
         error = signatures[event.f].argument(event.value) if signatures else None
         if error is not None:
-            raise MalformedHistoryError(event.position, "value", f"of an invoked {event.f}: {error}")
+            raise MalformedHistoryError(event.position, "value", f"invalid argument of {event.f}: {error}")
         other = self._in_flight.get(process)
         if other is not None:
-            message = f"{process!r} began a {other.f} at {other.position} and has not been answered"
+            message = f"process {process!r} already has a {other.f} in flight since event {other.position}"
             raise MalformedHistoryError(
-                event.position, "process", f"{message}; one that does two things at once is two processes"
+                event.position, "process", f"{message}; use a separate process ID for each concurrent operation"
             )
         if self._calls == MAX_OPERATIONS:
             raise MalformedHistoryError(
-                event.position, "type", f"more than {MAX_OPERATIONS:,} operations; check fewer at once"
+                event.position, "type", f"the history has more than {MAX_OPERATIONS:,} operations; split it"
             )
         self._calls += 1
         self._in_flight[process] = event
@@ -114,14 +114,16 @@ class OperationHistory:
     def _complete(self, process: int | str, type: EventType, event: _HistoryEvent) -> None:  # noqa: A002
         invocation = self._in_flight.get(process)
         if invocation is None:
-            message = f"got {type!r} of process {process!r}, which has nothing under way; expected its invoke before"
+            message = f"got {type!r}, but process {process!r} has no operation in flight; expected an invoke first"
             raise MalformedHistoryError(event.position, "type", message)
         if event.f != invocation.f:
             message = f"got {event.f!r}, expected {invocation.f!r}, as invoked at {invocation.position}"
             raise MalformedHistoryError(event.position, "f", message)
         if event.key not in (None, invocation.key):
             raise MalformedHistoryError(
-                event.position, "key", f"is not the one invoked at {invocation.position}; expected the same or null"
+                event.position,
+                "key",
+                f"differs from the key invoked at {invocation.position}; expected the same key or null",
             )
         if type == "ok":
             operation = self._build_ok_operation(process, invocation, event)
@@ -146,9 +148,12 @@ class OperationHistory:
             and signatures[invocation.f].echoes_argument
             and event.value not in (None, invocation.value)
         ):
-            error = f"got {format_value(event.value)}, expected {format_value(invocation.value)}, as invoked at {invocation.position}, or null"
+            error = (
+                f"got {format_value(event.value)}, expected {format_value(invocation.value)} (the argument at "
+                f"event {invocation.position}) or null"
+            )
         if error is not None:
-            raise MalformedHistoryError(event.position, "value", f"of a {invocation.f} told ok: {error}")
+            raise MalformedHistoryError(event.position, "value", f"invalid result of {invocation.f}: {error}")
         return HistoryOperation(
             process, invocation.f, invocation.key, invocation.value, event.value, invocation.position, event.position
         )

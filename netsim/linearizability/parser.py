@@ -36,7 +36,7 @@ def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
         number += 1
         if len(line) > MAX_LINE_BYTES:
             raise MalformedHistoryError(
-                number, "line", f"longer than {MAX_LINE_BYTES:,} bytes; expected one event a line"
+                number, "line", f"longer than {MAX_LINE_BYTES:,} bytes; expected one event per line"
             )
         if line.strip():
             yield number, line
@@ -46,7 +46,7 @@ def _parse_event(number: int, line: bytes) -> dict[str, Any]:
     try:
         event = msgspec.json.decode(line)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise MalformedHistoryError(number, "line", f"not JSON ({error}); expected one object a line") from None
+        raise MalformedHistoryError(number, "line", f"not JSON ({error}); expected one object per line") from None
     if not isinstance(event, dict):
         raise MalformedHistoryError(number, "line", "not an object; expected {process, type, f, value, key, time}")
     for name in event:
@@ -61,7 +61,7 @@ def _parse_event(number: int, line: bytes) -> dict[str, Any]:
 def _record(history: OperationHistory, number: int, event: dict[str, Any]) -> None:
     process, kind, f = event["process"], event["type"], event["f"]
     if isinstance(process, bool) or not isinstance(process, int | str):
-        raise MalformedHistoryError(number, "process", "expected a whole number or a text")
+        raise MalformedHistoryError(number, "process", "expected an integer or a string")
     if kind not in TYPES:
         raise MalformedHistoryError(number, "type", f"expected one of {', '.join(TYPES)}")
     if not isinstance(f, str):
@@ -77,6 +77,6 @@ def _check_time(number: int, time: object, before: float | None) -> float | None
         raise MalformedHistoryError(number, "time", "expected a number")
     if before is not None and time < before:
         raise MalformedHistoryError(
-            number, "time", f"got {time}, after {before} on a line before; sort the lines by time"
+            number, "time", f"got {time}, which is earlier than the preceding {before}; sort the lines by time"
         )
     return time

@@ -16,13 +16,13 @@ def format_verdict(verdict: LinearizabilityVerdict, returns: dict[int, int]) -> 
     """Yield the lines of a text report. `returns` maps call positions to return positions."""
     checked = f"{_count(verdict.operations, 'operation')} on {_count(verdict.keys, 'key')}"
     if verdict.result == "linearizable":
-        yield f"Linearizable: {checked}, and for each key an order that explains every answer."
+        yield f"Linearizable: {checked}."
         return
     if verdict.result == "unknown":
-        yield f"Unknown: the budget ran out before an order was found or ruled out {_key(verdict)}."
-        yield f"({checked}.) Give it more with --budget-s, or check a shorter history."
+        yield f"Unknown: the budget ran out while checking the operations {_key(verdict)}."
+        yield f"The history has {checked}. Increase --budget-s or check a shorter history."
         return
-    yield f"Not linearizable: no order of the operations {_key(verdict)} explains what they were told ({checked})."
+    yield f"Not linearizable: no order of the operations {_key(verdict)} explains their results ({checked})."
     if verdict.counterexample is not None:
         yield from _format_counterexample(verdict.counterexample, returns)
 
@@ -32,21 +32,23 @@ def _key(verdict: LinearizabilityVerdict) -> str:
 
 
 def _format_counterexample(counterexample: Counterexample, returns: dict[int, int]) -> Iterator[str]:
-    before = "whatever the state was before" if counterexample.from_any_state else "from the very beginning"
+    before = "from any starting state" if counterexample.from_any_state else "from the initial state"
     heading = (
-        "The shortest part" if counterexample.is_minimal else "A part (the budget ran out before it was the shortest)"
+        "Minimal counterexample"
+        if counterexample.is_minimal
+        else "Counterexample (the budget ran out before it was minimized)"
     )
-    yield f"{heading} that cannot be ordered, {before}:"
+    yield f"{heading}, {before}:"
     yield ""
     numbers = {operation.call: n for n, operation in enumerate(counterexample.operations, 1)}
     yield from _table(counterexample.operations, returns)
     yield ""
     if counterexample.stuck is None:
-        yield "Where exactly it fails took too long to find."
+        yield "The budget ran out before the failing operation was identified."
     else:
         yield from _format_failure_point(counterexample, counterexample.stuck, numbers)
     if counterexample.is_minimal:
-        yield "Without any of these (and what rests on it) the rest can be ordered, or proves nothing."
+        yield "No further operation can be removed from this counterexample."
 
 
 def _format_failure_point(
@@ -55,11 +57,14 @@ def _format_failure_point(
     if counterexample.order:
         placed = ", ".join(str(numbers[operation.call]) for operation in counterexample.order[:SHOWN_OPERATIONS])
         more = ", ..." if len(counterexample.order) > SHOWN_OPERATIONS else ""
-        yield f"The longest order that works: {placed}{more}. After it the object {counterexample.state}."
+        yield f"Longest valid order: {placed}{more}. After it the object {counterexample.state}."
     else:
-        yield f"At first the object {counterexample.state}."
-    yield f"Next would be {numbers[stuck.call]} ({_abbreviate(stuck)}), answered at line {stuck.ret}."
-    yield "But neither this order nor any other of what was under way by then explains that answer."
+        yield f"Initially the object {counterexample.state}."
+    yield (
+        f"Operation {numbers[stuck.call]} ({_abbreviate(stuck)}) must come next, because it returned at line "
+        f"{stuck.ret}."
+    )
+    yield "No order of the operations invoked before that line can produce its result."
 
 
 def _table(operations: Sequence[HistoryOperation], returns: dict[int, int]) -> Iterator[str]:
@@ -78,7 +83,7 @@ def _table(operations: Sequence[HistoryOperation], returns: dict[int, int]) -> I
         cells = [f"{row[0]:>{widths[0]}}", *(f"{row[n]:<{widths[n]}}" for n in (1, 2, 3)), row[4]]
         yield ("  " + "  ".join(cells)).rstrip()
     if len(operations) > SHOWN_OPERATIONS:
-        yield f"  ... and {len(operations) - SHOWN_OPERATIONS:,} more (all of them with -o json)"
+        yield f"  ... and {len(operations) - SHOWN_OPERATIONS:,} more (use -o json to list all)"
 
 
 def _span(operation: HistoryOperation, returns: dict[int, int]) -> str:
@@ -90,8 +95,8 @@ def _note(operation: HistoryOperation, returns: dict[int, int]) -> str:
     if not operation.is_open:
         return ""
     if returns.get(operation.call, NEVER) == NEVER:
-        return "(nobody knows whether it happened)"
-    return "(under way at the edge of this part: may have happened in it or not)"
+        return "(outcome unknown)"
+    return "(may have taken effect outside this counterexample)"
 
 
 def _abbreviate(operation: HistoryOperation) -> str:
@@ -113,10 +118,10 @@ def verdict_to_json(verdict: LinearizabilityVerdict, returns: dict[int, int]) ->
     }
     counterexample = verdict.counterexample
     if counterexample is not None:
-        document["part"] = {
+        document["counterexample"] = {
             "operations": [_operation_to_json(operation, returns) for operation in counterexample.operations],
-            "from_anywhere": counterexample.from_any_state,
-            "is_shortest": counterexample.is_minimal,
+            "from_any_state": counterexample.from_any_state,
+            "is_minimal": counterexample.is_minimal,
             "order": [operation.call for operation in counterexample.order],
             "state": counterexample.state,
             "stuck": None if counterexample.stuck is None else counterexample.stuck.call,
@@ -129,10 +134,10 @@ def _operation_to_json(operation: HistoryOperation, returns: dict[int, int]) -> 
     return {
         "process": operation.process,
         "f": operation.f,
-        "given": _json(operation.argument),
-        "told": None if operation.result is UNKNOWN else _json(operation.result),
+        "argument": _json(operation.argument),
+        "result": None if operation.result is UNKNOWN else _json(operation.result),
         "invoked": operation.call,
-        "answered": None if returned_at == NEVER else returned_at,
+        "returned": None if returned_at == NEVER else returned_at,
         "may_not_have_happened": operation.is_open,
     }
 

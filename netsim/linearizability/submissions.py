@@ -103,7 +103,7 @@ def _saw_cancelled(operation: HistoryOperation) -> bool:
 
 
 def _task_id(value: Value) -> str | None:
-    return None if isinstance(value, str) else f"got {format_value(value)}, expected the id of a task"
+    return None if isinstance(value, str) else f"got {format_value(value)}, expected a task ID"
 
 
 def _task_id_or_null(value: Value) -> str | None:
@@ -118,7 +118,7 @@ def _read_result(value: Value) -> str | None:
             return None
         case (str(), str() as name, int() as fence) if name in STATES and fence >= 0:
             return None
-    return f"got {format_value(value)}, expected null, or [id, state, fence] with a state of a task or an empty text"
+    return f"got {format_value(value)}, expected null or [id, state, fence], where state is a task state or empty"
 
 
 def describe(state: SubmissionModelState | None) -> str:

@@ -25,11 +25,9 @@ def not_null(value: Value) -> str | None:
 
 def old_and_new(value: Value) -> str | None:
     is_valid = isinstance(value, tuple) and len(value) == 2
-    return (
-        None if is_valid else f"got {_abbreviate(value)}, expected a list of two: what is compared with, what is put in"
-    )
+    return None if is_valid else f"got {_abbreviate(value)}, expected [old value, new value]"
 
 
 def fence(value: Value) -> str | None:
     is_valid = value is None or (isinstance(value, int) and value >= 0)
-    return None if is_valid else f"got {_abbreviate(value)}, expected a fence (a whole number from 0 on) or null"
+    return None if is_valid else f"got {_abbreviate(value)}, expected a fencing token (a non-negative integer) or null"

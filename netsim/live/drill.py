@@ -81,7 +81,9 @@ def drill(settings: DrillSettings, report: Reporter) -> LiveRunResult:
     """
     if len(settings.peers) < MIN_PEERS:
         count = len(settings.peers)
-        raise DrillPreconditionError(f"the cluster has {count} peers; with fewer than {MIN_PEERS}, any fault stops it")
+        raise DrillPreconditionError(
+            f"the cluster has {count} peers; a drill needs at least {MIN_PEERS} to keep a quorum"
+        )
     return run_interruptibly(_drill(settings, RunLog(report)))
 
 
@@ -122,14 +124,14 @@ async def _verify_cluster(http: PeerHttpClient, settings: DrillSettings) -> None
     for peer in http.peers:
         response = await http.request(peer, "GET", "/v1/cluster", timeout_s=5.0)
         if response.status != 200 or not isinstance(response.body, dict):
-            raise DrillPreconditionError(f"peer {peer} was asked how it stands and answered {response.error_text}")
+            raise DrillPreconditionError(f"cannot get the status of peer {peer}: {response.error_text}")
         identity = (response.body.get("cluster"), response.body.get("peer"))
         if identity != (settings.cluster, peer):
             raise DrillPreconditionError(
-                f"at the address of peer {peer} answers peer {identity[1]} of cluster {identity[0]}"
+                f"the address of peer {peer} belongs to peer {identity[1]} of cluster {identity[0]}"
             )
         if not response.body.get("ready"):
-            raise DrillPreconditionError(f"peer {peer} is not ready; a drill begins with a cluster that is well")
+            raise DrillPreconditionError(f"peer {peer} is not ready; a drill requires a healthy cluster")
 
 
 def _find_local_peers(peers: Sequence[DrillPeer], run_log: RunLog) -> dict[str, Path]:
@@ -138,7 +140,7 @@ def _find_local_peers(peers: Sequence[DrillPeer], run_log: RunLog) -> dict[str, 
         try:
             external.find_peer_pid(peer.data)
         except external.PeerNotLocalError as reason:
-            run_log.report(f"nothing will be done to {peer.id}: {reason}")
+            run_log.report(f"no faults will be injected into {peer.id}: {reason}")
         else:
             local_peers[peer.id] = peer.data
     return local_peers
@@ -233,7 +235,7 @@ class _DrillInjector:
             await asyncio.sleep(POLL_INTERVAL_S)
             unready = await self._not_ready()
         for peer in unready:
-            message = f"not ready {RECOVERY_TIMEOUT_S:g} s after its fault was over; no more faults"
+            message = f"still not ready {RECOVERY_TIMEOUT_S:g} s after the fault ended; no more faults will be injected"
             self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
         return not unready
 

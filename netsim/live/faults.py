@@ -115,7 +115,7 @@ class LiveFaultInjector:
         code = self._cluster.processes.exit_code(peer)
         if code is None or peer in self._down:
             return False
-        message = f"it ended with exit code {code}: {self._cluster.log_tail(peer)}"
+        message = f"exited unexpectedly with code {code}: {self._cluster.log_tail(peer)}"
         self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
         return True
 
@@ -155,9 +155,11 @@ class LiveFaultInjector:
 
     async def _partition(self, fault: Fault) -> None:
         refused = fault.amount == "reset" and self._cluster.network.can_reset
-        rule, mode = (ResetConnections(), "connections refused") if refused else (HoldTraffic(), "in silence")
+        rule, mode = (
+            (ResetConnections(), "connections reset") if refused else (HoldTraffic(), "traffic blocked silently")
+        )
         side, other_side = self._sides(fault)
-        message = f"{self._format_partition(side, other_side)} cut for {fault.for_s:.1f} s, {mode}"
+        message = f"partition {self._format_partition(side, other_side)} for {fault.for_s:.1f} s, {mode}"
         fault_fields = self._run_log.record_fault(fault, message, side, other_side)
         await self._hold_rules(
             fault, fault_fields, await self._cluster.network.links.add_rule(both_directions(side, other_side), rule)
@@ -166,21 +168,30 @@ class LiveFaultInjector:
     async def _one_way(self, fault: Fault) -> None:
         sources, targets = self._sides(fault)
         pairs: list[Pair] = [(source, target) for source in sources for target in targets]
-        message = f"nothing arrives from {self._format_peers(sources)} at {self._format_peers(targets)} for {fault.for_s:.1f} s"
+        message = (
+            f"traffic from {self._format_peers(sources)} to {self._format_peers(targets)} blocked for "
+            f"{fault.for_s:.1f} s"
+        )
         fault_fields = self._run_log.record_fault(fault, message, sources, targets)
         await self._hold_rules(fault, fault_fields, await self._cluster.network.links.hold_one_way(pairs))
 
     async def _slow_link(self, fault: Fault) -> None:
         side, other_side = self._sides(fault)
         delay_s = float(fault.amount or 0.0)
-        message = f"{self._format_peers(side)} <-> {self._format_peers(other_side)} {delay_s * 1000:.0f} ms late for {fault.for_s:.1f} s"
+        message = (
+            f"{self._format_peers(side)} <-> {self._format_peers(other_side)} delayed by {delay_s * 1000:.0f} "
+            f"ms for {fault.for_s:.1f} s"
+        )
         applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), AddLatency(delay_s))
         await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
 
     async def _limit_bandwidth(self, fault: Fault) -> None:
         side, other_side = self._sides(fault)
         rate = float(fault.amount or 0.0)
-        message = f"{self._format_peers(side)} <-> {self._format_peers(other_side)} {rate / 1000:.0f} kB/s for {fault.for_s:.1f} s"
+        message = (
+            f"{self._format_peers(side)} <-> {self._format_peers(other_side)} limited to {rate / 1000:.0f} "
+            f"kB/s for {fault.for_s:.1f} s"
+        )
         applied = await self._cluster.network.links.add_rule(both_directions(side, other_side), LimitBandwidth(rate))
         await self._hold_rules(fault, self._run_log.record_fault(fault, message, side, other_side), applied)
 
@@ -188,9 +199,7 @@ class LiveFaultInjector:
         side, other_side = self._sides(fault)
         self._cluster.network.links.drop(both_directions(side, other_side))
         self._run_log.record_fault_end(
-            self._run_log.record_fault(
-                fault, f"all connections of {self._format_peers(side)} broken once", side, other_side
-            )
+            self._run_log.record_fault(fault, f"all connections of {self._format_peers(side)} reset", side, other_side)
         )
 
     async def _hold_rules(self, fault: Fault, fault_fields: FaultFields, applied: list[AppliedRule]) -> None:
@@ -208,7 +217,7 @@ class LiveFaultInjector:
         # Disks fill up in whole sectors.
         limit_bytes = (written + int(fault.amount or 0) % MAX_HEADROOM_BYTES) // SECTOR * SECTOR
         fault_fields = self._run_log.record_fault(
-            fault, f"no file of {self._format_peers([peer])} may grow beyond {limit_bytes:,} bytes", [peer]
+            fault, f"file size on {self._format_peers([peer])} limited to {limit_bytes:,} bytes", [peer]
         )
         self._down.add(peer)
         self._limited.add(peer)
@@ -219,7 +228,9 @@ class LiveFaultInjector:
             self._down.discard(peer)
         else:
             if code != EXIT_FATAL:
-                message = f"on a full disk it ended with {code}, not {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
+                message = (
+                    f"exited with code {code} on a full disk, expected {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
+                )
                 self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
             self._run_log.record_event("kill", peer, why="disk full")
             self._start(peer)
@@ -231,7 +242,9 @@ class LiveFaultInjector:
         self._stop(peer)
         shutil.rmtree(self._cluster.data(peer))
         self._run_log.record_event("wipe", peer)
-        fault_fields = self._run_log.record_fault(fault, f"the folder of {self._format_peers([peer])} is gone", [peer])
+        fault_fields = self._run_log.record_fault(
+            fault, f"data directory of {self._format_peers([peer])} deleted", [peer]
+        )
         await asyncio.sleep(fault.for_s or 0.0)
         self._start(peer)
         await self._wait_for_recovery(peer)
@@ -247,13 +260,13 @@ class LiveFaultInjector:
             raise FaultSkipped(str(reason)) from reason
         where = f"{flipped.path.name} at offset {flipped.offset}"
         fault_fields = self._run_log.record_fault(
-            fault, f"one byte of {self._format_peers([peer])} changed: {where}", [peer]
+            fault, f"one byte corrupted on {self._format_peers([peer])}: {where}", [peer]
         )
         try:
             self._cluster.start(peer)
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
             if code != EXIT_REFUSED or "damaged" not in self._cluster.log_tail(peer):
-                message = f"with {where} changed it ended with {code}: {self._cluster.log_tail(peer)}"
+                message = f"did not report the corruption in {where} (exit code {code}): {self._cluster.log_tail(peer)}"
                 self._run_log.record_incident(
                     Incident(self._run_log.now(), peer, "corruption_prevents_startup", message)
                 )
@@ -273,7 +286,7 @@ class LiveFaultInjector:
         try:
             waiting = await self._cluster.wait_until_ready(self._http, self._cluster.peers, READY_TIMEOUT_S)
         except PeerExitedError as error:
-            raise FaultSkipped("a peer had just ended") from error
+            raise FaultSkipped("a peer has just exited") from error
         if waiting:
             raise FaultSkipped(f"{', '.join(waiting)} not ready within {READY_TIMEOUT_S:g} s")
         return self._resolve(fault.on, ())

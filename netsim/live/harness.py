@@ -108,7 +108,7 @@ class LiveHarness:
         """Run the workload with the scheduled faults, then heal the cluster and wait for it to recover."""
         faults = LiveFaultInjector(self._cluster, self.http, self._monitor, self._run_log)
         await run_with_faults(seconds, clients, faults.run(schedule))
-        self._run_log.report("everything heals")
+        self._run_log.report("healing all faults")
         await faults.heal()
         self._run_log.record_event("heal", "")
         await asyncio.gather(*(self._wait_for_recovery(peer) for peer in self._cluster.peers))
@@ -120,7 +120,7 @@ class LiveHarness:
         final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
         for peer in self._cluster.peers:
             if "Traceback" in (log := self._cluster.processes.log(peer)):
-                self._record_incident(peer, f"its log has a fault of ours: {log[log.index('Traceback') :][:1500]}")
+                self._record_incident(peer, f"the peer logged an exception: {log[log.index('Traceback') :][:1500]}")
         reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
         self._run_log.record_event("settled", "")
         return Evidence(
@@ -137,9 +137,11 @@ class LiveHarness:
         try:
             if not await self._cluster.wait_until_ready(self.http, (peer,), STARTUP_TIMEOUT_S):
                 return
-            message = f"not ready {STARTUP_TIMEOUT_S:g} s after everything had healed: {self._cluster.log_tail(peer)}"
+            message = (
+                f"still not ready {STARTUP_TIMEOUT_S:g} s after all faults were healed: {self._cluster.log_tail(peer)}"
+            )
         except PeerExitedError as error:
-            message = f"after everything had healed, {error}"
+            message = f"after all faults were healed, {error}"
         self._record_incident(peer, message)
 
     async def _fetch_tasks(self, peer: str, key_prefix: str) -> dict[str, ObservedTask] | None:

@@ -22,17 +22,17 @@ FAMILIES: dict[str, tuple[str, ...]] = {
 NETWORK_FAMILIES = ("partition", "slow", "drop")
 
 FAULT_DESCRIPTIONS: dict[str, str] = {
-    "kill": "kill -9 of one peer, a majority, or all at once; started again after a while",
-    "freeze": "SIGSTOP and SIGCONT; sometimes for longer than a session lives",
-    "partition": "one peer cut off from all others, held in silence or refused",
-    "one_way": "what one peer sends is lost, what it is sent arrives",
-    "partial": "two peers cut off from each other, both still reach the rest",
-    "slow_link": "everything between one peer and the others arrives late",
-    "narrow": "little passes between one peer and the others",
-    "drop": "every connection of one peer breaks once",
-    "disk_full": "no file of one peer may grow any more (RLIMIT_FSIZE); the peer ends, and is started again",
-    "wipe": "the folder of one peer is gone while it is down and all others are up",
-    "damage": "one byte of a stopped peer's log changes: it must refuse to start; the byte is put back",
+    "kill": "kill -9 one peer, a majority or all peers, and restart them after a delay",
+    "freeze": "pause a peer with SIGSTOP, sometimes for longer than the session TTL",
+    "partition": "isolate one peer by blocking its traffic or resetting its connections",
+    "one_way": "block one peer's traffic in one direction",
+    "partial": "disconnect two peers from each other, but not from the rest",
+    "slow_link": "add latency to all links of one peer",
+    "narrow": "limit the bandwidth of all links of one peer",
+    "drop": "reset all connections of one peer once",
+    "disk_full": "simulate a full disk with RLIMIT_FSIZE, and restart the peer when it exits",
+    "wipe": "delete the data directory of one peer while all others are healthy",
+    "damage": "corrupt one WAL byte, check that the peer fails to start, and restore the byte",
 }
 
 FAULT_GAP_S = (0.3, 2.0)

@@ -60,7 +60,7 @@ class RunLog:
 
     def record_skip(self, kind: str, reason: str) -> None:
         self.skipped_counts[kind] += 1
-        self.report(f"{kind} left out: {reason}")
+        self.report(f"skipped fault {kind}: {reason}")
 
     def record_incident(self, incident: Incident) -> None:
         self.incidents.append(incident)

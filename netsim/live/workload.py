@@ -101,7 +101,7 @@ class TaskWorkload:
     ) -> RecordedRequest:
         via = rng.choice(self._http.peers)
         invoked_ns = time.monotonic_ns()
-        response = PeerResponse(0, UNKNOWN, "the run ended before an answer came", 0.0)
+        response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
         try:
             response = await self._send(via, action, task, body)
         finally:

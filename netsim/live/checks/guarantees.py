@@ -45,7 +45,7 @@ def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
         if request.do == SUBMIT and request.outcome == DONE:
             missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
             yield (
-                f"task {request.task} (key {request.key}) was acknowledged, and {missing} have it not"
+                f"task {request.task} (key {request.key}) was acknowledged but is missing on {missing}"
                 if (missing)
                 else None
             )
@@ -59,7 +59,7 @@ def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
     present = {task.key: (peer, task.id) for peer, tasks in evidence.tasks.items() for task in tasks.values()}
     for key, seen in outcomes.items():
         if seen == {REFUSED}:
-            yield f"every try of key {key} was refused, and {present[key]} exists" if key in present else None
+            yield f"every submission of key {key} was rejected, but {present[key]} exists" if key in present else None
 
 
 def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
@@ -83,7 +83,7 @@ def no_phantom_tasks(evidence: Evidence) -> Findings:
             yield (
                 None
                 if task.key in submitted_keys
-                else f"{peer} has task {task.id} of key {task.key}, which nobody submitted"
+                else f"{peer} has task {task.id} with key {task.key}, which no client submitted"
             )
 
 
@@ -93,7 +93,7 @@ def every_accepted_task_ends(evidence: Evidence) -> Findings:
             yield (
                 None
                 if task.state in TERMINAL_STATES
-                else f"{peer} tells task {task.id} as {task.state} after all has healed"
+                else f"task {task.id} is still {task.state} on {peer} after all faults were healed"
             )
 
 
@@ -107,7 +107,7 @@ def one_result_on_all_peers(evidence: Evidence) -> Findings:
         if missing:
             yield f"task {task_id} is on {sorted(reported)} and not on {missing}"
         elif any(item != next(iter(reported.values())) for item in reported.values()):
-            yield f"task {task_id} is told differently: " + "; ".join(
+            yield f"peers disagree about task {task_id}: " + "; ".join(
                 f"{peer}: {item}" for peer, item in reported.items()
             )
         else:
@@ -125,10 +125,10 @@ def fencing_tokens_increase(evidence: Evidence) -> Findings:
         fences = [sorted(found) for _, found in sorted(attempts.items())]
         flat = [fence for found in fences for fence in found]
         rises = len(flat) == len(fences) and all(item < next_ for item, next_ in itertools.pairwise(flat))
-        yield None if rises else f"fences of task {task} do not rise with its attempts: {dict(attempts)}"
+        yield None if rises else f"fencing tokens of task {task} do not increase with each attempt: {dict(attempts)}"
     for (task, fence), ran in calls.items():
         where = [f"{effect.peer}/{effect.pid}" for effect in ran]
-        yield None if len(ran) == 1 else f"task {task} ran {len(ran)} times under fence {fence}: {where}"
+        yield None if len(ran) == 1 else f"task {task} ran {len(ran)} times with fencing token {fence}: {where}"
 
 
 def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
@@ -138,7 +138,10 @@ def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
             if task.state == "succeeded":
                 run = task.result.get("run", "") if isinstance(task.result, dict) else ""
                 really_ran = (task.id, task.fence, run) in ran
-                message = f"{peer}: task {task.id} has {task.result} of fence {task.fence}, which no run gave"
+                message = (
+                    f"{peer}: no handler run with fencing token {task.fence} produced result {task.result} of "
+                    f"task {task.id}"
+                )
                 yield None if really_ran else message
 
 
@@ -149,7 +152,7 @@ def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
                 peer: tasks[request.task].state for peer, tasks in evidence.tasks.items() if request.task in tasks
             }
             wrong = {peer: state for peer, state in states.items() if state != "cancelled"}
-            yield f"task {request.task} was told to be cancelled, and is {wrong}" if wrong else None
+            yield f"cancellation of task {request.task} was acknowledged, but its state is {wrong}" if wrong else None
 
 
 def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
@@ -161,7 +164,7 @@ def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
     for request in evidence.asked:
         if request.do in (LOOK, CANCEL) and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns:
             gone = request.status == 404
-            yield f"{request.via} did not find task {request.task}, acknowledged before it was asked" if gone else None
+            yield f"{request.via} returned 404 for task {request.task} after it was acknowledged" if gone else None
 
 
 def terminal_states_are_final(evidence: Evidence) -> Findings:
@@ -174,12 +177,16 @@ def terminal_states_are_final(evidence: Evidence) -> Findings:
         ended_ns, state = ends.get(request.task, (0, ""))
         if request.outcome == DONE and request.state and state and request.invoked_ns > ended_ns:
             same = request.state == state
-            yield None if same else f"task {request.task} was told {state}, and later {request.state} by {request.via}"
+            yield (
+                None
+                if same
+                else (f"task {request.task} was reported as {state}, but {request.via} later returned {request.state}")
+            )
     for peer, tasks in evidence.tasks.items():
         for task, (_, state) in ends.items():
             if task in tasks:
                 same = tasks[task].state == state
-                yield None if same else f"task {task} was told {state}, and {peer} has it as {tasks[task].state}"
+                yield None if same else f"task {task} was reported as {state}, but is {tasks[task].state} on {peer}"
 
 
 def one_leader_per_term(evidence: Evidence) -> Findings:
@@ -188,7 +195,7 @@ def one_leader_per_term(evidence: Evidence) -> Findings:
         if sample.role == "leader":
             leaders[sample.term].add(sample.peer)
     for term, found in leaders.items():
-        yield f"term {term} had the leaders {sorted(found)}" if len(found) > 1 else None
+        yield f"term {term} had several leaders: {sorted(found)}" if len(found) > 1 else None
 
 
 def replicas_agree(evidence: Evidence) -> Findings:
@@ -200,7 +207,7 @@ def replicas_agree(evidence: Evidence) -> Findings:
         yield f"states differ at index {index}: {found}" if len(found) > 1 else None
     if evidence.final:
         indexes = {sample.peer: sample.applied_index for sample in evidence.final}
-        yield f"at rest the peers stand at different indexes: {indexes}" if len(set(indexes.values())) > 1 else None
+        yield f"peers did not converge on one applied index: {indexes}" if len(set(indexes.values())) > 1 else None
     for sample in evidence.final:
         yield f"{sample.peer} is quarantined: {sample.quarantined}" if sample.quarantined else None
 
@@ -211,7 +218,11 @@ def response_statuses_are_expected(evidence: Evidence) -> Findings:
     expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
     for request in evidence.asked:
         is_valid = request.status in expected[request.do]
-        yield None if is_valid else f"{request.via} answered {request.status} to {request.do}: {request.words}"
+        yield (
+            None
+            if is_valid
+            else f"{request.via} returned unexpected status {request.status} for {request.do}: {request.words}"
+        )
 
 
 def peers_stay_up(evidence: Evidence) -> Findings:
@@ -234,24 +245,24 @@ def _incidents(evidence: Evidence, check: "Check") -> Findings:
 Check = Callable[[Evidence], Findings]
 
 RESPONSE_CHECKS: dict[Check, str] = {
-    acknowledged_tasks_are_durable: "1: what was answered with 201 is there, on every peer",
-    rejected_submissions_have_no_effect: "7: what was surely not done was not done",
-    one_task_per_idempotency_key: "6: one key, one task, in every answer and on every peer",
-    no_phantom_tasks: "7: nothing is there that no client submitted",
-    every_accepted_task_ends: "2: every accepted task comes to an end once all has healed",
-    one_result_on_all_peers: "2: one committed result, the same on all peers",
-    cancelled_stays_cancelled: "2: what was told to be cancelled is",
-    reads_see_acknowledged_tasks: "5: whoever asks after the acknowledgement finds the task",
-    terminal_states_are_final: "5: an end that was told is the end everybody is told from then on",
-    one_leader_per_term: "one leader per term",
-    replicas_agree: "equal states at equal indexes; at rest, all at one index",
-    response_statuses_are_expected: "7: every answer is one of those the API names; none is a fault of ours",
-    peers_stay_up: "no peer ends unless it was made to, and each comes back",
-    corruption_prevents_startup: "1: a peer whose log was changed while it was down does not start",
+    acknowledged_tasks_are_durable: "durability: every task acknowledged with 201 exists on every peer",
+    rejected_submissions_have_no_effect: "explicit outcomes: a rejected submission creates no task",
+    one_task_per_idempotency_key: "idempotency: a key maps to one task in every response and on every peer",
+    no_phantom_tasks: "explicit outcomes: every task was submitted by a client",
+    every_accepted_task_ends: "at-least-once execution: every accepted task finishes after the faults end",
+    one_result_on_all_peers: "at-most-once commit: all peers have the same result for each task",
+    cancelled_stays_cancelled: "at-most-once commit: an acknowledged cancellation is final",
+    reads_see_acknowledged_tasks: "linearizable reads: a read sees every task acknowledged before it",
+    terminal_states_are_final: "linearizable reads: a reported terminal state never changes",
+    one_leader_per_term: "election safety: each term has at most one leader",
+    replicas_agree: "replicas have equal states at equal indexes and converge on one index",
+    response_statuses_are_expected: "explicit outcomes: every response has a documented status other than 500",
+    peers_stay_up: "no peer exits unexpectedly, and every peer recovers",
+    corruption_prevents_startup: "durability: a peer with a corrupt write-ahead log does not start",
 }
 EFFECT_CHECKS: dict[Check, str] = {
-    fencing_tokens_increase: "3: fences rise with attempts, and each was run under once",
-    results_belong_to_attempts_that_ran: "2: each result is that of a run that really took place, under its fence",
+    fencing_tokens_increase: "fencing: tokens increase with each attempt and are never reused",
+    results_belong_to_attempts_that_ran: "at-most-once commit: each result comes from the run with its fencing token",
 }
 
 

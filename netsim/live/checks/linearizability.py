@@ -12,7 +12,7 @@ from quorate.netsim.live.checks.guarantees import LiveCheckResult
 
 BUDGET_S = 60.0
 NAME = "client_history_is_linearizable"
-GUARANTEE = "5: what all clients were told fits one order of events for each key"
+GUARANTEE = "linearizable reads: the client history of each key is linearizable"
 
 
 def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
@@ -25,7 +25,7 @@ def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
         return LiveCheckResult(NAME, GUARANTEE, verdict.operations, [])
     if verdict.result == "unknown":
         return LiveCheckResult(
-            NAME, GUARANTEE, verdict.operations, [f"no verdict on key {format_value(verdict.key)} in time"]
+            NAME, GUARANTEE, verdict.operations, [f"the check of key {format_value(verdict.key)} timed out"]
         )
     operations = (
         [str(operation) for operation in verdict.counterexample.operations]

@@ -73,7 +73,7 @@ async def fetch_tasks(
         path = f"/v1/tasks?limit={PAGE_SIZE}&{query}"
         response = await http.request(peer, "GET", path, timeout_s=REQUEST_TIMEOUT_S)
         if response.status != 200:
-            raise EvidenceUnavailableError(f"{peer} was asked for its tasks and answered {response.error_text}")
+            raise EvidenceUnavailableError(f"cannot list the tasks of peer {peer}: {response.error_text}")
         page: dict[str, Any] = response.body
         for task in msgspec.convert(page["tasks"], list[ObservedTask]):
             if (task.key or "").startswith(prefix):

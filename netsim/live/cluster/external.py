@@ -36,14 +36,14 @@ def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
     file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"
     holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == file_id]
     if len(holders) != 1 or int(holders[0]) <= 1:
-        raise PeerNotLocalError(f"no process of this machine holds {data}")
+        raise PeerNotLocalError(f"no process on this host has locked {data}")
     pid = int(holders[0])
     try:
         os.kill(pid, 0)
     except PermissionError as error:
-        raise PeerNotLocalError(f"process {pid}, which holds {data}, belongs to another user") from error
+        raise PeerNotLocalError(f"process {pid}, which has locked {data}, belongs to another user") from error
     except ProcessLookupError as error:
-        raise PeerNotLocalError(f"process {pid}, which held {data}, has just ended") from error
+        raise PeerNotLocalError(f"process {pid}, which had locked {data}, has exited") from error
     return pid
 
 

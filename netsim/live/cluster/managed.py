@@ -79,7 +79,7 @@ class ManagedCluster:
         while waiting and asyncio.get_running_loop().time() < deadline:
             for peer in list(waiting):
                 if (code := self.processes.exit_code(peer)) is not None:
-                    raise PeerExitedError(f"peer {peer} ended with exit code {code}: {self.log_tail(peer)}")
+                    raise PeerExitedError(f"peer {peer} exited with code {code}: {self.log_tail(peer)}")
                 if (await http.request(peer, "GET", "/readyz", timeout_s=1.0)).status == 200:
                     waiting.remove(peer)
             await asyncio.sleep(POLL_INTERVAL_S)

@@ -25,7 +25,7 @@ def flip(directory: Path, choice: int) -> FlippedByte:
     """Flip one bit in the WAL byte selected by `choice`. Raises `EmptyWalError` if there are no records."""
     candidates = [candidate for path in _segments(directory) for candidate in _candidate_offsets(path)]
     if not candidates:
-        raise EmptyWalError(f"no log with a record in {directory.name}")
+        raise EmptyWalError(f"data directory {directory.name} has no WAL record to corrupt")
     path, offset = candidates[choice % len(candidates)]
     original = path.read_bytes()[offset]
     _write(path, offset, original ^ 0x10)

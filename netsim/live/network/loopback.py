@@ -59,7 +59,7 @@ proxies after the first broken connection.
 class LoopbackNetwork:
     """A `ChaosNetwork` on 127.0.0.1, with a TCP proxy for each ordered pair of peers."""
 
-    mechanisms = "signals; TCP proxies between the peers; RLIMIT_FSIZE and the peers' own files"
+    mechanisms = "signals, TCP proxies between the peers, RLIMIT_FSIZE and changes to data files"
     families = tuple(FAMILIES)
     can_reset = True
     is_loopback = True

@@ -32,10 +32,7 @@ class NamespacesUnavailableError(Exception):
 class NamespaceNetwork:
     """A `ChaosNetwork` built from Linux network namespaces."""
 
-    mechanisms = (
-        "signals; a network namespace for each peer, where packets are lost, and held back by `tc`;"
-        " RLIMIT_FSIZE and the peers' own files"
-    )
+    mechanisms = "signals, a network namespace for each peer with `tc` shaping, RLIMIT_FSIZE and changes to data files"
     families: tuple[str, ...] = ("kill", "freeze", "partition", "slow", "disk")
     can_reset = False
     is_loopback = False
@@ -117,7 +114,7 @@ class NamespaceLinks:
         if isinstance(rule, HoldTraffic):
             return await self.hold_one_way(pairs)
         if not isinstance(rule, AddLatency | LimitBandwidth):
-            raise ValueError(f"got {rule}: namespaces refuse no connection")
+            raise ValueError(f"network namespaces do not support the rule {rule}")
         applied: list[AppliedRule] = []
         try:
             for pair in pairs:
@@ -145,7 +142,7 @@ class NamespaceLinks:
                 await self._neighbour(item.pair, "del")
 
     def drop(self, pairs: Iterable[Pair]) -> None:
-        raise ValueError(f"got {list(pairs)}: namespaces cannot break a connection")
+        raise ValueError(f"cannot reset the connections of {list(pairs)}: network namespaces do not support resets")
 
     async def _neighbour(self, pair: Pair, verb: str, *more: str) -> None:
         source, target = pair
@@ -156,4 +153,4 @@ class NamespaceLinks:
 def _ip(*args: str, may_fail: bool = False) -> None:
     error_text = try_command("ip", *args)
     if error_text and not may_fail:
-        raise NamespacesUnavailableError(f"`ip {' '.join(args)}` said: {error_text}")
+        raise NamespacesUnavailableError(f"`ip {' '.join(args)}` failed: {error_text}")

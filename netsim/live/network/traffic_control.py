@@ -64,7 +64,7 @@ class TrafficControl:
 
     def _tc(self, pair: Pair, kind: str, verb: str, *args: str) -> None:
         if error_text := self._try_tc(pair, kind, verb, *args):
-            raise FaultSkipped(f"`tc {kind} {verb} {' '.join(args)}` said: {error_text}")
+            raise FaultSkipped(f"`tc {kind} {verb} {' '.join(args)}` failed: {error_text}")
 
     def _try_tc(self, pair: Pair, kind: str, verb: str, *args: str) -> str:
         return try_command("tc", "-n", self._namespaces[pair[0]], kind, verb, "dev", "eth0", *args)
@@ -77,5 +77,5 @@ def try_command(*args: str) -> str:
             args, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False, stdin=subprocess.DEVNULL
         )
     except FileNotFoundError:
-        return "there is no such command"
+        return "command not found"
     return "" if process.returncode == 0 else process.stderr.strip() or f"exit code {process.returncode}"

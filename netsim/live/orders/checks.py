@@ -17,23 +17,23 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
     """Check that each order accepted with 202 became a task, unless it reused another order's key."""
     for receipt, entry in orders.outbox_entries:
-        key, where = receipt.order.key, f"order {receipt.order.key}, letter {receipt.letter} of {receipt.peer},"
+        key, where = receipt.order.key, f"order {receipt.order.key} (outbox entry {receipt.letter} of {receipt.peer})"
         if entry is None:
-            yield f"{where} is in no outbox"
+            yield f"{where} is missing from the outbox"
         elif entry.state == "refused" and len(orders.attempted[key]) > 1:
-            yield None if entry.why.startswith("key_reused") else f"{where} was refused: {entry.why}"
+            yield None if entry.why.startswith("key_reused") else f"{where} was rejected: {entry.why}"
         elif entry.state != "taken":
-            yield f"{where} is {entry.state} after all has healed: {entry.why}"
+            yield f"{where} is still {entry.state} after all partitions were healed: {entry.why}"
         else:
             task = orders.tasks.get(key)
             is_there = task is not None and entry.became == [task.id]
-            yield None if is_there else f"{where} became {entry.became}, and the cluster has {task}"
+            yield None if is_there else f"{where} was committed as {entry.became}, but the cluster has {task}"
 
 
 def one_order_per_key(orders: OrderIndex) -> Findings:
     """Check that two different orders were never accepted under the same key."""
     for key, accepted in orders.accepted.items():
-        yield f"two orders were accepted as {key}: {accepted}" if len(accepted) > 1 else None
+        yield f"two different orders were accepted with key {key}: {accepted}" if len(accepted) > 1 else None
 
 
 def every_order_succeeds(orders: OrderIndex) -> Findings:
@@ -46,16 +46,16 @@ def each_order_is_charged_once(orders: OrderIndex) -> Findings:
     """Check that each order has exactly one ledger line that was not compensated."""
     for key in orders.tasks:
         found = orders.active_lines.get(key, [])
-        yield None if len(found) == 1 else f"order {key} stands {len(found)} times in the book: {found}"
+        yield None if len(found) == 1 else f"order {key} has {len(found)} active ledger lines, expected 1: {found}"
     for key in orders.active_lines.keys() - orders.tasks.keys():
-        yield f"the book has {orders.active_lines[key]}, and the cluster no order {key}"
+        yield f"the ledger has {orders.active_lines[key]}, but the cluster has no order {key}"
 
 
 def ledger_matches_committed_results(orders: OrderIndex) -> Findings:
     """Check that each order's ledger line is the one named in its committed result."""
     for key, task in orders.tasks.items():
         for line in orders.active_lines.get(key, [])[:1]:
-            message = f"order {key} has the result {task.result}, and its line in the book is that of run {line.run}"
+            message = f"order {key} has result {task.result}, but run {line.run} wrote its ledger line"
             yield None if line.run == line_of(task) else message
 
 
@@ -63,7 +63,7 @@ def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
     """Check that the amount charged for each order equals the amount ordered."""
     for key, owed in orders.owed.items():
         charged = sum(line.cents for line in orders.active_lines.get(key, ()))
-        yield None if charged in owed else f"order {key} is one of {sorted(owed)} cents, and the book has {charged}"
+        yield None if charged in owed else f"order {key} was charged {charged} cents, expected one of {sorted(owed)}"
 
 
 def offline_runs_are_reported(orders: OrderIndex) -> Findings:
@@ -73,7 +73,7 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
         reported |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
     for run in orders.observed.book.runs:
         if run.fence is None:
-            message = f"run {run.run} of order {run.order_key} on an island is neither its result nor in any conflict"
+            message = f"offline run {run.run} of order {run.order_key} is neither its result nor part of a conflict"
             yield None if run.run in reported else message
 
 
@@ -82,20 +82,20 @@ def compensations_have_conflicts(orders: OrderIndex) -> Findings:
     undone = {item.island.run for item in orders.observed.told.conflicts if item.outcome == "undone"}
     for line in orders.observed.book.lines:
         if line.undone:
-            yield None if line.run in undone else f"{line} was undone, and no conflict says so"
+            yield None if line.run in undone else f"{line} was compensated without a matching conflict"
 
 
 def partitions_are_reconciled(orders: OrderIndex) -> Findings:
     """Check that all reconciliations and conflicts are settled and that their counts match."""
     observed = orders.observed
     for peer, pending_uploads in observed.told.untold.items():
-        yield f"{peer} has done {pending_uploads} things that the cluster has not heard" if pending_uploads else None
+        yield f"{peer} has not uploaded {pending_uploads} offline results" if pending_uploads else None
     for reconciliation in observed.told.branches:
         counted = sum(1 for item in observed.told.conflicts if item.reconciliation == reconciliation.id)
         is_valid = reconciliation.phase == "settled" and counted == reconciliation.conflicts
-        yield None if is_valid else f"{reconciliation}, of which {counted} conflicts are listed"
+        yield None if is_valid else f"{reconciliation} is unsettled or does not match its {counted} listed conflicts"
     for conflict in observed.told.conflicts:
-        yield None if conflict.phase == "settled" else f"{conflict} is open after all has healed"
+        yield None if conflict.phase == "settled" else f"{conflict} is still open after all partitions were healed"
 
 
 def order_statuses_are_expected(orders: OrderIndex) -> Findings:
@@ -103,22 +103,26 @@ def order_statuses_are_expected(orders: OrderIndex) -> Findings:
     for request in orders.observed.evidence.asked:
         is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
         is_valid = request.status in EXPECTED_STATUSES or is_reused
-        yield None if is_valid else f"{request.via} answered {request.status} to {request.do}: {request.words}"
+        yield (
+            None
+            if is_valid
+            else f"{request.via} returned unexpected status {request.status} for {request.do}: {request.words}"
+        )
 
 
 Check = Callable[[OrderIndex], Findings]
 
 ORDER_CHECKS: dict[Check, str] = {
-    outbox_entries_become_tasks: "what was answered with 202 is the cluster's when all has healed",
-    one_order_per_key: "6: the same key with other contents is refused, on whichever side it came second",
-    every_order_succeeds: "2: every order comes to its end once all has healed",
-    each_order_is_charged_once: "the effect of each order is there once; whatever was done twice is undone",
-    ledger_matches_committed_results: "3: a stale attempt does not write over the one that counts",
-    ledger_matches_order_amounts: "the book has what was ordered, to the cent",
-    offline_runs_are_reported: "nothing that an island did is dropped in silence",
-    compensations_have_conflicts: "whatever was undone is on record as a conflict",
-    partitions_are_reconciled: "every cut is reconciled, and every conflict settled by its rule",
-    order_statuses_are_expected: "7: every answer is one of those the API names; none is a fault of ours",
+    outbox_entries_become_tasks: "every order accepted with 202 reaches the cluster after the partition",
+    one_order_per_key: "idempotency: key reuse with a different body is rejected, even across a partition",
+    every_order_succeeds: "at-least-once execution: every order succeeds after the partitions end",
+    each_order_is_charged_once: "each order is charged once, and duplicate charges are compensated",
+    ledger_matches_committed_results: "fencing: a stale attempt does not overwrite the committed attempt's charge",
+    ledger_matches_order_amounts: "the amount charged equals the amount ordered",
+    offline_runs_are_reported: "no result from a minority partition is silently dropped",
+    compensations_have_conflicts: "every compensation is recorded as a conflict",
+    partitions_are_reconciled: "every partition is reconciled and every conflict is resolved",
+    order_statuses_are_expected: "explicit outcomes: every response has a documented status other than 500",
 }
 COMMON_CHECKS: Sequence[guarantees.Check] = (
     guarantees.acknowledged_tasks_are_durable,

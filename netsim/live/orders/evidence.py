@@ -144,6 +144,6 @@ async def _fetch_page(http: PeerHttpClient, peer: str, path: str, cursor: str) -
     query = f"?limit={PAGE_SIZE}" + (f"&cursor={cursor}" if cursor else "")
     response = await http.request(peer, "GET", path + query, timeout_s=REQUEST_TIMEOUT_S)
     if response.status != 200:
-        raise EvidenceUnavailableError(f"{peer} was asked for {path} and answered {response.error_text}")
+        raise EvidenceUnavailableError(f"GET {path} failed on peer {peer}: {response.error_text}")
     page: dict[str, Any] = response.body
     return page

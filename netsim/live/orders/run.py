@@ -40,7 +40,9 @@ async def _run(
 ) -> LiveRunResult:
     async with start_cluster(cluster, run_log) as harness:
         ledger.create(cluster.effects / ledger.FILE)
-        message = f"{len(cluster.peers)} peers take orders; cuts of {partition_s:g} s for {settings.seconds:g} s"
+        message = (
+            f"{len(cluster.peers)} peers take orders for {settings.seconds:g} s with partitions of {partition_s:g} s"
+        )
         run_log.report(f"{message}, seed {settings.seed}")
         shop = OrderWorkload(harness.http, settings.seed, settings.rate)
         await harness.run_and_heal(
@@ -68,9 +70,9 @@ def _describe_reconciliation(state: ObservedPartitionState) -> str:
     """Describe how long reconciliation took after the partitions."""
     durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.branches)
     if not state.is_settled or not durations_s:
-        return "something is still to be reconciled" if durations_s else "there was nothing to reconcile"
+        return "reconciliation has not finished" if durations_s else "there was nothing to reconcile"
     median_s, max_s = durations_s[(len(durations_s) - 1) // 2], durations_s[-1]
-    return f"all is reconciled: half of it {median_s:.1f} s after its cut, the last {max_s:.1f} s (some were cut off again)"
+    return f"reconciliation finished: median {median_s:.1f} s, maximum {max_s:.1f} s (including later partitions)"
 
 
 def _save_evidence(directory: Path, observed: OrderEvidence) -> None:

@@ -16,16 +16,14 @@ def summarize(orders: OrderIndex) -> list[SummaryRow]:
     active = [line for lines in orders.active_lines.values() for line in lines]
     cents = sum(min(owed, default=0) for owed in orders.owed.values())
     return [
-        SummaryRow("orders taken", len(orders.owed), cents),
-        SummaryRow("of these, kept at first by a peer that was cut off", len(outbox_keys)),
-        SummaryRow("times that one was carried out on an island", len(offline_runs)),
-        SummaryRow("times that a peer came back with something to tell", len(state.branches)),
-        SummaryRow("conflicts: done on both sides, or still under way on the other", len(state.conflicts)),
-        _sum("undone", undone),
-        SummaryRow(
-            "refused, since another peer had been given the order", sum(1 for run in order_ledger.runs if run.stale)
-        ),
-        _sum("in the book", active),
+        SummaryRow("orders accepted", len(orders.owed), cents),
+        SummaryRow("orders first stored in an outbox", len(outbox_keys)),
+        SummaryRow("handler runs in a minority partition", len(offline_runs)),
+        SummaryRow("reconciliations", len(state.branches)),
+        SummaryRow("conflicts (order ran on both sides)", len(state.conflicts)),
+        _sum("charges compensated", undone),
+        SummaryRow("writes rejected for a stale fencing token", sum(1 for run in order_ledger.runs if run.stale)),
+        _sum("charges in the ledger", active),
     ]
 
 

@@ -15,9 +15,9 @@ from quorate.netsim.scenario.violation import Violation
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 MIN_TENURE_S = 10.0
-DRAIN_CHECK = "a drained peer is empty"
-OLD_CLUSTER_CHECK = "the old cluster is shut out"
-TRANSFER_CHECK = "the fittest leads"
+DRAIN_CHECK = "drain"
+OLD_CLUSTER_CHECK = "old_cluster_isolation"
+TRANSFER_CHECK = "automatic_transfer"
 SLOW_S = 0.4
 
 
@@ -41,7 +41,7 @@ def slow_leader_disk() -> None:
     require(
         cluster.peer(cluster.leader()).raft.term == term,
         TRANSFER_CHECK,
-        "leadership went on although nothing was wrong",
+        "leadership moved away from a healthy leader",
     )
     cluster.host(slow).disk.added_s.clear()
     cluster.finish()
@@ -52,7 +52,7 @@ def leader_event_loop_lags() -> None:
     cluster, slow = _start_with_tenured_leader(132, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).step_delays_s.append(SLOW_S)
     cluster.run(15.0)
-    require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} leads though each of its turns comes {SLOW_S} s late")
+    require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} still leads with an event-loop lag of {SLOW_S} s")
     cluster.host(slow).step_delays_s.clear()
     cluster.finish()
 
@@ -71,8 +71,8 @@ def every_leader_gets_slow_disk() -> None:
     max_changes = rounds * 0.7 + 1
     require(
         0 < changes <= max_changes,
-        "leadership rests",
-        f"{changes} leaders followed each other, at most {max_changes:g} may",
+        "minimum_tenure",
+        f"leadership changed {changes} times, expected 1 to {max_changes:g}",
     )
     cluster.finish()
 
@@ -106,17 +106,19 @@ def manual_leadership_transfer() -> None:
     current_leader = cluster.peer(via).raft.leader
     require(
         reply.done and current_leader == target,
-        "done means done",
-        f"answered {reply.outcome}, and {current_leader} leads",
+        "transfer_outcome",
+        f"the transfer returned {reply.outcome}, but the leader is {current_leader}",
     )
     with cluster.partition(leader):
-        cluster.run_until(lambda: leader not in cluster.peer(target).raft.connected_peers(), 10.0, "the cut is noticed")
+        cluster.run_until(
+            lambda: leader not in cluster.peer(target).raft.connected_peers(), 10.0, "the partition is detected"
+        )
         rejected_reply = _transfer(cluster, via, leader)
         cluster.run_until(rejected_reply.answered, 5.0, "the transfer is answered")
         require(
             rejected_reply.rejected,
-            "done means done",
-            f"{leader} is cut off, and the answer was {rejected_reply.outcome}",
+            "transfer_outcome",
+            f"a transfer to partitioned peer {leader} returned {rejected_reply.outcome}",
         )
     cluster.finish()
 
@@ -135,21 +137,21 @@ def drain_of_leader() -> None:
     other = cluster.others(drained)[0]
     long_work = [replace(cluster.new_task(drained), args=b'{"run_s":60.0,"failures":0}') for _ in range(9)]
     cluster.submit(drained, long_work)
-    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 5.0, "it runs something")
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 5.0, "the peer runs a task")
     _call(cluster, other, Pause("peer", drained, "a new disk", drain_ms=3_000))
     cluster.run_until(lambda: _peer_state(cluster, other, drained) == "drained", 10.0, f"{drained} is drained")
-    require(cluster.leader() != drained, DRAIN_CHECK, f"{drained} leads")
+    require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
     cluster.world.kill(drained)
     cluster.world.start(drained)
     cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
     for _ in range(40):
         cluster.run(0.25)
-        require(cluster.peer(drained).attempts.held == 0, DRAIN_CHECK, f"{drained} runs something")
-        require(cluster.leader() != drained, DRAIN_CHECK, f"{drained} leads")
+        require(cluster.peer(drained).attempts.held == 0, DRAIN_CHECK, f"drained peer {drained} runs a task")
+        require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
     _call(cluster, other, Resume("peer", drained))
-    cluster.run_until(lambda: _peer_state(cluster, other, drained) == "serving", 5.0, f"{drained} takes on tasks again")
+    cluster.run_until(lambda: _peer_state(cluster, other, drained) == "serving", 5.0, f"{drained} accepts tasks again")
     cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
-    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 10.0, "it runs something again")
+    cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 10.0, "the resumed peer runs a task")
     cluster.finish()
 
 
@@ -162,7 +164,7 @@ def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
     peer.propose(command, peer.now() + 10.0, reply)
     cluster.world.wake(via)
     cluster.run_until(reply.answered, 5.0, "the command is answered")
-    require(reply.done, SETUP, f"answered {reply.outcome}")
+    require(reply.done, SETUP, f"the command failed: {reply.outcome}")
 
 
 def slow_backup_reader() -> None:
@@ -171,10 +173,10 @@ def slow_backup_reader() -> None:
     peer_id = cluster.others(cluster.leader())[0]
     before = cluster.write(peer_id, 40)
     backups: list[BackupStream | None] = []
-    cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all of it is applied")
+    cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all entries are applied")
     cluster.peer(peer_id).backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
     cluster.world.wake(peer_id)
-    cluster.run_until(lambda: bool(backups), 11.0, "the copy is ready")
+    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
     backup = backups[0]
     assert backup is not None
     pieces = backup.chunks()
@@ -184,9 +186,9 @@ def slow_backup_reader() -> None:
     try:
         found = verify_backup(BytesIO(b"".join([*read, *pieces])))
     except (OSError, InvalidBackupError) as error:
-        raise Violation("a copy is whole", f"it was taken away while it was read: {error}") from error
+        raise Violation("complete_backup", f"the snapshot was deleted during the backup: {error}") from error
     lost = [task for task in before if task not in found.machine.tasks]
-    require(not lost, "a copy is whole", f"{len(lost)} tasks are missing that were acknowledged before")
+    require(not lost, "complete_backup", f"the backup lacks {len(lost)} acknowledged tasks")
     backup.close()
     cluster.finish()
 
@@ -207,15 +209,15 @@ def permanent_quorum_loss() -> None:
         disk.apply_offline(batch)
     old_files = dict(cluster.host(returning).disk.files)
     cluster.world.start(survivor)
-    cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} works alone")
+    cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} opens a session in the new cluster")
     lost = [task for task in written if cluster.find(survivor, task) is None]
-    require(not lost, "a survivor keeps what it holds", f"{len(lost)} tasks are lost")
+    require(not lost, "survivor_durability", f"{len(lost)} tasks are lost")
     cluster.world.start(returning)
     cluster.run(5.0)
     require(
         not cluster.has_session(returning),
         OLD_CLUSTER_CHECK,
-        f"{returning} works with the new cluster, on its old disk",
+        f"{returning} joined the new cluster with its old disk",
     )
     require(
         old_files.keys() <= cluster.host(returning).disk.files.keys(),
@@ -227,7 +229,7 @@ def permanent_quorum_loss() -> None:
         cluster.world.wipe(peer)
         cluster.world.start(peer)
     cluster.run_until(
-        lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all of them vote"
+        lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all peers are voters"
     )
     cluster.finish()
 
@@ -240,7 +242,7 @@ def new_cluster_from_backup() -> None:
     backups: list[BackupStream | None] = []
     cluster.peer(leader).backups.request(cluster.peer(leader).now() + 10.0, backups.append)
     cluster.world.wake(leader)
-    cluster.run_until(lambda: bool(backups), 11.0, "the copy is ready")
+    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
     assert backups[0] is not None
     file = b"".join(backups[0].chunks())
     header = verify_backup(BytesIO(file)).snapshot
@@ -254,7 +256,7 @@ def new_cluster_from_backup() -> None:
         cluster.host(first).disk.apply_offline(batch)
     for peer in cluster.ids:
         cluster.world.start(peer)
-    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "all of them work")
+    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "every peer has a session")
     lost = [task for task in before if cluster.find(cluster.ids[1], task) is None]
-    require(not lost, "a copy is whole", f"{len(lost)} tasks are missing in the new cluster")
+    require(not lost, "complete_backup", f"{len(lost)} tasks are missing in the new cluster")
     cluster.finish()

@@ -35,14 +35,14 @@ def exception_during_apply() -> None:
 
     def explode(index: int, term: int, entry: bytes) -> object:
         runs[index] += 1
-        require(runs[index] == 1, "an entry runs once", f"entry {index} ran {runs[index]} times on {victim}")
+        require(runs[index] == 1, "apply_once", f"entry {index} ran {runs[index]} times on {victim}")
         apply(index, term, entry)
         raise InjectedError(f"after entry {index}")
 
     state.apply = explode  # type: ignore[method-assign, assignment]
     reply = cluster.submit(cluster.leader())
     _run_until_error(cluster, victim)
-    cluster.run_until(reply.answered, 10.0, "the others go on")
+    cluster.run_until(reply.answered, 10.0, "the other peers commit the request")
     cluster.finish()
 
 
@@ -55,11 +55,11 @@ def exception_in_reply_callback() -> None:
 
     def counted(index: int, term: int, entry: bytes) -> object:
         runs[index] += 1
-        require(runs[index] == 1, "an entry runs once", f"entry {index} ran {runs[index]} times on {caller}")
+        require(runs[index] == 1, "apply_once", f"entry {index} ran {runs[index]} times on {caller}")
         return apply(index, term, entry)
 
     def broken(_outcome: Outcome, _index: int) -> None:
-        raise InjectedError("the caller has gone")
+        raise InjectedError("in the reply callback")
 
     peer.machine.apply = counted  # type: ignore[method-assign, assignment]
     peer.submit([cluster.new_task(caller, held=True)], peer.now() + 5.0, broken)
@@ -81,7 +81,7 @@ def _run_until_error(cluster: ScenarioCluster, victim: PeerId) -> None:
         cluster.world.kill(victim)
         cluster.world.start(victim)
         return
-    require(False, "directed", "nothing went wrong")
+    require(False, "directed", "the injected error was not raised")
 
 
 def undecodable_log_entries() -> None:
@@ -89,13 +89,13 @@ def undecodable_log_entries() -> None:
     cluster = ScenarioCluster(63)
     for entry in (b"", b"\xc1", b"\xff" * 300, b"\x91" * 100_000):
         leader = cluster.peer(cluster.leader())
-        require(leader.raft.propose(entry), "directed", "the leader takes no entry")
+        require(leader.raft.propose(entry), "directed", "the leader rejected the entry")
         at = leader.raft.last_index
         cluster.world.wake(leader.id)
         cluster.run_until(
             lambda at=at: all(cluster.peer(p).raft.applied_index >= at for p in cluster.ids),  # type: ignore[misc]
             5.0,
-            "every peer has gone past it",
+            "every peer has skipped the entry",
         )
     cluster.finish()
 
@@ -112,7 +112,7 @@ def read_index_reply_for_previous_incarnation() -> None:
     cluster.read(requester)
     cluster.run(0.05)
     old = interceptor.take(ReadIndexReply, target=requester)
-    require(old, "directed", "the question was not answered")
+    require(old, "directed", "no ReadIndex reply was intercepted")
     cluster.world.kill(requester)
     written = cluster.write(leader, 3)[-1]
 
@@ -124,14 +124,14 @@ def read_index_reply_for_previous_incarnation() -> None:
     interceptor.rule = rule
     cluster.world.start(requester)
     cluster.run(1.0)
-    require(cluster.peer(requester).raft.leader is not None, "directed", "it has not heard the leader")
+    require(cluster.peer(requester).raft.leader is not None, "directed", "the restarted peer does not know the leader")
     seen = cluster.read(requester)
     cluster.run(0.05)
     for item in old:
         interceptor.deliver(item)
     cluster.run(0.05)
     stale = seen and seen[0] is not None and cluster.find(requester, written) is None
-    require(not stale, "reads are linearizable", f"a read on {requester} does not see {written}, acknowledged before")
+    require(not stale, "linearizable_reads", f"a read on {requester} missed acknowledged task {written}")
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -160,12 +160,10 @@ def read_during_pending_read_index() -> None:
     cluster.world.wake(requester)
     cluster.run(0.01)
     old = interceptor.take(ReadIndexReply, target=requester)
-    require(len(old) == 1, "directed", f"{len(old)} answers are under way, not one")
+    require(len(old) == 1, "directed", f"intercepted {len(old)} ReadIndex replies, expected 1")
     interceptor.deliver(old[0])
     cluster.run(0.05)
-    require(
-        all(visible), "reads are linearizable", f"a read on {requester} does not see {written}, acknowledged before"
-    )
+    require(all(visible), "linearizable_reads", f"a read on {requester} missed acknowledged task {written}")
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -196,7 +194,7 @@ def read_during_pending_leader_probe() -> None:
     cluster.run(0.02)
     without_echo = False
     cluster.run(0.2)
-    require(all(visible), "reads are linearizable", f"a read on {second} does not see {written}, acknowledged before")
+    require(all(visible), "linearizable_reads", f"a read on {second} missed acknowledged task {written}")
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -215,7 +213,9 @@ def late_heartbeat_replies_to_deposed_leader() -> None:
     cluster.isolate(old)
     for after_s, held in zip((0.5, 1.1), late, strict=False):
         cluster.world.after(after_s, interceptor.deliver, held)  # Keep the old leader from stepping down.
-    cluster.run_until(lambda: any(cluster.peer(peer).raft.ready_to_serve for peer in others), 1.7, "another leads")
+    cluster.run_until(
+        lambda: any(cluster.peer(peer).raft.ready_to_serve for peer in others), 1.7, "a new leader is elected"
+    )
     new = next(peer for peer in others if cluster.peer(peer).raft.ready_to_serve)
     written = cluster.write(new)[-1]
     require(cluster.peer(old).raft.leading, "directed", f"{old} does not lead any more")
@@ -224,7 +224,7 @@ def late_heartbeat_replies_to_deposed_leader() -> None:
     interceptor.deliver(late[-1])
     cluster.run(1.1)
     stale = seen != [None] and cluster.find(old, written) is None
-    require(not stale, "reads are linearizable", f"a read on {old} misses {written}, acknowledged before")
+    require(not stale, "linearizable_reads", f"a read on {old} missed acknowledged task {written}")
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -249,7 +249,7 @@ def proposal_committed_inside_snapshot() -> None:
     with cluster.partition(requester):
         cluster.run(2.5)
     cluster.run_until(reply.answered, 18.0, "the request is answered")
-    require(reply.done, "repeated never doubled", f"a request that was carried out is told as {reply.outcome}")
+    require(reply.done, "idempotency", f"a committed request was reported as {reply.outcome}")
     cluster.finish()
 
 
@@ -260,14 +260,14 @@ def proposals_after_restart_and_wipe() -> None:
     first = set(cluster.write(requester, 5))
     cluster.world.kill(requester)
     cluster.world.start(requester)
-    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "it is back")
+    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "the restarted peer has a session")
     again = set(cluster.write(requester, 5))
-    require(not first & again, "repeated never doubled", "two requests were given the same task")
+    require(not first & again, "idempotency", "two requests were given the same task")
     cluster.world.wipe(requester)
     cluster.world.start(requester)
-    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "it is back on an empty disk")
+    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "the wiped peer has a session")
     last = set(cluster.write(requester, 12))
-    require(not (first | again) & last, "repeated never doubled", "two requests were given the same task")
+    require(not (first | again) & last, "idempotency", "two requests were given the same task")
     cluster.finish()
 
 
@@ -291,14 +291,18 @@ def resent_proposal_rejected_once() -> None:
     peer = cluster.peer(requester)
     peer.submit([cluster.new_task(requester, held=True)], peer.now() + 4.0, reply)
     cluster.world.wake(requester)
-    cluster.run_until(lambda: len(taken) >= 2, 3.0, "it was sent twice")
+    cluster.run_until(lambda: len(taken) >= 2, 3.0, "the proposal is resent")
     numbers = [number for number in peer.proposer.numbers() if not peer.proposer.pending[number].reserved]
     peer.on_frame(leader, encode_message(ForwardRejected(numbers, "not_leader")))
     cluster.isolate(requester)
     cluster.world.network.drop(requester, leader)
     cluster.world.wake(requester)
-    cluster.run_until(reply.answered, 10.0, "it is answered by its deadline")
-    require(not isinstance(reply.outcome, Refused), "refused never applied", f"it stands in the log: {reply.outcome}")
+    cluster.run_until(reply.answered, 10.0, "the request is answered by its deadline")
+    require(
+        not isinstance(reply.outcome, Refused),
+        "definite_rejection",
+        f"a proposal in the leader's log was reported as {reply.outcome}",
+    )
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -310,9 +314,13 @@ def partitioned_leader_with_pending_proposal() -> None:
     with cluster.partition(leader):
         reply = cluster.submit(leader, deadline_s=4.0)
         cluster.run(4.2)
-        require(reply.answered(), "every request answered once", "nothing was said within the deadline")
-        require(not reply.rejected, "refused never applied", f"it may still win: {reply.outcome}")
-        require(isinstance(reply.outcome, Unknown), "acknowledged never lost", f"it was told {reply.outcome}")
+        require(reply.answered(), "one_reply_per_request", "no reply arrived before the deadline")
+        require(
+            not reply.rejected,
+            "definite_rejection",
+            f"a proposal that may still commit was reported as {reply.outcome}",
+        )
+        require(isinstance(reply.outcome, Unknown), "durability", f"expected an unknown outcome, got {reply.outcome}")
     cluster.finish()
 
 
@@ -320,15 +328,15 @@ def key_reused_with_different_body() -> None:
     """Reuse an idempotency key for a different task. Every peer must reject it."""
     cluster = ScenarioCluster(69)
     first = cluster.submit("a", [cluster.new_task("a", key="k", held=True)])
-    cluster.run_until(first.answered, 10.0, "the first is answered")
+    cluster.run_until(first.answered, 10.0, "the first request is answered")
     for peer in cluster.ids:
         other = cluster.new_task(peer, key="k", held=True)
         other = type(other)(id=other.id, handler=other.handler, args=b"{}", key="k", digest=b"e" * 16, held=True)
         reply = ReplyRecorder()
         cluster.peer(peer).submit([other], cluster.peer(peer).now() + 5.0, reply)
         cluster.world.wake(peer)
-        cluster.run_until(reply.answered, 6.0, "it is answered")
-        require(reply.rejected, "an answer is what happened", f"a key was used again, and {reply.outcome} was told")
+        cluster.run_until(reply.answered, 6.0, "the request is answered")
+        require(reply.rejected, "accurate_outcome", f"expected a rejection for key reuse, got {reply.outcome}")
     cluster.finish()
 
 
@@ -344,7 +352,7 @@ def hash_comparison_after_snapshot_restart() -> None:
             cluster.world.start(cluster.ids[iteration % 3])
         cluster.run(10.0)
         reported = [cluster.peer(peer).divergence.latest[0] for peer in cluster.ids]
-        require(min(reported) >= 40, "directed", f"no mark was crossed: {reported}")
+        require(min(reported) >= 40, "directed", f"a peer has not reached a hash comparison index: {reported}")
         quarantined = [cluster.peer(peer).divergence.quarantined for peer in cluster.ids]
-        require(not any(quarantined), "equal peers agree", f"equal peers quarantined each other: {quarantined}")
+        require(not any(quarantined), "no_false_divergence", f"peers with equal states were quarantined: {quarantined}")
         cluster.finish()

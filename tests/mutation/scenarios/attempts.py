@@ -33,13 +33,17 @@ def result_with_stale_fencing_token() -> None:
     cluster.world.freeze(frozen)
     cluster.run(12.0)
     cluster.world.thaw(frozen)
-    cluster.run_until(lambda: bool(cluster.world.finished_attempts), 5.0, "the frozen attempt comes to its end")
+    cluster.run_until(lambda: bool(cluster.world.finished_attempts), 5.0, "the frozen attempt finishes")
     cluster.run(3.0)
     first = cluster.world.finished_attempts[0].fence
     task = cluster.peer(cluster.leader()).machine.tasks.get(reply.task)
-    require(task is not None, "one committed result per task", f"the attempt under fence {first} has ended the task")
+    require(task is not None, "atomic_commit", f"the attempt with stale fencing token {first} finished the task")
     assert task is not None
-    require(task.fence > first, "fences strictly rising", f"fence {task.fence} of the second attempt after {first}")
+    require(
+        task.fence > first,
+        "increasing_fences",
+        f"the second attempt's fencing token {task.fence} is not greater than {first}",
+    )
     cluster.run_until(lambda: cluster.ended_everywhere(reply.task), 60.0, "the task ends")
     cluster.finish()
 
@@ -59,7 +63,7 @@ def two_peers_claim_at_once() -> None:
     for run in cluster.world.finished_attempts:
         fences_by_task.setdefault(run.task, set()).add(run.fence)
     twice = sorted(task for task, fences in fences_by_task.items() if len(fences) > 1)
-    require(not twice, "no claim under a live lease of another", f"{len(twice)} tasks ran twice though nobody died")
+    require(not twice, "exclusive_claim", f"{len(twice)} tasks ran twice although no peer failed")
     cluster.finish()
 
 
@@ -75,11 +79,11 @@ def task_with_two_dependencies() -> None:
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run(3.0)
     begun = [run for run in cluster.world.finished_attempts if run.task == last.id]
-    require(not begun, "dependencies never early", "it ran while it waited for a task that is held")
+    require(not begun, "dependency_order", "a task ran while its dependency was held")
     both = cluster.new_task(leader)
     after = cluster.new_task(leader, after=(both.id,))
     cluster.submit(leader, [both, after])
-    cluster.run_until(lambda: cluster.ended_everywhere(after.id), 20.0, "what waits for an ended task runs")
+    cluster.run_until(lambda: cluster.ended_everywhere(after.id), 20.0, "the dependent task finishes")
     cluster.finish()
 
 
@@ -91,16 +95,16 @@ def failed_dependency_is_retried() -> None:
     other = replace(cluster.new_task(leader, held=True), args=b'{"run_s": 0.01, "failures": 0}')
     last = replace(cluster.new_task(leader, after=(again.id, other.id)), run_after_failure=True)
     cluster.submit(leader, [again, other, last])
-    cluster.run_until(lambda: _has_failed(cluster, leader, again.id), 20.0, "the first round fails")
+    cluster.run_until(lambda: _has_failed(cluster, leader, again.id), 20.0, "the dependency fails")
     cluster.peer(leader).retry(again.id, cluster.peer(leader).now() + 5.0, ReplyRecorder())
     cluster.world.wake(leader)
-    cluster.run_until(lambda: _running(cluster, leader, again.id), 5.0, "the second round begins")
+    cluster.run_until(lambda: _running(cluster, leader, again.id), 5.0, "the retried dependency starts")
     cluster.peer(leader).propose(MakeReady(other.id), cluster.peer(leader).now() + 5.0, ReplyRecorder())
     cluster.world.wake(leader)
     cluster.run(2.0)
     early = [began for began in cluster.world.started_attempts if began.attempt.task == last.id]
-    require(not early, "dependencies never early", "it ran while one that it waits for was being tried anew")
-    cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "what waits for both runs")
+    require(not early, "dependency_order", "a task ran while its dependency was being retried")
+    cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "the dependent task finishes")
     cluster.finish()
 
 
@@ -132,7 +136,7 @@ def staged_submission_is_rejected() -> None:
     cluster.run(2.0)
     found = cluster.find(holder, task.id)
     succeeded = found is not None and found.state is State.SUCCEEDED
-    require(not succeeded, "one committed result per task", "it succeeded without what it had staged")
+    require(not succeeded, "atomic_commit", "the task succeeded although its staged tasks were rejected")
     cluster.finish()
 
 
@@ -150,7 +154,7 @@ def peer_dies_during_attempt() -> None:
     cluster.run_until(lambda: cluster.peer(gone).attempts.held > 0, 5.0, "the attempt has begun")
     cluster.world.kill(gone)
     other = cluster.others(gone)[0]
-    cluster.run_until(lambda: _ended(cluster.find(other, reply.task)), 12.0, "its work ends elsewhere")
+    cluster.run_until(lambda: _ended(cluster.find(other, reply.task)), 12.0, "the task finishes on another peer")
     cluster.finish()
 
 
@@ -169,7 +173,7 @@ def automatic_retry_after_backoff() -> None:
     cluster.run(0.05)
     for item in cluster.ids:
         cluster.workers(item).failure_rate = 0.0
-    cluster.run_until(lambda: _ended(cluster.find(peer, task.id)), 10.0, "the second attempt")
+    cluster.run_until(lambda: _ended(cluster.find(peer, task.id)), 10.0, "the second attempt finishes")
     cluster.finish()
 
 
@@ -184,7 +188,11 @@ def waiters_on_every_peer() -> None:
         cluster.peer(peer).wait(task.id, lambda _task, peer=peer: woken.append(peer))  # type: ignore[misc]
     cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task ends")
     cluster.run(1.0)
-    require(sorted(woken) == list(cluster.ids), "no lost wake-up", f"of {list(cluster.ids)} only {woken} were woken")
+    require(
+        sorted(woken) == list(cluster.ids),
+        "waiter_wakeup",
+        f"waiters were woken on {woken}, expected {list(cluster.ids)}",
+    )
     cluster.finish()
 
 
@@ -219,10 +227,14 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
 
     first, second = cluster.others(slow)
     with cluster.world.stalled(slow, first), cluster.world.stalled(slow, second):
-        cluster.run_until(lambda: work.lease_losses > losses_before or is_reassigned(), 20.0, "somebody notices")
+        cluster.run_until(
+            lambda: work.lease_losses > losses_before or is_reassigned(),
+            20.0,
+            "the holder or the cluster expires the session",
+        )
         early = is_reassigned()
-        require(not early, "the holder stops first", "the task was given away while its holder trusted its session")
-        cluster.run_until(is_reassigned, 20.0, "the task is given away")
+        require(not early, "lease_safety", "the task was reassigned while its holder considered the session valid")
+        cluster.run_until(is_reassigned, 20.0, "the task is reassigned")
 
 
 def leader_wall_clock_jumps() -> None:
@@ -231,13 +243,19 @@ def leader_wall_clock_jumps() -> None:
     for peer in cluster.ids:
         cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (12.0, 13.0), 0.0
     reply = [cluster.submit(peer, [cluster.new_task(peer)]) for peer in cluster.ids]
-    cluster.run_until(lambda: sum(cluster.peer(p).attempts.held for p in cluster.ids) == 3, 5.0, "all have begun")
+    cluster.run_until(
+        lambda: sum(cluster.peer(p).attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
+    )
     cluster.host(cluster.leader()).clock.wall_offset_ms += 3_600_000
     for item in reply:
         cluster.run_until(lambda item=item: cluster.ended_everywhere(item.task), 40.0, "the task ends")  # type: ignore[misc]
     attempts = [run.attempt for run in cluster.world.finished_attempts]
     lost = [peer for peer in cluster.ids if cluster.workers(peer).lease_losses]
-    require(attempts == [1, 1, 1] and not lost, "leases by monotonic clocks", f"attempts {attempts}, lost {lost}")
+    require(
+        attempts == [1, 1, 1] and not lost,
+        "monotonic_leases",
+        f"the clock jump expired leases: attempts {attempts}, sessions lost on {lost}",
+    )
     cluster.finish()
 
 
@@ -257,13 +275,13 @@ def _check_partitioned_read(seed: int, *, leader: bool) -> None:
     with cluster.partition(isolated):
         seen = cluster.read(isolated, 0.5)
         cluster.run(0.6)
-        require(seen == [None], "reads are linearizable", f"{isolated}, cut off, gave out the read point {seen}")
+        require(seen == [None], "linearizable_reads", f"partitioned peer {isolated} returned read index {seen}")
         cluster.run(2.0)
         written = cluster.write(cluster.leader())[-1]
         seen = cluster.read(isolated, 1.0)
         cluster.run(1.1)
         stale = seen != [None] and cluster.find(isolated, written) is None
-        require(not stale, "reads are linearizable", f"a read on {isolated} misses {written}, acknowledged before")
+        require(not stale, "linearizable_reads", f"a read on {isolated} missed acknowledged task {written}")
     cluster.finish()
 
 
@@ -280,7 +298,7 @@ def read_on_lagging_replica() -> None:
     )
     cluster.world.wake(slow)
     cluster.run_until(lambda: bool(visible), 9.1, "the read is answered")
-    require(visible == [True], "reads are linearizable", f"a read on {slow} misses {written}, acknowledged before")
+    require(visible == [True], "linearizable_reads", f"a read on {slow} missed acknowledged task {written}")
     cluster.host(slow).disk.flush_s = (0.0002, 0.001)
     cluster.finish()
 
@@ -300,14 +318,14 @@ def read_on_new_leader() -> None:
     cluster.peer(other).raft.stand_down()
     written = cluster.write(leader, 3)[-1]
     cluster.world.kill(leader)
-    cluster.run_until(lambda: cluster.peer(successor).raft.role == "leader", 10.0, "the heir leads")
+    cluster.run_until(lambda: cluster.peer(successor).raft.role == "leader", 10.0, "the successor is elected")
     cluster.host(successor).disk.flush_s = (0.2, 0.3)
     visible: list[bool] = []
     peer = cluster.peer(successor)
     peer.read(peer.now() + 5.0, lambda index: visible.append(index is None or peer.find(written) is not None))
     cluster.world.wake(successor)
     cluster.run_until(lambda: bool(visible), 6.0, "the read is answered")
-    require(visible == [True], "reads are linearizable", f"a read on {successor} misses {written}, acknowledged before")
+    require(visible == [True], "linearizable_reads", f"a read on {successor} missed acknowledged task {written}")
     cluster.host(successor).disk.flush_s = (0.0002, 0.001)
     interceptor.rule = pass_through
     cluster.world.kill(other)
@@ -321,7 +339,7 @@ def staleness_of_partitioned_peer() -> None:
     with cluster.partition(isolated):
         cluster.run(7.0)
         age = cluster.peer(isolated).status().stale_s
-        require(age >= 6.5, "a stale answer states its age", f"cut off for 7 s, it claims to be {age:.1f} s old")
+        require(age >= 6.5, "reported_staleness", f"the peer reports {age:.1f} s of staleness after a partition of 7 s")
     cluster.finish()
 
 
@@ -348,9 +366,7 @@ def read_during_history_backfill() -> None:
     cluster.run(2.0)
     interceptor.rule = pass_through
     cluster.run_until(lambda: bool(visible), 10.1, "the read is answered")
-    require(
-        visible == [True], "reads are linearizable", f"a read on {lost} does not know {reply.task}, which has ended"
-    )
+    require(visible == [True], "linearizable_reads", f"a read on {lost} missed finished task {reply.task}")
     cluster.finish()
 
 
@@ -358,20 +374,20 @@ def repeated_idempotency_key() -> None:
     """Repeat a key on every peer, before and after its task finishes. It must always map to the same task."""
     cluster = ScenarioCluster(85)
     first = cluster.submit("a", [cluster.new_task("a", key="k")])
-    cluster.run_until(first.answered, 10.0, "the first is answered")
+    cluster.run_until(first.answered, 10.0, "the first request is answered")
     for pause_s in (0.0, 5.0, 40.0):
         cluster.run(pause_s)
         for peer in cluster.ids:
             again = cluster.submit(peer, [cluster.new_task(peer, key="k")])
             cluster.run_until(again.answered, 10.0, "the repetition is answered")
-            require(again.task == first.task, "repeated never doubled", f"key k is {first.task} and {again.task}")
+            require(again.task == first.task, "idempotency", f"one key created tasks {first.task} and {again.task}")
     other = cluster.new_task("b", key="k")
     other = type(other)(id=other.id, handler=other.handler, args=b"{}", key="k", digest=b"e" * 16)
     reply = ReplyRecorder()
     cluster.peer("b").submit([other], cluster.peer("b").now() + 5.0, reply)
     cluster.world.wake("b")
-    cluster.run_until(reply.answered, 6.0, "it is answered")
-    require(reply.rejected, "repeated never doubled", "a key of history was used for other contents")
+    cluster.run_until(reply.answered, 6.0, "the request is answered")
+    require(reply.rejected, "idempotency", "the key of a finished task was accepted with a different body")
     cluster.finish()
 
 
@@ -392,11 +408,11 @@ def submission_with_stale_history_lookup() -> None:
     for peer in cluster.ids:
         cluster.workers(peer).run_s = (0.01, 0.02)
     first = cluster.submit(leader, [cluster.new_task(leader, key="k")])
-    cluster.run_until(first.answered, 10.0, "the first is answered")
+    cluster.run_until(first.answered, 10.0, "the first request is answered")
     cluster.run(40.0)
     interceptor.rule = pass_through
-    cluster.run_until(repeated.answered, 60.0, "the late one is answered")
-    require(repeated.task == first.task, "repeated never doubled", f"key k is {first.task} and {repeated.task}")
+    cluster.run_until(repeated.answered, 60.0, "the delayed request is answered")
+    require(repeated.task == first.task, "idempotency", f"one key created tasks {first.task} and {repeated.task}")
     cluster.finish()
 
 
@@ -407,6 +423,6 @@ def claim_follows_submission() -> None:
         reply = cluster.submit(peer, [cluster.new_task(peer)])
         cluster.run_until(reply.answered, 5.0, "the request is answered")
         held = cluster.peer(peer).attempts.held
-        require(held == 1, "a task runs when its submission is answered", f"{peer} holds {held} attempts")
+        require(held == 1, "immediate_start", f"{peer} runs {held} attempts, expected 1")
         cluster.run(2.0)
     cluster.finish()

@@ -13,7 +13,7 @@ def delayed_lock_release() -> None:
         reply, peer = ReplyRecorder(), cluster.peer(leader)
         peer.propose(command, peer.now() + 5.0, reply)
         cluster.world.wake(leader)
-        cluster.run_until(reply.answered, 5.0, "an answer")
+        cluster.run_until(reply.answered, 5.0, "the command is answered")
         return reply
 
     def acquire(key: str) -> int:
@@ -24,9 +24,9 @@ def delayed_lock_release() -> None:
     call(OpenClientSession("program", 60_000))
     first = acquire("one")
     release = Release("lock", "default", "door", "program", "", first)
-    require(call(release).done, "fences", "a holder could not let go")
+    require(call(release).done, "fences", "the holder could not release the lock")
     acquire("two")
-    require(call(release).rejected, "fences", "a release under an old fence was taken")
+    require(call(release).rejected, "fences", "a release with a stale fencing token was accepted")
     holders = cluster.peer(leader).machine.coordination.holders(("lock", "default", "door"))
-    require(len(holders) == 1, "fences", "a release under an old fence let go of a new grant")
+    require(len(holders) == 1, "fences", "a release with a stale fencing token freed a newer grant")
     cluster.finish()

@@ -46,7 +46,9 @@ def _require_no_ack(cluster: ScenarioCluster, stalled: list[str], leader: str) -
     reply = cluster.submit(leader, deadline_s=5.0)
     cluster.run(4.0)
     require(
-        not isinstance(reply.outcome, Done), "flushed on a majority", "done was said with one flushed disk of three"
+        not isinstance(reply.outcome, Done),
+        "quorum_flush",
+        "a write was acknowledged when only one of three disks had flushed it",
     )
 
 
@@ -60,7 +62,7 @@ def repeated_kills_during_snapshots() -> None:
         cluster.world.kill("a")
         cluster.abandon(item for item in reply if not item.answered())
         cluster.world.start("a")
-        cluster.run_until(lambda: cluster.has_session("a"), 10.0, "it is back")
+        cluster.run_until(lambda: cluster.has_session("a"), 10.0, "the restarted peer has a session")
     cluster.finish()
 
 
@@ -74,7 +76,7 @@ def kill_before_snapshot_rename() -> None:
             task = msgspec.structs.replace(cluster.new_task("a", held=True), args=b'"%b"' % (b"x" * 2_000))
             reply.append(cluster.submit("a", [task]))
             cluster.run(0.003)
-        cluster.run_until(lambda: cluster.has_session("a"), 10.0, "it is back")
+        cluster.run_until(lambda: cluster.has_session("a"), 10.0, "the restarted peer has a session")
         cluster.abandon(item for item in reply if not item.answered())
     cluster.finish()
 
@@ -100,7 +102,7 @@ def corrupt_wal_record() -> None:
     disk = cluster.host("b").disk
     name, offset = next((n, disk.read(n).find(b"bob")) for n in disk.names() if b"bob" in disk.read(n))
     disk.files[name].data[offset : offset + 3] = b"eve"
-    _require_startup_failure(cluster, "b", "a journal with a changed byte")
+    _require_startup_failure(cluster, "b", "a corrupt WAL")
 
 
 def corrupt_snapshot_file() -> None:
@@ -114,7 +116,7 @@ def corrupt_snapshot_file() -> None:
     for name in [name for name in disk.names() if snapshot_index(name) is not None]:
         offset = disk.read(name).find(b"bob")
         disk.files[name].data[offset : offset + 3] = b"eve"
-    _require_startup_failure(cluster, "b", "a snapshot with a changed byte")
+    _require_startup_failure(cluster, "b", "a corrupt snapshot")
 
 
 def _require_startup_failure(cluster: ScenarioCluster, peer: str, description: str) -> None:
@@ -125,4 +127,4 @@ def _require_startup_failure(cluster: ScenarioCluster, peer: str, description: s
         cluster.world.start(peer)
         cluster.finish()
         return
-    require(False, "damage is noticed", f"{description} was believed")
+    require(False, "corruption_detection", f"the peer started from {description}")

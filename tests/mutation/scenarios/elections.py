@@ -30,7 +30,7 @@ def voter_loses_power_after_voting() -> None:
         voter.disk.flush_s = usual
         cluster.world.start(voter.id)
         raft = cluster.peer(voter.id).raft
-        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - called within this iteration
+        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter reconnects")  # noqa: B023 - called within this iteration
         interceptor.deliver(second)
         cluster.run(0.1)
         _heal(cluster, interceptor)
@@ -46,7 +46,7 @@ def voter_restarts_after_voting() -> None:
         cluster.world.kill(first.target)
         cluster.world.start(first.target)
         raft = cluster.peer(first.target).raft
-        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter is back")  # noqa: B023 - called within this iteration
+        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter reconnects")  # noqa: B023 - called within this iteration
         interceptor.deliver(second)
         cluster.run(0.1)
         _heal(cluster, interceptor)
@@ -80,7 +80,7 @@ def _two_candidates(seed: int) -> tuple[ScenarioCluster, MessageInterceptor, lis
         vote_requests = {held.source: held for held in interceptor.held if _is_request(held, voter, term)}
         return [vote_requests[peer] for peer in sorted(vote_requests)]
 
-    cluster.run_until(both, 60.0, "two candidates of one term")
+    cluster.run_until(both, 60.0, "two peers are candidates in the same term")
     interceptor.rule = lambda _source, _target, message: None if isinstance(message, RequestVote | PreVote) else message
     return cluster, interceptor, held_requests()
 
@@ -115,7 +115,7 @@ def duplicated_vote_messages() -> None:
     cluster.world.kill(gone)
     cluster.run(5.0)
     leads = [peer for peer in alive if cluster.peer(peer).raft.role == "leader"]
-    require(not leads, "a leader has a majority of votes", f"{leads} lead with the vote of one other of five")
+    require(not leads, "election_quorum", f"{leads} became leader with two of five votes")
     interceptor.rule = pass_through
     cluster.finish()
 
@@ -158,7 +158,9 @@ def restart_after_disk_replacement() -> None:
     cluster.world.wipe(replaced)
     cluster.world.start(replaced)
     cluster.run_until(
-        lambda: all(cluster.peer(p).raft.is_voter(replaced) for p in cluster.ids), 20.0, "the disk is taken back"
+        lambda: all(cluster.peer(p).raft.is_voter(replaced) for p in cluster.ids),
+        20.0,
+        "the wiped peer is a voter again",
     )
     cluster.write(cluster.leader(), 3)
     cluster.run(1.0)
@@ -182,7 +184,9 @@ def two_disks_replaced_at_once() -> None:
             known |= {index for command, index, _ in message.entries if command[:1] == CONFIG}
             open_ = sorted(index for index in known if index > message.commit)
             require(
-                len(open_) < 2, "one change at a time", f"the configurations of entries {open_} are both uncommitted"
+                len(open_) < 2,
+                "single_membership_change",
+                f"the configurations of entries {open_} are both uncommitted",
             )
         return message
 
@@ -196,7 +200,7 @@ def two_disks_replaced_at_once() -> None:
     cluster.world.network.delay_s = (0.02, 0.04)
     for peer in lost:
         cluster.world.start(peer)
-    cluster.run_until(_are_voters(cluster, lost), 30.0, "both disks are taken back")
+    cluster.run_until(_are_voters(cluster, lost), 30.0, "both wiped peers are voters again")
     cluster.world.network.delay_s = usual
     require(any(configs.values()), "directed", "no configuration was changed")
     cluster.finish()
@@ -214,8 +218,8 @@ def isolated_leader_steps_down() -> None:
     cluster.run(2.5)
     require(
         not cluster.peer(isolated).raft.leading,
-        "a leader has a majority",
-        f"{isolated} leads after 2.5 s without anybody",
+        "check_quorum",
+        f"{isolated} is still the leader after 2.5 s of isolation",
     )
     cluster.world.unblock_links(links)
     cluster.finish()

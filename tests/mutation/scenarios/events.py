@@ -23,16 +23,18 @@ def subscriber_during_snapshot_install() -> None:
         cluster.write(cluster.leader(), 60)
     leader = cluster.leader()
     cluster.run_until(
-        lambda: cluster.peer(lagging).raft.applied_index >= cluster.peer(leader).raft.applied_index, 20.0, "it is up"
+        lambda: cluster.peer(lagging).raft.applied_index >= cluster.peer(leader).raft.applied_index,
+        20.0,
+        "the lagging peer catches up",
     )
     cluster.write(leader, 3)
     cluster.run(0.5)
-    require(None in received, "every event once", "a snapshot stood for events, and who follows was told of no gap")
+    require(None in received, "event_delivery", "a snapshot install skipped events without reporting a gap")
     before = [at for at, _ in received[: received.index(None)]]  # type: ignore[misc]  # The slice contains no None.
     require(
         before and received[-1] is not None and received[-1][0] > before[-1] + 60,
         "directed",
-        "there was no gap to tell of",
+        "the snapshot install did not skip any events",
     )
     cluster.finish()
 
@@ -48,17 +50,17 @@ def subscriber_resumes_on_lagging_replica() -> None:
         cluster.run(0.3)
         last = seen[-1]
         assert last is not None
-        require(cluster.peer(lagging).machine.index < last[0], "directed", "nobody is behind")
+        require(cluster.peer(lagging).machine.index < last[0], "directed", "the replica does not lag")
         received = _subscribe(cluster, lagging, last)
-    cluster.run_until(lambda: cluster.peer(lagging).machine.index >= last[0], 20.0, "it has caught up")
+    cluster.run_until(lambda: cluster.peer(lagging).machine.index >= last[0], 20.0, "the lagging peer catches up")
     cluster.write(leader, 3)
     cluster.run(0.5)
     repeated = [position for position in received if position is not None and position <= last]
-    require(not repeated, "every event once", f"who had read up to {last} was told {repeated[:1]} again")
+    require(not repeated, "event_delivery", f"a subscriber that resumed after {last} received {repeated[:1]} again")
     require(
         received and None not in received,
-        "every event once",
-        "nothing was missing, and a gap was said or no event came",
+        "event_delivery",
+        "the subscriber received no events or a false gap",
     )
     cluster.finish()
 
@@ -70,5 +72,5 @@ def _subscribe(cluster: ScenarioCluster, peer: PeerId, after: tuple[int, int] | 
         received.extend([(event.at, event.n) for event in events] or [None])
 
     subscription = cluster.peer(peer).subscribe(after, sink)
-    require(not subscription.gap, "directed", "a gap was said before anything was missing")
+    require(not subscription.gap, "directed", "a new subscription reported a false gap")
     return received

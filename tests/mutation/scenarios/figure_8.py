@@ -27,7 +27,11 @@ def old_term_entry_on_majority() -> None:
         cluster.world.kill(peer)
     rival = cluster.leader()
     cluster.run(0.05)
-    require(cluster.peer(rival).raft.last_index >= entry, "directed", "the rival has no entry of its own there")
+    require(
+        cluster.peer(rival).raft.last_index >= entry,
+        "directed",
+        "the rival leader has no conflicting entry at that index",
+    )
     cluster.world.kill(rival)
 
     holder, bystander = [peer for peer in (third, *rest) if peer != rival]
@@ -45,7 +49,7 @@ def old_term_entry_on_majority() -> None:
     interceptor.rule = pass_through
     cluster.world.start(rival)
     cluster.run_until(lambda: cluster.peer(rival).raft.role == "leader", 20.0, "the rival leads again")
-    require(not committed, "committed for good", f"{committed} took entry {entry} for committed, which was replaced")
+    require(not committed, "commit_safety", f"{committed} committed entry {entry}, which was later overwritten")
     cluster.finish()
 
 

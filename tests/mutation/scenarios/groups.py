@@ -24,7 +24,7 @@ def _submit_group(cluster: ScenarioCluster, peer: str, spec: GroupParams) -> Tas
     )
     cluster.peer(peer).groups.submit(group, tasks, items, cluster.peer(peer).now() + 10.0, reply)
     cluster.world.wake(peer)
-    cluster.run_until(reply.answered, 10.0, "the group is taken in")
+    cluster.run_until(reply.answered, 10.0, "the group is accepted")
     return reply.task
 
 
@@ -32,8 +32,8 @@ def _call(cluster: ScenarioCluster, peer: str, command: CancelGroup | ResumeSaga
     reply = ReplyRecorder()
     cluster.peer(peer).propose(command, cluster.peer(peer).now() + 10.0, reply)
     cluster.world.wake(peer)
-    cluster.run_until(reply.answered, 10.0, "it is done")
-    require(reply.done, "progress", f"it was refused: {reply.outcome}")
+    cluster.run_until(reply.answered, 10.0, "the command is answered")
+    require(reply.done, "progress", f"the command failed: {reply.outcome}")
 
 
 def _group(cluster: ScenarioCluster, peer: str, group: TaskId) -> GroupRecord:
@@ -59,7 +59,7 @@ def saga_fails_at_third_step() -> None:
         cluster, cluster.leader(), GroupParams(mode="saga", steps=(COMPENSABLE_STEP, COMPENSABLE_STEP, FAILING_STEP))
     )
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, cluster.ids[0], group).compensated == 2, "saga_end", "not both steps were undone")
+    require(_group(cluster, cluster.ids[0], group).compensated == 2, "saga_end", "expected two compensated steps")
     cluster.finish()
 
 
@@ -74,7 +74,7 @@ def saga_cancelled_during_step() -> None:
     cluster.run_until(lambda: State.RUNNING in running.live_counts(group), 10.0, "the second step runs")
     _call(cluster, leader, CancelGroup(group))
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, leader, group).compensated == 2, "saga_end", "an interrupted step was not undone")
+    require(_group(cluster, leader, group).compensated == 2, "saga_end", "an interrupted step was not compensated")
     cluster.finish()
 
 
@@ -88,17 +88,23 @@ def compensation_needs_intervention() -> None:
     )
     _wait_for_phase(cluster, group, "parked")
     cluster.run(3.0)
-    require(_group(cluster, leader, group).compensated == 0, "saga_end", "what could not be undone is told as undone")
+    require(
+        _group(cluster, leader, group).compensated == 0, "saga_end", "a failed compensation was counted as successful"
+    )
     _call(cluster, leader, ResumeSaga(group, resolved=False))
     _wait_for_phase(cluster, group, "parked")
-    require(_group(cluster, leader, group).resolved == 0, "saga_end", "a step is told as undone by hand, and is not")
+    require(
+        _group(cluster, leader, group).resolved == 0,
+        "saga_end",
+        "a retried compensation was counted as manually resolved",
+    )
     _call(cluster, leader, ResumeSaga(group, resolved=True))
     _wait_for_phase(cluster, group, "ended")
     record = _group(cluster, leader, group)
     require(
         (record.compensated, record.resolved) == (1, 1),
         "saga_end",
-        "one step was undone by hand, and one by its compensation",
+        "expected one compensated step and one manually resolved step",
     )
     cluster.finish()
 
@@ -112,7 +118,11 @@ def failures_equal_group_tolerance() -> None:
         cluster, leader, GroupParams(mode="parallel", steps=(FAILING_STEP, succeeding), tolerance_percent=50)
     )
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, leader, group).outcome == "done", "group_outcome", "what it tolerates has ended it")
+    require(
+        _group(cluster, leader, group).outcome == "done",
+        "group_outcome",
+        "the group failed within its failure tolerance",
+    )
     cluster.finish()
 
 
@@ -127,7 +137,7 @@ def failed_group_is_retried() -> None:
     reply = ReplyRecorder()
     cluster.peer(leader).groups.retry(group, cluster.peer(leader).now() + 10.0, reply)
     cluster.world.wake(leader)
-    cluster.run_until(reply.answered, 10.0, "the group is tried again")
+    cluster.run_until(reply.answered, 10.0, "the group is retried")
     _wait_for_phase(cluster, group, "running")
     _wait_for_phase(cluster, group, "ended")
     cluster.finish()
@@ -144,7 +154,7 @@ def child_submitted_to_finished_group() -> None:
     cluster.run_until(reply.answered, 10.0, "the request is answered")
     outcome = reply.outcome
     closed = isinstance(outcome, Refused) and outcome.reason == "group_closed"
-    require(closed, "group_outcome", f"a task may join what has ended: {outcome}")
+    require(closed, "group_outcome", f"a task was added to a finished group: {outcome}")
     cluster.finish()
 
 
@@ -184,8 +194,12 @@ def restart_during_group_cancellation() -> None:
     with Patch() as patch:
         patch.setattr(housekeeping, "BUDGET", 1)
         _call(cluster, leader, CancelGroup(group))
-        cluster.run_until(lambda: _group(cluster, leader, group).cancelled >= 20, 10.0, "half of it is cancelled")
-        require(_group(cluster, leader, group).phase == "cancelling", SETUP, "it is over already")
+        cluster.run_until(
+            lambda: _group(cluster, leader, group).cancelled >= 20, 10.0, "half of the members are cancelled"
+        )
+        require(
+            _group(cluster, leader, group).phase == "cancelling", SETUP, "the cancellation finished before the restart"
+        )
         for peer in cluster.ids:
             cluster.world.kill(peer)
         for peer in cluster.ids:

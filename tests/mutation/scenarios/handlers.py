@@ -17,9 +17,9 @@ def handler_hangs_past_timeout() -> None:
         cluster.workers(peer).run_s = NEVER
     task = replace(cluster.new_task(leader), timeout_ms=1_000)
     cluster.submit(leader, [task])
-    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the attempt is taken away")
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the attempt times out")
     found = cluster.find(leader, task.id)
-    require(found is not None and found.state is State.FAILED, "time limits are kept", "it ended otherwise")
+    require(found is not None and found.state is State.FAILED, "attempt_timeout", "the timed-out task did not fail")
     cluster.finish()
 
 
@@ -35,8 +35,8 @@ def dependant_outlives_result_retention() -> None:
     reply = cluster.submit(leader, [quick, slow, last])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run(2 * TOMBSTONE_MS / 1000 - 1.0)
-    require(cluster.find(leader, last.id) is not None, "acknowledged never lost", "the dependant is gone")
-    cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "it runs when both have ended")
+    require(cluster.find(leader, last.id) is not None, "durability", "the dependant is gone")
+    cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "the dependent task finishes")
     cluster.finish()
 
 
@@ -48,8 +48,10 @@ def claim_granted_to_frozen_peer() -> None:
         cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (0.5, 0.6), 0.0
     reply = cluster.submit(frozen, [cluster.new_task(frozen)])
     others = [cluster.peer(peer) for peer in cluster.others(frozen)]
-    cluster.run_until(lambda: any(peer.machine.running_on(frozen) for peer in others), 5.0, "its claim is granted")
-    require(not cluster.peer(frozen).attempts.held, "directed", "it has begun already")
+    cluster.run_until(
+        lambda: any(peer.machine.running_on(frozen) for peer in others), 5.0, "the peer's claim is granted"
+    )
+    require(not cluster.peer(frozen).attempts.held, "directed", "the attempt started before the freeze")
     cluster.world.freeze(frozen)
     cluster.run(8.0)
     cluster.world.thaw(frozen)

@@ -41,7 +41,7 @@ def detect_busy_loop(world: World) -> None:
         nonlocal slot, steps
         now = int(world.now * 10.0)
         slot, steps = now, steps + 1 if slot == now else 0
-        require(steps < BUSY_LOOP_STEPS, "progress", f"{BUSY_LOOP_STEPS} steps within a tenth of a second")
+        require(steps < BUSY_LOOP_STEPS, "progress", f"busy loop: {BUSY_LOOP_STEPS} steps within 100 ms")
 
     world.watchers.append(count)
 
@@ -70,7 +70,7 @@ class ReplyRecorder:
 
     @property
     def task(self) -> TaskId:
-        require(isinstance(self.outcome, Done), "progress", f"the request was not done: {self.outcome}")
+        require(isinstance(self.outcome, Done), "progress", f"the request did not succeed: {self.outcome}")
         assert isinstance(self.outcome, Done)
         return TaskId(self.outcome.value[0])
 
@@ -107,7 +107,7 @@ class ScenarioCluster:
 
     def peer(self, peer_id: PeerId) -> Peer:
         peer = self.world.running(peer_id)
-        assert peer is not None, f"{peer_id} does not run"
+        assert peer is not None, f"peer {peer_id} is not running"
         return peer
 
     def host(self, peer_id: PeerId) -> SimHost:
@@ -115,7 +115,7 @@ class ScenarioCluster:
 
     def workers(self, peer_id: PeerId) -> SimWorkers:
         work = self.host(peer_id).work
-        assert isinstance(work, SimWorkers), f"{peer_id} does not run"
+        assert isinstance(work, SimWorkers), f"peer {peer_id} is not running"
         return work
 
     def has_session(self, peer_id: PeerId) -> bool:
@@ -141,7 +141,11 @@ class ScenarioCluster:
         self.world.run(seconds)
 
     def run_until(self, condition: Callable[[], bool], timeout_s: float, description: str) -> None:
-        require(self.world.run_until(condition, timeout_s), "progress", f"not within {timeout_s} s: {description}")
+        require(
+            self.world.run_until(condition, timeout_s),
+            "progress",
+            f"timed out after {timeout_s} s waiting until {description}",
+        )
 
     # --- requests
 
@@ -224,15 +228,15 @@ class ScenarioCluster:
         for reply in self.replies:
             require(
                 reply.reply_count <= 1,
-                "every request answered once",
+                "one_reply_per_request",
                 f"a request was answered {reply.reply_count} times",
             )
             for peer in self.ids:
                 is_present = not reply.done or self.find(peer, reply.task) is not None
-                require(is_present, "acknowledged never lost", f"{peer} has no task {reply.task if reply.done else ''}")
+                require(is_present, "durability", f"{peer} has no task {reply.task if reply.done else ''}")
 
     def _settle(self) -> None:
-        self.run_until(self._has_settled, SETTLE_WITHIN_S, "all peers are equal after everything healed")
+        self.run_until(self._has_settled, SETTLE_WITHIN_S, "all peers converge")
 
     def _has_settled(self) -> bool:
         serves = any(host.peer is not None and host.peer.raft.ready_to_serve for host in self.world.live())

@@ -47,7 +47,7 @@ class MessageInterceptor:
     def deliver(self, held: HeldMessage) -> None:
         """Deliver a held message immediately."""
         peer = self._world.running(held.target)
-        assert peer is not None, f"{held.target} does not run"
+        assert peer is not None, f"peer {held.target} is not running"
         peer.on_frame(held.source, encode_message(held.message))
         self._world.wake(held.target)
 

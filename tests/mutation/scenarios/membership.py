@@ -25,8 +25,8 @@ def concurrent_membership_changes_across_terms() -> None:
     interceptor.rule = quiet
     removed, *_ = cluster.others(old)
     links = cluster.isolate(old)
-    require(_try_remove(cluster, old, removed), "directed", "the old leader could not change anything")
-    cluster.run_until(lambda: _has_newer_leader(cluster, term), 30.0, "another one leads")
+    require(_try_remove(cluster, old, removed), "directed", "the old leader rejected the membership change")
+    cluster.run_until(lambda: _has_newer_leader(cluster, term), 30.0, "a new leader is elected")
     new = cluster.leader()
     unreachable = next(peer for peer in cluster.others(old, new) if peer != removed)
 
@@ -53,7 +53,7 @@ def leader_removes_itself() -> None:
     require(_try_remove(cluster, old, old), "directed", "the leader could not be removed")
     cluster.run(0.7)
     leads = cluster.peer(old).raft.leading
-    require(not leads, "whoever leads has a vote", f"{old} still leads, 0.7 s after it was removed")
+    require(not leads, "leader_is_voter", f"{old} still leads, 0.7 s after it was removed")
     cluster.write(cluster.leader(), 3)
     _restore_all_voters(cluster)
     cluster.finish()
@@ -76,7 +76,7 @@ def partition_during_voter_replacement() -> None:
 
     interceptor.rule = split_on_change
     links = cluster.isolate(offline)
-    cluster.run_until(lambda: set(cluster.peer(leader).raft.voters) != before, 30.0, "a voter that is away is replaced")
+    cluster.run_until(lambda: set(cluster.peer(leader).raft.voters) != before, 30.0, "the offline voter is replaced")
     cluster.world.unblock_links(links)
     cluster.run(4.0)
     interceptor.rule = pass_through
@@ -88,8 +88,8 @@ def partition_during_voter_replacement() -> None:
 def _demote(cluster: ScenarioCluster, leader: PeerId, peer: PeerId) -> None:
     result = cluster.peer(leader).raft.change(ConfChange(peer, "nonvoter"))
     cluster.world.wake(leader)
-    require(isinstance(result, int), "directed", f"{peer} could not give up its vote")
-    cluster.run_until(lambda: peer not in cluster.peer(leader).raft.voters, 5.0, f"{peer} has no vote")
+    require(isinstance(result, int), "directed", f"{peer} could not be demoted")
+    cluster.run_until(lambda: peer not in cluster.peer(leader).raft.voters, 5.0, f"{peer} is a non-voter")
 
 
 def _try_remove(cluster: ScenarioCluster, leader: PeerId, removed: PeerId) -> bool:
@@ -122,4 +122,4 @@ def _restore_all_voters(cluster: ScenarioCluster) -> None:
                 leader.raft.change(ConfChange(peer, "voter"))
             cluster.world.wake(leader.id)
         cluster.run(0.1)
-    require(all_vote(), "progress", "not everybody was taken back")
+    require(all_vote(), "progress", "some peers did not become voters again")

@@ -20,7 +20,9 @@ def islands_reconnect_in_either_order() -> None:
     """Run the same task on two islands. The earlier result must win, whichever island reconnects first."""
     winners = [_winning_peer(order) for order in ((0, 1), (1, 0))]
     require(
-        winners[0] == winners[1], "healing_order", f"{winners[0]} stands, and {winners[1]} if they heal the other way"
+        winners[0] == winners[1],
+        "healing_order",
+        f"the winner depends on the reconnection order: {winners[0]} or {winners[1]}",
     )
 
 
@@ -35,13 +37,19 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
         cluster.run_until(
             lambda peer=peer: cluster.peer(peer).island.offline_log.pending_upload > 0,  # type: ignore[misc]
             5.0,
-            "the island has done it",
+            "the island has run the task",
         )
     for n in order:
         cluster.world.unblock_links(partitions[n])
-        cluster.run_until(lambda n=n: not cluster.peer(islands[n]).island.offline_log.episodes, 20.0, "it has told all")  # type: ignore[misc]
+        cluster.run_until(
+            lambda n=n: not cluster.peer(islands[n]).island.offline_log.episodes,
+            20.0,
+            "all offline results are uploaded",
+        )  # type: ignore[misc]
     records = cluster.peer(cluster.leader()).machine.reconciliation
-    require(len(records.conflicts()) == 1, "deeds_accounted", "two islands did the same, and there is no conflict")
+    require(
+        len(records.conflicts()) == 1, "deeds_accounted", "expected one conflict after two islands ran the same task"
+    )
     task = _wait_until_ended(cluster, records.conflicts()[0].task)
     cluster.finish()
     return task.peer
@@ -55,20 +63,24 @@ def offline_upload_is_interrupted() -> None:
     cluster.run(3.0)
     tasks = _submit_to_outbox(cluster, island, TASK_COUNT, "keep_first")
     cluster.run_until(
-        lambda: cluster.peer(island).island.offline_log.pending_upload >= TASK_COUNT, 20.0, "the island has done all"
+        lambda: cluster.peer(island).island.offline_log.pending_upload >= TASK_COUNT,
+        20.0,
+        "the island has run all tasks",
     )
     for iteration in range(3):
         cluster.world.unblock_links(links)
-        cluster.run_until(lambda: bool(_uploaded_count(cluster)), 20.0, "the log hears of it")
+        cluster.run_until(lambda: bool(_uploaded_count(cluster)), 20.0, "the first offline results are committed")
         if iteration < 2:
             cluster.world.kill(island)
             links = cluster.isolate(island)
             cluster.world.start(island)
             cluster.run(0.5)
-    cluster.run_until(lambda: not cluster.peer(island).island.offline_log.episodes, 20.0, "it has told all")
+    cluster.run_until(
+        lambda: not cluster.peer(island).island.offline_log.episodes, 20.0, "all offline results are uploaded"
+    )
     for task in tasks:
         found = _wait_until_ended(cluster, task)
-        require(found.peer == island, "deeds_accounted", f"{task} was done on the island, and again by {found.peer}")
+        require(found.peer == island, "deeds_accounted", f"task {task} ran on the island and again on {found.peer}")
     cluster.finish()
 
 
@@ -80,18 +92,20 @@ def concurrent_merges_with_island_restart() -> None:
     partitions = [cluster.isolate(peer) for peer in islands]
     cluster.run(3.0)
     (task,) = _submit_to_outbox(cluster, leader, 1, "merge", KEY)
-    cluster.run_until(lambda: cluster.find(leader, task) is not None, 5.0, "the cluster has it")
+    cluster.run_until(lambda: cluster.find(leader, task) is not None, 5.0, "the task is committed")
     for peer in islands:
         _submit_to_outbox(cluster, peer, 1, "merge", KEY)
         cluster.run_until(
             lambda peer=peer: cluster.peer(peer).island.offline_log.pending_upload > 0,  # type: ignore[misc]
             5.0,
-            "the island has done it",
+            "the island has run the task",
         )
     for links in partitions:
         cluster.world.unblock_links(links)
     conflicts = cluster.peer(leader).machine.reconciliation.conflicts
-    cluster.run_until(lambda: [item.phase for item in conflicts()] == ["merging"] * 2, 10.0, "both are being merged")
+    cluster.run_until(
+        lambda: [item.phase for item in conflicts()] == ["merging"] * 2, 10.0, "both conflicts are being merged"
+    )
     cluster.world.kill(islands[0])
     links = cluster.isolate(islands[0])
     cluster.world.start(islands[0])
@@ -99,7 +113,7 @@ def concurrent_merges_with_island_restart() -> None:
     cluster.world.unblock_links(links)
     cluster.finish()
     parts = fences_in(_wait_until_ended(cluster, task).result or b"")
-    require(len(parts) == 3, "healing_order", f"three did it, and the result is of {parts}")
+    require(len(parts) == 3, "healing_order", f"expected a merge of three results, got {parts}")
 
 
 def _uploaded_count(cluster: ScenarioCluster) -> int:
@@ -117,7 +131,7 @@ def _submit_to_outbox(
     reply = ReplyRecorder()
     cluster.peer(peer_id).outbox.accept(tasks, reply)
     cluster.world.wake(peer_id)
-    cluster.run_until(reply.answered, 5.0, "the outbox has them")
+    cluster.run_until(reply.answered, 5.0, "the outbox has stored the tasks")
     assert isinstance(reply.outcome, Done)
     return [task.id for task in tasks]
 

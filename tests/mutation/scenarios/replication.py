@@ -22,8 +22,8 @@ def snapshot_sent_to_diverged_peer() -> None:
     cluster.run(3.0)
     require(
         not any(reply.done for reply in uncommitted),
-        "acknowledged never lost",
-        "what only one disk had was acknowledged",
+        "durability",
+        "a write that reached only one disk was acknowledged",
     )
     cluster.finish()
 
@@ -37,9 +37,13 @@ def snapshot_conflicts_with_longer_log() -> None:
         cluster.run(3.0)
         cluster.write(cluster.leader(), ENTRY_COUNT)
     own, covered = cluster.peer(old_leader).raft, cluster.peer(cluster.leader()).raft.commit_index
-    require(own.last_index > covered, "directed", f"its tail ends at {own.last_index}, before {covered}")
+    require(
+        own.last_index > covered,
+        "directed",
+        f"the diverged log ends at {own.last_index}, before the snapshot index {covered}",
+    )
     leader_raft = cluster.peer(cluster.leader()).raft
-    cluster.run_until(lambda: own.last_index <= leader_raft.last_index, 3.0, "what contradicts the snapshot is gone")
+    cluster.run_until(lambda: own.last_index <= leader_raft.last_index, 3.0, "the conflicting entries are discarded")
     cluster.finish()
 
 
@@ -53,7 +57,7 @@ def heartbeat_to_diverged_follower() -> None:
     with cluster.partition(old_leader, holder):
         cluster.abandon(cluster.write_without_waiting(old_leader, 5, deadline_s=1.0))
         cluster.run(0.05)
-        require(cluster.peer(holder).raft.last_index > common, "directed", "the follower holds no dead entries")
+        require(cluster.peer(holder).raft.last_index > common, "directed", "the follower's log did not diverge")
         cluster.world.kill(old_leader)
         cluster.run(3.0)
         cluster.write(cluster.leader(), 20)
@@ -208,4 +212,4 @@ def _make_leader(cluster: ScenarioCluster, target: PeerId) -> None:
             leader.raft.transfer(target)
             cluster.world.wake(leader.id)
         cluster.run(1.0)
-    require(False, "progress", f"{target} does not get to lead")
+    require(False, "progress", f"leadership could not be transferred to {target}")

@@ -34,9 +34,9 @@ def late_namespace_behind_backlog() -> None:
     cluster.submit(leader, backlog)
     cluster.run(0.1)
     cluster.submit(leader, [late_task])
-    cluster.run_until(lambda: cluster.ended_everywhere(late_task.id), 60.0, "the one ends")
+    cluster.run_until(lambda: cluster.ended_everywhere(late_task.id), 60.0, "the late task finishes")
     left = sum(cluster.peer(leader).machine.live_in(name) for name in names)
-    require(left > MIN_BACKLOG, "no_starvation", f"only {left} of the many are left when the one has ended")
+    require(left > MIN_BACKLOG, "no_starvation", f"the late task waited until only {left} backlog tasks were left")
     cluster.finish()
 
 
@@ -62,17 +62,15 @@ def single_tasks_during_flood() -> None:
         cluster.submit(peer, [replace(cluster.new_task(peer), namespace="one")])
         cluster.run(0.013)
     left = cluster.peer(leader).machine.live_in("flood")
-    require(left > 0, SETUP, "the flood had ended before the last one came")
+    require(left > 0, SETUP, "the flood ended before the last probe task was submitted")
     waits = rounds_waited(flood_events, probe_events)
     require(
         len(waits) >= PROBE_TASKS - 1,
         "no_starvation",
-        f"of {PROBE_TASKS} tasks beside the flood {len(waits)} were granted",
+        f"only {len(waits)} of {PROBE_TASKS} probe tasks were granted",
     )
     max_rounds = max(wait.rounds for wait in waits)
-    require(
-        max_rounds <= MAX_ROUNDS, "no_starvation", f"a task beside the flood has waited {max_rounds} scheduling rounds"
-    )
+    require(max_rounds <= MAX_ROUNDS, "no_starvation", f"a probe task waited {max_rounds} scheduling rounds")
     cluster.finish()
 
 
@@ -94,7 +92,7 @@ def stale_attempt_saves_checkpoint() -> None:
         checkpoints = cluster.peer(cluster.leader()).machine.kv.checkpoints(task.id)
         return checkpoints is not None and holder() not in ("", frozen)
 
-    cluster.run_until(saved, 30.0, "the second attempt has saved")
+    cluster.run_until(saved, 30.0, "the second attempt has saved a checkpoint")
     second = holder()
     cluster.world.thaw(frozen)
     cluster.run(1.0)
@@ -141,12 +139,16 @@ def peer_dies_with_hold_on_loss_task() -> None:
 
     cluster.run_until(runs, 10.0, "the attempt has begun")
     cluster.world.kill(leader)
-    cluster.run_until(lambda: not runs(), 20.0, "the attempt is taken from the dead peer")
+    cluster.run_until(lambda: not runs(), 20.0, "the dead peer's attempt is revoked")
     found = cluster.peer(submitter).machine.tasks[task.id]
-    require(found.reason == "needs_person", "plans_kept", f"it should be held for a person, and is {found.state}")
+    require(
+        found.reason == "needs_person",
+        "plans_kept",
+        f"expected the task to be held for intervention, but it is {found.state}",
+    )
     _call(cluster, submitter, MakeReady(task.id))
     cluster.world.start(leader)
-    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 60.0, "let go, it runs and ends")
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 60.0, "the released task finishes")
     cluster.finish()
 
 
@@ -164,14 +166,18 @@ def task_config_changes() -> None:
     for version, accepted in ((old, False), (new, True)):
         task = replace(cluster.new_task(requester, held=True), options=TaskOptions(config=f"c@{version}"))
         reply = cluster.submit(requester, [task])
-        cluster.run_until(reply.answered, 10.0, "it is answered")
-        require(reply.done == accepted, "configurations_kept", f"made with version {version} of {new}: {reply.outcome}")
+        cluster.run_until(reply.answered, 10.0, "the request is answered")
+        require(
+            reply.done == accepted,
+            "configurations_kept",
+            f"wrong outcome for config version {version} (current: {new}): {reply.outcome}",
+        )
 
     def fired() -> int:
         beat = cluster.peer(requester).machine.schedules.get("default", "beat")
         return 0 if beat is None else beat.fired
 
-    cluster.run_until(lambda: fired() > 1, 10.0, "the schedule goes on after the change")
+    cluster.run_until(lambda: fired() > 1, 10.0, "the schedule fires after the config change")
     _call(cluster, leader, DeleteSchedule("default", "beat"))
     cluster.finish()
 
@@ -183,9 +189,15 @@ def kv_key_deleted_and_recreated() -> None:
     first = _change(cluster, leader, PutValue("default", "k", b"1", expect=0))
     _change(cluster, leader, DeleteValue("default", "k", expect=int(first)))
     second = _change(cluster, leader, PutValue("default", "k", b"2", expect=0))
-    require(int(second) > int(first), "values_linearizable", f"version {second} after {first}")
+    require(
+        int(second) > int(first),
+        "values_linearizable",
+        f"the recreated key has version {second}, expected more than {first}",
+    )
     late = _call(cluster, leader, ChangeValue(PutValue("default", "k", b"3", expect=int(first))))
-    require(late.rejected, "values_linearizable", f"a change that expected version {first} was made: {late.outcome}")
+    require(
+        late.rejected, "values_linearizable", f"a write that expected stale version {first} was applied: {late.outcome}"
+    )
     cluster.finish()
 
 
@@ -198,5 +210,5 @@ def _call(cluster: ScenarioCluster, peer: str, command: Command) -> ReplyRecorde
     reply = ReplyRecorder()
     cluster.peer(peer).propose(command, cluster.peer(peer).now() + 10.0, reply)
     cluster.world.wake(peer)
-    cluster.run_until(reply.answered, 10.0, "it is answered")
+    cluster.run_until(reply.answered, 10.0, "the request is answered")
     return reply

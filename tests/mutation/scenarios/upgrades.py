@@ -8,7 +8,7 @@ from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, req
 
 NEW_COMMAND = RevokeJoinToken("nobody")
 """A command that older versions do not know. If it is applied, it is rejected and changes nothing."""
-FEATURE_LEVEL_CHECK = "what is new waits for all versions"
+FEATURE_LEVEL_CHECK = "feature_level"
 
 
 def one_voter_runs_previous_version() -> None:
@@ -28,14 +28,16 @@ def one_voter_runs_previous_version() -> None:
     require(
         _reason(reply) == "voter_too_old",
         FEATURE_LEVEL_CHECK,
-        f"with {older} still older, raising the level gave {reply.outcome}",
+        f"raising the level before {older} was upgraded returned {reply.outcome}",
     )
 
     _install(cluster, older, NEWEST)
     reply = _raise_level(cluster, other)
-    require(reply.done, FEATURE_LEVEL_CHECK, f"all are upgraded, and raising the level gave {reply.outcome}")
+    require(reply.done, FEATURE_LEVEL_CHECK, f"raising the level after all upgrades returned {reply.outcome}")
     cluster.run_until(
-        lambda: {cluster.peer(peer).machine.level for peer in cluster.ids} == {NEWEST}, 5.0, "all know the level"
+        lambda: {cluster.peer(peer).machine.level for peer in cluster.ids} == {NEWEST},
+        5.0,
+        "all peers have the new feature level",
     )
     _require_rejection(cluster, older, "no_invitation")
 
@@ -44,7 +46,9 @@ def one_voter_runs_previous_version() -> None:
     cluster.write(other, 3)
     cluster.run(2.0)
     require(
-        not cluster.has_session(older), FEATURE_LEVEL_CHECK, f"{older} is too old for the cluster and takes part in it"
+        not cluster.has_session(older),
+        FEATURE_LEVEL_CHECK,
+        f"{older} joined although it does not support the feature level",
     )
     _install(cluster, older, NEWEST)
     cluster.finish()
@@ -53,7 +57,7 @@ def one_voter_runs_previous_version() -> None:
 def _install(cluster: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
     cluster.world.install(peer, newest_level)
     cluster.world.start(peer)
-    cluster.run_until(lambda: cluster.has_session(peer), 15.0, f"{peer} is back")
+    cluster.run_until(lambda: cluster.has_session(peer), 15.0, f"{peer} has a session again")
 
 
 def _submit_after_cancelled(cluster: ScenarioCluster, peer: PeerId, dependency: TaskId) -> None:
@@ -73,7 +77,7 @@ def _require_rejection(cluster: ScenarioCluster, peer: PeerId, reason: str) -> N
     require(
         _reason(reply) == reason,
         FEATURE_LEVEL_CHECK,
-        f"expected that {peer} refuses it as {reason}, got {reply.outcome}",
+        f"expected rejection {reason} from {peer}, got {reply.outcome}",
     )
 
 

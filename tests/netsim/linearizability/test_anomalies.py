@@ -51,7 +51,7 @@ ANOMALIES = {
             (2, "ok", "cas", [0, 2]),
         ],
     ),
-    "compared with what had gone": Anomaly(
+    "CAS on an overwritten value": Anomaly(
         "cas-register", [*call(1, "write", 0), *call(1, "write", 1), *call(2, "cas", [0, 2])]
     ),
     "split-brain lock": Anomaly("lock", [*call(1, "acquire"), *call(2, "acquire")]),
@@ -143,7 +143,7 @@ HARMLESS = {
     "an unknown write seen much later": Anomaly(
         "register", [*open_call(1, "write", 1), *call(2, "write", 2), *call(2, "read", result=1)]
     ),
-    "one and one point nought": Anomaly("register", [*call(1, "write", 1), *call(1, "read", result=1.0)]),
+    "1 equals 1.0": Anomaly("register", [*call(1, "write", 1), *call(1, "read", result=1.0)]),
     "an unknown release": Anomaly("lock", [*call(1, "acquire"), *open_call(1, "release"), *call(2, "acquire")]),
     "an unknown dequeue took it": Anomaly(
         "queue",
@@ -164,7 +164,7 @@ HARMLESS = {
             *call(2, "dequeue", result="b"),
         ],
     ),
-    "submitted again, told the first": Anomaly(
+    "resubmission returns the first ID": Anomaly(
         "submissions", [*open_call(1, "submit", "t1"), *call(1, "submit", "t2", "t1")]
     ),
     "failed, retried, succeeded": Anomaly(

@@ -19,29 +19,34 @@ from quorate.netsim.linearizability.parser import read_history
 WRITE = b'{"process": 1, "type": "invoke", "f": "write", "value": 1, "key": "x", "time": 10}\n'
 DONE = b'{"process": 1, "type": "ok", "f": "write", "value": 1, "key": "x", "time": 11}\n'
 
-REFUSED = {
+MALFORMED = {
     "not JSON": (b"{\n", 1, "line", "not JSON"),
     "not text": (b'{"process": 1, "type": "ok", "f": "\xff"}\n', 1, "line", "not JSON"),
     "no object": (b"[1]\n", 1, "line", "not an object"),
     "nested too deep": (b"[" * 20_000 + b"\n", 1, "line", "not JSON"),
     "unknown field": (WRITE + b'{"process": 1, "type": "ok", "f": "write", "node": 3}\n', 2, "node", "not a field"),
     "missing field": (b'{"type": "invoke", "f": "read"}\n', 1, "process", "missing"),
-    "process is a list": (b'{"process": [1], "type": "invoke", "f": "read"}\n', 1, "process", "whole number or a text"),
-    "process is true": (b'{"process": true, "type": "invoke", "f": "read"}\n', 1, "process", "whole number or a text"),
+    "process is a list": (b'{"process": [1], "type": "invoke", "f": "read"}\n', 1, "process", "integer or a string"),
+    "process is true": (b'{"process": true, "type": "invoke", "f": "read"}\n', 1, "process", "integer or a string"),
     "unknown type": (b'{"process": 1, "type": "done", "f": "read"}\n', 1, "type", "invoke, ok, fail, info"),
     "type is a list": (b'{"process": 1, "type": ["ok"], "f": "read"}\n', 1, "type", "invoke, ok, fail, info"),
     "f is null": (b'{"process": 1, "type": "invoke", "f": null}\n', 1, "f", "name of an operation"),
     "unknown f": (b'{"process": 1, "type": "invoke", "f": "cas", "value": [1, 2]}\n', 1, "f", "read, write"),
-    "answer without a question": (DONE, 1, "type", "nothing under way"),
-    "two things at once": (WRITE + WRITE, 2, "process", "has not been answered"),
-    "answer to something else": (WRITE + b'{"process": 1, "type": "ok", "f": "read"}\n', 2, "f", "expected 'write'"),
-    "answer on another key": (
+    "completion without invoke": (DONE, 1, "type", "no operation in flight"),
+    "concurrent operations of one process": (WRITE + WRITE, 2, "process", "already has a write in flight"),
+    "completion of another operation": (
+        WRITE + b'{"process": 1, "type": "ok", "f": "read"}\n',
+        2,
+        "f",
+        "expected 'write'",
+    ),
+    "completion on another key": (
         WRITE + b'{"process": 1, "type": "ok", "f": "write", "key": "y"}\n',
         2,
         "key",
         "invoked at 1",
     ),
-    "answer with another value": (
+    "completion with another value": (
         WRITE + b'{"process": 1, "type": "ok", "f": "write", "value": 2}\n',
         2,
         "value",
@@ -53,7 +58,7 @@ REFUSED = {
         "value",
         "got 3, expected null",
     ),
-    "time is a text": (b'{"process": 1, "type": "invoke", "f": "read", "time": "now"}\n', 1, "time", "number"),
+    "time is a string": (b'{"process": 1, "type": "invoke", "f": "read", "time": "now"}\n', 1, "time", "number"),
     "time goes back": (
         DONE.replace(b'"ok"', b'"invoke"') + WRITE.replace(b": 1,", b": 2,"),
         2,
@@ -64,9 +69,9 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize("name", REFUSED)
+@pytest.mark.parametrize("name", MALFORMED)
 def test_malformed_history_error_names_line_and_field(name: str) -> None:
-    text, line, field, message = REFUSED[name]
+    text, line, field, message = MALFORMED[name]
     with pytest.raises(MalformedHistoryError) as raised:
         read_history(io.BytesIO(text), MODELS["register"])
     assert (raised.value.position, raised.value.field) == (line, field)

@@ -43,7 +43,7 @@ def with_samples(evidence: Evidence, *more: object) -> Evidence:
 
 
 def incident(check: str) -> Tamper:
-    return lambda evidence: structs.replace(evidence, incidents=[Incident(1.0, "b", check, "it did")])
+    return lambda evidence: structs.replace(evidence, incidents=[Incident(1.0, "b", check, "test incident")])
 
 
 TAMPERED: list[tuple[str, Tamper, set[str]]] = [
@@ -58,7 +58,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"acknowledged_tasks_are_durable", "one_result_on_all_peers"},
     ),
     (
-        "what was always refused exists",
+        "a rejected task exists",
         lambda e: with_tasks(e, {"t4": task(4, "failed")}),
         {"rejected_submissions_have_no_effect", LINEARIZABLE},
     ),
@@ -68,7 +68,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"one_task_per_idempotency_key", LINEARIZABLE},
     ),
     (
-        "a repeated submission was told another task",
+        "a repeated submission returns a different task",
         lambda e: with_requests(e, recorded_request(4, "submit", "k1", 90, task="t2", state="ready")),
         {"one_task_per_idempotency_key", LINEARIZABLE},
     ),
@@ -83,22 +83,22 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"every_accepted_task_ends"},
     ),
     (
-        "one peer tells another result",
+        "one peer reports a different result",
         lambda e: with_tasks(e, {"t2": task(2, "failed", 2, 4)}, ("b",)),
         {"one_result_on_all_peers", LINEARIZABLE},
     ),
     (
-        "what was told to be cancelled has succeeded",
+        "a cancelled task succeeds",
         lambda e: structs.replace(with_tasks(e, {"t3": task(3)}), effects=[*(e.effects or ()), effect(3)]),
         {"cancelled_stays_cancelled", "terminal_states_are_final", LINEARIZABLE},
     ),
     (
-        "a look does not find what was acknowledged before",
+        "a read misses an acknowledged task",
         lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "refused", status=404, task="t1")),
         {"reads_see_acknowledged_tasks", LINEARIZABLE},
     ),
     (
-        "an end that was told is taken back",
+        "a finished task is later reported as running",
         lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, task="t1", state="running", fence=1)),
         {"terminal_states_are_final", LINEARIZABLE},
     ),
@@ -140,17 +140,17 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"results_belong_to_attempts_that_ran"},
     ),
     (
-        "fences that fall",
+        "decreasing fencing tokens",
         lambda e: structs.replace(e, effects=[effect(1), effect(2, 1, 5), effect(2, 2, 4)]),
         {"fencing_tokens_increase"},
     ),
     (
-        "one attempt under two fences",
+        "one attempt with two fencing tokens",
         lambda e: structs.replace(e, effects=[*(e.effects or ()), effect(1, 1, 2)]),
         {"fencing_tokens_increase"},
     ),
     (
-        "one fence run under twice",
+        "two runs with one fencing token",
         lambda e: structs.replace(e, effects=[*(e.effects or ()), structs.replace(effect(1), pid=18)]),
         {"fencing_tokens_increase"},
     ),

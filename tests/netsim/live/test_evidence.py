@@ -29,7 +29,7 @@ def test_handler_exit_is_matched_to_its_run(tmp_path: Path) -> None:
     )
     first, second = read_effects(tmp_path)
     assert (first.over_ns, first.how) == (1_500, "failed")
-    assert second == effect(2), "it never came to its end"
+    assert second == effect(2), "the second run has no exit record"
 
 
 def test_malformed_effect_error_names_file_and_line(tmp_path: Path) -> None:
@@ -68,5 +68,5 @@ def test_peer_pid_is_current_holder_of_directory_lock(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
     assert external.find_peer_pid(tmp_path) == os.getpid()
     lock.release()
-    with pytest.raises(external.PeerNotLocalError, match="no process of this machine"):
+    with pytest.raises(external.PeerNotLocalError, match="no process on this host"):
         external.find_peer_pid(tmp_path)

@@ -34,7 +34,7 @@ def with_runs(observed: OrderEvidence, *more: ledger.LedgerRun) -> OrderEvidence
 
 TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
-        "an outbox drops a letter, and with it the order",
+        "an outbox entry and its order are lost",
         lambda a: with_task(with_outbox_entry(a, 2, None), "t-o3", None),
         {
             "outbox_entries_become_tasks",
@@ -43,17 +43,17 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         },
     ),
     (
-        "a letter waits for ever",
+        "an outbox entry is never delivered",
         lambda a: with_outbox_entry(a, 1, ObservedOutboxEntry(1, "waiting")),
         {"outbox_entries_become_tasks"},
     ),
     (
-        "a letter is refused though its order is right",
+        "a valid outbox entry is rejected",
         lambda a: with_outbox_entry(a, 2, ObservedOutboxEntry(2, "refused", [], "key_reused: by whom?")),
         {"outbox_entries_become_tasks"},
     ),
     (
-        "two orders are accepted under one number",
+        "two orders are accepted with one key",
         lambda a: with_outbox_entry(a, 3, ObservedOutboxEntry(3, "taken", ["t-o1"])),
         {"one_order_per_key"},
     ),
@@ -63,23 +63,23 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"every_order_succeeds"},
     ),
     (
-        "what was done twice is not undone",
+        "a duplicate charge is not compensated",
         lambda a: with_line(a, "c-1", undone=False),
         {"each_order_is_charged_once", "ledger_matches_order_amounts"},
     ),
     (
-        "the one that counts is undone as well",
+        "the committed charge is also compensated",
         lambda a: with_line(a, "t-o2", undone=True),
         {"each_order_is_charged_once", "ledger_matches_order_amounts", "compensations_have_conflicts"},
     ),
     (
-        "a stale attempt writes over the one that counts",
+        "a stale attempt overwrites the committed charge",
         lambda a: with_line(a, "t-o1", run="b-9"),
         {"ledger_matches_committed_results"},
     ),
     ("a cent is missing", lambda a: with_line(a, "o3", cents=469), {"ledger_matches_order_amounts"}),
     (
-        "an island did something that nobody has heard of",
+        "an offline run is never reported",
         lambda a: with_runs(a, ledger.LedgerRun("c-9", "o1", "c", None)),
         {"offline_runs_are_reported"},
     ),
@@ -95,9 +95,9 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         ),
         {"partitions_are_reconciled"},
     ),
-    ("a peer has more to tell", lambda a: with_partition_state(a, untold={"c": 1}), {"partitions_are_reconciled"}),
+    ("a peer has pending uploads", lambda a: with_partition_state(a, untold={"c": 1}), {"partitions_are_reconciled"}),
     (
-        "a right order is refused as another",
+        "a valid order is rejected for key reuse",
         lambda a: structs.replace(
             a,
             evidence=structs.replace(
@@ -130,8 +130,8 @@ def test_every_order_check_has_a_tampering_case() -> None:
 
 def test_summary_totals_orders_and_ledger_lines() -> None:
     rows = {row.what: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
-    assert rows["orders taken"] == rows["in the book"] == (3, 820)
-    assert rows["undone"] == (2, 351)
+    assert rows["orders accepted"] == rows["charges in the ledger"] == (3, 820)
+    assert rows["charges compensated"] == (2, 351)
 
 
 def test_ledger_round_trips_through_sqlite(tmp_path: Path) -> None:

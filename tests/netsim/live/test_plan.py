@@ -51,4 +51,4 @@ def test_drill_targets_one_local_peer_at_a_time(seed: int) -> None:
         assert end_of(earlier) + drill.FAULT_GAP_S[0] <= later.at
     assert {name for fault in faults for name in fault.on} <= {"b", "c", "leader"}
     assert all(len(fault.on) == 1 for fault in faults)
-    assert not drill.plan(seed, [], 60, ("freeze",)), "without a peer of this machine there is only load"
+    assert not drill.plan(seed, [], 60, ("freeze",)), "a drill without local peers injects no faults"

@@ -128,7 +128,7 @@ async def test_one_way_hold_blocks_only_one_direction(link: LinkProxy, echo: Ech
     hold = HoldTraffic(LinkDirection.REVERSE)
     await link.add(hold)
     connection.writer.write(b"there")
-    await eventually_async(lambda: _is(bytes(echo.received) == b"xthere"), 5.0, "what goes there arrives")
+    await eventually_async(lambda: _is(bytes(echo.received) == b"xthere"), 5.0, "forward traffic arrives")
     assert await connection.is_silent()
     await link.remove(hold)
     assert await connection.receive(5) == b"THERE"
@@ -221,8 +221,8 @@ async def test_one_way_hold_covers_connections_opened_by_either_peer() -> None:
     by_b = Connection(*await asyncio.open_connection("127.0.0.1", links.port("b", "a")))
     by_a.writer.write(b"from a")
     by_b.writer.write(b"from b")
-    await eventually_async(lambda: _is(bytes(a.received) == b"from b"), 5.0, "what b sends arrives")
-    assert await by_b.is_silent(), "a's answer is a's too"
+    await eventually_async(lambda: _is(bytes(a.received) == b"from b"), 5.0, "traffic from b arrives")
+    assert await by_b.is_silent(), "replies from a must also be held"
     assert not b.received
     await links.remove_rules(applied)
     assert await by_a.receive(6) == b"FROM A"

@@ -8,11 +8,13 @@ from tests.netsim.stock.run import COMPARED, compare
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.netsim.stock", description=__doc__)
-    parser.add_argument("--seeds", type=int, default=100, help="seeds of each profile, from 0 on")
-    parser.add_argument("--profile", action="append", choices=COMPARED, help="only this one (repeatable)")
+    parser.add_argument("--seeds", type=int, default=100, help="number of seeds per profile, starting at 0")
+    parser.add_argument("--profile", action="append", choices=COMPARED, help="run only this profile (repeatable)")
     options = parser.parse_args()
     out = sys.stdout.write
-    out("| profile | stock: bad / seeds | first | broken (seeds) | ours, same seeds |\n|---|---|---|---|---|\n")
+    out(
+        "| profile | PySyncObj failures | first seed | violations (seeds) | Quorate failures |\n|---|---|---|---|---|\n"
+    )
     for profile in options.profile or COMPARED:
         row = compare(profile, range(options.seeds))
         violations = ", ".join(

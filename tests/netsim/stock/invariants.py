@@ -63,14 +63,14 @@ class RaftInvariants:
                 self._committed[index] = (term, command, peer.term)
                 self._check_majority(index, term)
             elif known[:2] != (term, command):
-                self.report("committed_for_good", f"{peer.id} has committed another entry {index} than was committed")
+                self.report("committed_for_good", f"{peer.id} committed a conflicting entry at index {index}")
         self._seen[incarnation] = max(seen, upto)
 
     def _check_majority(self, index: int, term: int) -> None:
         logs = [self._logs.get(peer) for peer in self._world.ids]
         held = sum(log is None or _holds(log, index, term) for log in logs)
         if held * 2 <= len(logs):
-            self.report("majority", f"entry {index} is committed and stands on {held} of {len(logs)} disks")
+            self.report("majority", f"entry {index} is committed but stored on only {held} of {len(logs)} disks")
 
     def log_matching(self) -> None:
         logs = sorted((peer, list(log)) for peer, log in self._logs.items() if len(log))
@@ -104,7 +104,7 @@ class RaftInvariants:
         if twice:
             self.report("applied_twice", f"command {twice[0]} was applied {counts[twice[0]]} times")
         if wrong:
-            self.report("refused_applied", f"command {wrong[0]}, told as surely not applied, was applied")
+            self.report("refused_applied", f"command {wrong[0]} was rejected but applied")
 
 
 def _holds(log: Any, index: int, term: int) -> bool:

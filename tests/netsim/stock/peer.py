@@ -149,7 +149,7 @@ class StockPeer:
         return self.id
 
     def on_hello(self, hello: Any) -> str | None:
-        return None if hello in self._nodes else "a stranger"
+        return None if hello in self._nodes else "unknown peer"
 
     def on_connected(self, peer: str) -> None:
         self._guarded(self._wire._onNodeConnected, self._nodes[peer])

@@ -134,7 +134,7 @@ def run_stock(seed: int, profile: str) -> dict[str, str]:
     _settle(world, load)
     if load.unanswered_count():
         world.invariants.report(
-            "answered", f"{load.unanswered_count()} commands were never answered though their peer lives"
+            "answered", f"{load.unanswered_count()} commands were never answered although their peer kept running"
         )
     world.invariants.log_matching()
     if not load.acknowledged:
@@ -158,9 +158,7 @@ def _settle(world: StockWorld, load: Load) -> None:
         states = [host.peer.items for host in world.live()]  # type: ignore[union-attr]  # stock peers
         if number in load.acknowledged and len(states) == len(world.ids) and all(one == states[0] for one in states):
             return
-    world.invariants.report(
-        "convergence", f"not all peers are equal and serving {SETTLE_S:g} s after everything healed"
-    )
+    world.invariants.report("convergence", f"peers did not converge within {SETTLE_S:g} s after all faults were healed")
 
 
 class Comparison(NamedTuple):

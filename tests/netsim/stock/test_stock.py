@@ -20,7 +20,7 @@ def test_stock_pysyncobj_fails_on_seed_that_quorate_passes(profile: str, known: 
         if run_stock(seed, profile):
             assert play(generate_scenario(seed, PROFILES[profile])).violation is None
             return
-    pytest.fail(f"stock kept every law on {SEARCHED} seeds of {profile}: the comparison shows nothing")
+    pytest.fail(f"PySyncObj passed all {SEARCHED} seeds of {profile}; expected at least one violation")
 
 
 def test_stock_run_is_deterministic() -> None:
