@@ -1,7 +1,7 @@
 # Everything runs from .venv, which `make venv` makes and every other target asks for.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test bench demo up soak stock formats clean
+.PHONY: help venv upgrade check test bench demo up soak mutants stock formats clean
 
 BIN := .venv/bin
 SOAK_S ?= 600
@@ -45,6 +45,9 @@ soak: venv ## new seeds for SOAK_S seconds (600), crash states, then every test 
 	@$(BIN)/quorate netsim soak --seconds $(SOAK_S) --table docs/soak.json
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \
 	while [ "$$(date +%s)" -lt "$$end" ]; do $(TESTS) -x -q --hypothesis-profile=soak || exit 1; done
+
+mutants: venv ## check that the simulator catches every deliberate bug (ARGS=--help lists the options)
+	@$(BIN)/python -m tests.mutation $(ARGS)
 
 stock: venv ## the table: stock PySyncObj beside ours, on the same seeds of the simulator
 	@$(BIN)/python -m tests.netsim.stock --seeds 100

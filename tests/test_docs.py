@@ -128,7 +128,7 @@ def test_every_promise_that_is_built_has_a_test_and_a_mutant() -> None:
         assert not set(named) - mutants, number
     told = set(re.findall(r"`(\w+)`", " ".join(row[2] for row in rows)))
     used = (ROOT / "tests" / "netsim" / "test_broken_promises.py").read_text("utf-8")
-    promised = set(re.findall(r'Mutant\(\s*"\d",\s*broken\.(\w+)', used))
+    promised = set(re.findall(r'Mutant\(\s*"\d",\s*bugs\.(\w+)', used))
     assert promised <= told, f"not in the table: {promised - told}"
 
 

@@ -1,69 +1,58 @@
-"""`quorate netsim mutants`: bugs made on purpose, and what notices each of them.
+"""The command behind `make mutants`: apply each mutant and report which check catches it."""
 
-Law: exit code 7 if one is noticed by nothing: a check that stays green while its promise is broken checks nothing.
-"""
-
+import os
 from difflib import get_close_matches
-from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
-from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.netsim.options import JOBS, OUTPUT, resolve_output
+from tests.mutation.mutants import MUTANTS, MutantResult, search_all
+from tests.mutation.mutants.runner import SEEDS
 
-if TYPE_CHECKING:
-    from tests.mutation.mutants import MutantResult
-
-SEEDS = 20
-COLUMNS = ("mutant", "caught_by", "check", "seeds", "breaks")
+EXIT_SURVIVORS = 7
 
 
 @click.command()
 @click.argument("names", metavar="[MUTANT]...", nargs=-1)
-@click.option(
-    "--seeds",
-    type=click.IntRange(1),
-    default=SEEDS,
-    show_default=True,
-    help="Runs of each profile that may catch a bug, before another is tried.",
-)
-@JOBS
-@OUTPUT
-def mutants(names: tuple[str, ...], seeds: int, jobs: int, output: str | None) -> None:
-    """Plant known bugs one by one (default: all) and see each one caught; exit code 7 if one is not.
+@click.option("--seeds", type=click.IntRange(1), default=SEEDS, show_default=True, help="Seeds to try per profile.")
+@click.option("--known", is_flag=True, help="Try directed scenarios and known seeds first, which is faster.")
+@click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, help="Processes. Defaults to one per CPU.")
+@click.option("-o", "--output", type=click.Choice(["table", "json"]), default="table", help="Output format.")
+def main(names: tuple[str, ...], seeds: int, known: bool, jobs: int, output: str) -> None:
+    """Apply deliberate bugs in memory, one at a time, and verify that the simulator catches each.
 
-    A bug (a mutant) is a small change in memory that makes the peers do something wrong; nothing on disk is changed.
-    The table tells which profile or directed scenario caught it, which check noticed, how many runs (seeds) that took,
-    and what the bug is; S1, L5 and so on are holes of the stock Raft library that it brings back
-    (`consensus/DESIGN.md`).
+    Runs all mutants by default, and exits with 7 if any survives. The table shows the profile or directed scenario
+    that caught each mutant, the check that failed and the number of runs needed.
+
+    Example: make mutants ARGS="--known skip_fence_check"
     """
-    from tests.mutation.mutants import MUTANTS, search_all
-
     for name in names:
         if name not in MUTANTS:
-            near = ", ".join(get_close_matches(name, MUTANTS, n=3))
-            to_do = f"expected, for example, {near}" if near else "without names all are played and listed"
-            raise click.BadParameter(f"got {name!r}, which is no mutant; {to_do}")
-    rows = search_all(names or None, seeds, jobs, _print_progress)
-    told = resolve_output(output)
-    told.rows(COLUMNS, [_to_row(row) for row in rows])
-    survivors = [row.mutant for row in rows if row.survived]
-    if survivors:
-        raise CommandError(
-            f"{len(survivors)} of {len(rows)} mutants were caught by nothing: {', '.join(survivors)}.",
-            "Each needs a check, a profile or a directed scenario that notices it.",
-            ExitCode.FAILED,
-        )
-    if not told.is_json:
-        click.echo(f"\nEvery mutant was caught ({len(rows)} of {len(rows)}).")
+            similar = ", ".join(get_close_matches(name, MUTANTS, n=3))
+            hint = f"did you mean {similar}?" if similar else "see tests/mutation/mutants/registry.py"
+            raise click.BadParameter(f"unknown mutant {name!r}; {hint}")
+    results = search_all(names or None, seeds, jobs, _print_progress, known_first=known)
+    if output == "json":
+        rows = [{**msgspec.structs.asdict(result), "survived": result.survived} for result in results]
+        click.echo(msgspec.json.encode(rows))
+    else:
+        _print_table(results)
+    if survivors := [result.mutant for result in results if result.survived]:
+        click.echo(f"{len(survivors)} of {len(results)} mutants survived: {', '.join(survivors)}.", err=True)
+        click.echo("Add a checker, a profile or a directed scenario that catches each of them.", err=True)
+        raise SystemExit(EXIT_SURVIVORS)
+    click.echo(f"Every mutant was caught ({len(results)} of {len(results)}).", err=True)
 
 
-def _print_progress(row: "MutantResult") -> None:
-    how = "SURVIVED" if row.survived else f"caught by {row.caught_by}"
-    runs = "1 run" if row.seeds == 1 else f"{row.seeds} runs"
-    click.echo(f"{row.mutant}: {how} ({runs}, {row.seconds:.1f} s)", err=True)
+def _print_progress(result: MutantResult) -> None:
+    outcome = "SURVIVED" if result.survived else f"caught by {result.caught_by}"
+    runs = "1 run" if result.runs == 1 else f"{result.runs} runs"
+    click.echo(f"{result.mutant}: {outcome} ({runs}, {result.seconds:.1f} s)", err=True)
 
 
-def _to_row(row: "MutantResult") -> dict[str, object]:
-    names = ("mutant", "hole", "breaks", "caught_by", "check", "text", "seed", "seeds")
-    return {**{name: getattr(row, name) for name in names}, "survived": row.survived}
+def _print_table(results: list[MutantResult]) -> None:
+    rows = [("MUTANT", "CAUGHT BY", "CHECK", "RUNS", "BUG")]
+    rows += [(row.mutant, row.caught_by, row.check, str(row.runs), row.description) for row in results]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())

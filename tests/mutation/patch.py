@@ -1,5 +1,6 @@
 """Reversible in-memory patches of attributes and mappings."""
 
+import dis
 from typing import Any, Protocol
 
 _MISSING = object()
@@ -54,3 +55,14 @@ class Patch:
 
     def __exit__(self, *_error: object) -> None:
         self.undo()
+
+
+def override_instance_attribute(patch: Patcher, cls: type, name: str, replacement: property) -> None:
+    """Replace an attribute that `cls.__init__` assigns with a property.
+
+    The attribute does not exist on the class, so `setattr` cannot detect a rename. This function checks instead.
+    """
+    instructions = dis.get_instructions(vars(cls)["__init__"])
+    if not any(op.opname == "STORE_ATTR" and op.argval == name for op in instructions):
+        raise AttributeError(f"{cls.__name__}.__init__ does not assign {name!r}; update the mutant")
+    patch.setattr(cls, name, replacement, raising=False)

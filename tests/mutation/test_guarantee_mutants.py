@@ -21,13 +21,13 @@ from tests.consensus.raft import (
     test_pysyncobj_votes,
 )
 from tests.consensus.replica import test_proposer
-from tests.mutation.mutants import MUTANTS as MADE
+from tests.mutation.mutants import MUTANTS as REGISTERED
 from tests.mutation.mutants.attempts import skip_snapshot_grants_while_finishing
 from tests.mutation.mutants.schedules import fire_occurrence_on_every_proposal
 from tests.netsim.integration import test_guarantees, test_regressions
 
-broken = SimpleNamespace(
-    **{name: mutant.apply for name, mutant in MADE.items()},
+bugs = SimpleNamespace(
+    **{name: mutant.apply for name, mutant in REGISTERED.items()},
     skip_snapshot_grants_while_finishing=skip_snapshot_grants_while_finishing,
     fire_occurrence_on_every_proposal=fire_occurrence_on_every_proposal,
 )
@@ -64,150 +64,146 @@ def check_hash_checkpoints() -> None:
 
 
 MUTANTS = [
-    Mutant("1", broken.skip_fsync_wait, FLUSHED),
-    Mutant("1", broken.acknowledge_unflushed, FLUSHED),
+    Mutant("1", bugs.skip_fsync_wait, FLUSHED),
+    Mutant("1", bugs.acknowledge_unflushed, FLUSHED),
     Mutant(
         "1",
-        broken.count_an_unflushed_leader,
+        bugs.count_an_unflushed_leader,
         test_guarantees.test_promise_1_a_leader_does_not_count_its_own_disk_before_it_has_flushed,
     ),
-    Mutant("1", broken.commit_without_quorum, FLUSHED),
-    Mutant("1", broken.acknowledge_before_commit, FLUSHED),
-    Mutant("1", broken.discard_wal_on_startup, POWER_LOSS),
+    Mutant("1", bugs.commit_without_quorum, FLUSHED),
+    Mutant("1", bugs.acknowledge_before_commit, FLUSHED),
+    Mutant("1", bugs.discard_wal_on_startup, POWER_LOSS),
     Mutant(
         "1",
-        broken.commit_unverified_entries,
+        bugs.commit_unverified_entries,
         test_follower.test_what_another_leader_verified_is_not_verified_for_this_one,
     ),
     Mutant(
         "1",
-        broken.grant_two_votes_in_a_term,
+        bugs.grant_two_votes_in_a_term,
         test_pysyncobj_votes.test_l3_ours_repeats_its_vote_to_the_same_candidate_and_to_nobody_else,
     ),
-    Mutant("1", broken.skip_log_up_to_date_check, test_leader.test_nobody_promises_a_vote_to_whom_lacks_entries),
+    Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_nobody_promises_a_vote_to_whom_lacks_entries),
     Mutant(
         "1",
-        broken.let_a_wiped_disk_vote,
+        bugs.let_a_wiped_disk_vote,
         test_guarantees.test_a_wiped_disk_does_not_vote_under_its_old_name_until_the_majority_has_taken_it_back,
     ),
-    Mutant("1", broken.let_a_wiped_disk_vote, test_bootstrap.test_votes_from_another_disk_of_a_voter_are_not_counted),
-    Mutant("1", broken.install_outdated_snapshot, test_pysyncobj_replication.test_s8_ours_never_goes_back),
+    Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_votes_from_another_disk_of_a_voter_are_not_counted),
+    Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_s8_ours_never_goes_back),
     Mutant(
         "2",
-        broken.skip_fence_check,
+        bugs.skip_fence_check,
         test_guarantees.test_promise_2_a_result_under_an_old_fence_does_not_end_the_newer_attempt,
         "has ended the task",
     ),
-    Mutant(
-        "2", broken.claim_without_attempt_check, test_attempts.test_of_two_claims_for_the_same_attempt_one_is_granted
-    ),
+    Mutant("2", bugs.claim_without_attempt_check, test_attempts.test_of_two_claims_for_the_same_attempt_one_is_granted),
     Mutant(
         "2",
-        broken.commit_result_without_staged_tasks,
+        bugs.commit_result_without_staged_tasks,
         test_submit.test_if_something_staged_is_refused_nothing_of_it_happens_and_the_attempt_fails_naming_it,
     ),
     Mutant(
-        "2", broken.release_a_dependant_early, test_dependencies.test_a_task_runs_only_when_all_it_waits_for_has_ended
+        "2", bugs.release_a_dependant_early, test_dependencies.test_a_task_runs_only_when_all_it_waits_for_has_ended
     ),
     Mutant(
         "3",
-        broken.reuse_attempt_fencing_token,
+        bugs.reuse_attempt_fencing_token,
         test_guarantees.test_promise_2_and_3_a_frozen_worker_that_comes_back_cannot_commit_and_its_fence_is_lower,
     ),
-    Mutant("4", broken.trust_the_session_twice_as_long, with_parameter(LEASE_SAFETY, 0.001)),
-    Mutant("4", broken.ignore_the_clock_rate_bound, with_parameter(LEASE_SAFETY, 0.001)),
-    Mutant("4", broken.start_lease_at_renewal_reply, with_parameter(LEASE_SAFETY, 0.1)),
-    Mutant("4", broken.expire_sessions_early, with_parameter(LEASE_SAFETY, 0.001)),
+    Mutant("4", bugs.trust_the_session_twice_as_long, with_parameter(LEASE_SAFETY, 0.001)),
+    Mutant("4", bugs.ignore_the_clock_rate_bound, with_parameter(LEASE_SAFETY, 0.001)),
+    Mutant("4", bugs.start_lease_at_renewal_reply, with_parameter(LEASE_SAFETY, 0.1)),
+    Mutant("4", bugs.expire_sessions_early, with_parameter(LEASE_SAFETY, 0.001)),
     Mutant(
         "4",
-        broken.count_leases_by_the_wall_clock,
+        bugs.count_leases_by_the_wall_clock,
         with_parameter(
             test_guarantees.test_promise_4_a_wall_clock_that_jumps_an_hour_takes_nothing_from_anybody, 3_600_000
         ),
     ),
     Mutant(
         "5",
-        broken.read_without_confirming_leadership,
+        bugs.read_without_confirming_leadership,
         test_guarantees.test_promise_5_a_cut_off_leader_gives_no_read_point,
     ),
-    Mutant(
-        "5", broken.read_at_local_commit_index, test_guarantees.test_promise_5_a_cut_off_follower_gives_no_read_point
-    ),
+    Mutant("5", bugs.read_at_local_commit_index, test_guarantees.test_promise_5_a_cut_off_follower_gives_no_read_point),
     Mutant(
         "5",
-        broken.read_before_index_is_applied,
+        bugs.read_before_index_is_applied,
         test_guarantees.test_promise_5_a_replica_that_lags_answers_only_when_it_has_caught_up,
     ),
     Mutant(
         "5",
-        broken.read_before_first_commit_of_term,
+        bugs.read_before_first_commit_of_term,
         test_leader.test_a_new_leader_gives_no_index_before_it_has_committed_in_its_own_term,
     ),
-    Mutant("5", broken.report_zero_staleness, test_guarantees.test_promise_5_a_stale_answer_states_its_age),
+    Mutant("5", bugs.report_zero_staleness, test_guarantees.test_promise_5_a_stale_answer_states_its_age),
     Mutant(
         "6",
-        broken.ignore_live_idempotency_keys,
+        bugs.ignore_live_idempotency_keys,
         test_submit.test_the_same_key_with_the_same_contents_is_the_first_task_also_after_it_has_ended,
     ),
-    Mutant("6", broken.ignore_idempotency_keys_in_history, SAME_KEY),
-    Mutant("6", broken.skip_body_check_on_key_reuse, SAME_KEY),
+    Mutant("6", bugs.ignore_idempotency_keys_in_history, SAME_KEY),
+    Mutant("6", bugs.skip_body_check_on_key_reuse, SAME_KEY),
     Mutant(
         "6",
-        broken.accept_stale_history_lookup,
+        bugs.accept_stale_history_lookup,
         test_submit.test_who_looked_into_history_before_a_stub_left_has_to_look_again,
     ),
     Mutant(
         "6",
-        broken.skip_proposal_dedup,
+        bugs.skip_proposal_dedup,
         test_proposal_dedup.test_an_operation_that_comes_again_changes_nothing_and_is_told_the_same,
     ),
     Mutant(
         "7",
-        broken.report_unknown_as_rejected,
+        bugs.report_unknown_as_rejected,
         test_guarantees.test_promise_7_a_leader_that_is_cut_off_with_the_request_says_unknown,
     ),
     Mutant(
         "7",
-        broken.report_rejected_as_success,
+        bugs.report_rejected_as_success,
         test_guarantees.test_promise_7_what_the_state_refuses_is_told_as_refused_and_nothing_has_changed,
     ),
     Mutant(
         "7",
-        broken.drop_reply_on_timeout,
+        bugs.drop_reply_on_timeout,
         test_guarantees.test_promise_7_a_cut_off_peer_says_refused_within_the_deadline,
     ),
-    Mutant("7", broken.treat_one_rejection_as_final, test_proposer.test_one_refusal_does_not_clear_an_earlier_sending),
+    Mutant("7", bugs.treat_one_rejection_as_final, test_proposer.test_one_refusal_does_not_clear_an_earlier_sending),
     Mutant(
         "8",
-        broken.fire_occurrence_on_every_proposal,
+        bugs.fire_occurrence_on_every_proposal,
         test_schedules.test_an_occasion_fires_once_however_often_and_by_whom_it_is_proposed,
     ),
     Mutant(
         "8",
-        broken.fire_occurrence_on_every_proposal,
+        bugs.fire_occurrence_on_every_proposal,
         with_parameter(test_schedules.test_whatever_leaders_propose_no_occasion_has_two_tasks, 0),
     ),
     Mutant(
         "9",
-        broken.raise_on_undecodable_entry,
+        bugs.raise_on_undecodable_entry,
         with_parameter(test_guarantees.test_promise_9_nothing_that_reaches_the_log_can_stop_a_peer, b"\xc1"),
         None,
         msgspec.DecodeError,
     ),
     Mutant(
-        "found",
-        broken.reset_incarnation_after_wipe,
+        "regression",
+        bugs.reset_incarnation_after_wipe,
         test_regressions.test_a_wiped_peer_is_never_given_the_answers_of_its_earlier_life,
     ),
-    Mutant("found", broken.report_hash_for_unapplied_index, check_hash_checkpoints),
+    Mutant("regression", bugs.report_hash_for_unapplied_index, check_hash_checkpoints),
     Mutant(
-        "found",
-        broken.skip_snapshot_grants_while_finishing,
+        "regression",
+        bugs.skip_snapshot_grants_while_finishing,
         test_regressions.test_an_attempt_granted_inside_a_snapshot_is_started_though_another_completion_is_on_its_way,
     ),
     Mutant(
-        "found",
-        broken.let_a_claim_overtake_its_submission,
+        "regression",
+        bugs.let_a_claim_overtake_its_submission,
         test_regressions.test_a_task_is_running_when_its_submission_is_answered_on_an_idle_cluster,
     ),
 ]
@@ -221,4 +217,4 @@ def test_named_test_fails_when_guarantee_is_broken(mutant: Mutant, monkeypatch: 
 
 
 def test_every_guarantee_has_a_mutant() -> None:
-    assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "found"}
+    assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "regression"}

@@ -1,32 +1,37 @@
 """The simulator catches every mutant, and unmodified code passes the same runs."""
 
+import re
+
 import pytest
 
 from quorate.netsim.runner.profiles import PROFILES
 from tests.mutation.mutants import MUTANTS, Mutant, MutantResult, catch, search_all
 from tests.mutation.mutants.runner import run
-from tests.mutation.patch import Patch, Patcher
+from tests.mutation.patch import Patch, Patcher, override_instance_attribute
 from tests.mutation.scenarios import SCENARIOS
 from tests.mutation.scenarios.harness import SETUP, require
 
-HOLES = {f"S{number}" for number in range(1, 16)}
-RELIED_ON = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds})
+SAFETY_DEFECTS = {f"S{number}" for number in range(1, 16)}
+KNOWN_SEEDS = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds})
 """The known seeds of mutants that have no directed scenario."""
+STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
+"""Errors that a mutant raises after a rename or a signature change. They must not count as catching its bug."""
 
 
 @pytest.fixture(autouse=True)
 def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the wait for mutants that prevent convergence. Correct runs still converge in time."""
-    for module in ("play", "directed.stage"):
-        monkeypatch.setattr(f"quorate.netsim.{module}.HEAL_WITHIN_S", 25.0)
+    for module in ("quorate.netsim.runner.play", "tests.mutation.scenarios.harness"):
+        monkeypatch.setattr(f"{module}.SETTLE_WITHIN_S", 25.0)
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_is_caught(name: str) -> None:
     result = catch(name)
-    assert not result.survived, f"{name} ({result.breaks}) survived {result.seeds} runs"
+    assert not result.survived, f"{name} ({result.description}) survived {result.runs} runs"
     assert result.check
     assert result.text
+    assert not STALE_PATCH.search(result.text), f"{name} no longer fits the code that it patches: {result.text}"
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -34,19 +39,19 @@ def test_unmodified_code_passes_directed_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()
 
 
-@pytest.mark.parametrize(("profile", "seed"), RELIED_ON)
+@pytest.mark.parametrize(("profile", "seed"), KNOWN_SEEDS)
 def test_unmodified_code_passes_known_seed(profile: str, seed: int) -> None:
     assert run(None, profile, seed) is None
 
 
 def test_every_pysyncobj_safety_defect_has_a_mutant() -> None:
-    covered = {defect for mutant in MUTANTS.values() for defect in mutant.hole.split(", ")}
-    assert covered >= HOLES
+    covered = {defect for mutant in MUTANTS.values() for defect in mutant.defect.split(", ")}
+    assert covered >= SAFETY_DEFECTS
 
 
 def test_registry_entries_are_valid_and_documented() -> None:
     for mutant in MUTANTS.values():
-        assert mutant.breaks, mutant.name
+        assert mutant.description, mutant.name
         assert set(mutant.scenarios) <= set(SCENARIOS), mutant.name
         assert {profile for profile, _ in mutant.seeds} <= set(PROFILES), mutant.name
         assert mutant.scenarios or mutant.seeds, mutant.name
@@ -69,7 +74,7 @@ def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPat
     (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
     assert seen == [result]
     assert result.survived
-    assert (result.mutant, result.breaks, result.seeds) == ("harmless", "It changes nothing.", 2)
+    assert (result.mutant, result.description, result.runs) == ("harmless", "It changes nothing.", 2)
 
 
 def test_scenario_setup_failure_does_not_count_as_catch(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -106,3 +111,17 @@ def test_patch_is_reverted_after_exception() -> None:
     assert (Derived.own, Derived.inherited, Base.inherited) == (2, 1, 1)
     assert "inherited" not in vars(Derived)
     assert table == {"there": 1}
+
+
+def test_instance_attribute_override_rejects_unknown_name() -> None:
+    class Counter:
+        def __init__(self) -> None:
+            self.count = 1
+
+    constant = property(lambda _self: 7, lambda _self, _value: None)
+    with Patch() as patch:
+        override_instance_attribute(patch, Counter, "count", constant)
+        assert Counter().count == 7
+        with pytest.raises(AttributeError, match="renamed"):
+            override_instance_attribute(patch, Counter, "renamed", constant)
+    assert Counter().count == 1

@@ -1,0 +1,1 @@
+"""The evidence that a live run collects, and the checks that examine it."""

@@ -1,0 +1,1 @@
+"""Start, find, query and monitor the real peer processes of a live run."""

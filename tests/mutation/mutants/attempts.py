@@ -23,7 +23,7 @@ from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads
 from quorate.scheduling.model.task import Task, TaskId
 from tests.mutation.mutants.replication import always
-from tests.mutation.patch import Patcher
+from tests.mutation.patch import Patcher, override_instance_attribute
 
 # --- atomic results and fencing ---
 
@@ -263,7 +263,7 @@ def read_before_index_is_applied(patch: Patcher) -> None:
 
 def read_before_first_commit_of_term(patch: Patcher) -> None:
     """Let a new leader serve reads before it commits an entry of its term."""
-    patch.setattr(RaftState, "first_of_term", property(always(0), always(None)), raising=False)
+    override_instance_attribute(patch, RaftState, "first_of_term", property(always(0), always(None)))
 
 
 def reuse_read_request_ids(patch: Patcher) -> None:

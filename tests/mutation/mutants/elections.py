@@ -9,7 +9,7 @@ from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.storage.wal import WriteAheadLog
 from tests.mutation.mutants.replication import always
-from tests.mutation.patch import Patcher
+from tests.mutation.patch import Patcher, override_instance_attribute
 
 
 def grant_two_votes_in_a_term(patch: Patcher) -> None:
@@ -44,8 +44,10 @@ def skip_log_up_to_date_check(patch: Patcher) -> None:
 def let_a_wiped_disk_vote(patch: Patcher) -> None:
     """Ignore disk IDs, so that a peer can vote after losing its data."""
     patch.setattr(VoterEligibility, "voter", property(always(True)))
-    patch.setattr(VoterEligibility, "can_campaign", property(always(True), always(None)), raising=False)
-    patch.setattr(VoterEligibility, "eligible", property(lambda self: {*self._heard}, always(None)), raising=False)
+    override_instance_attribute(patch, VoterEligibility, "can_campaign", property(always(True), always(None)))
+    override_instance_attribute(
+        patch, VoterEligibility, "eligible", property(lambda self: {*self._identities}, always(None))
+    )
 
 
 def count_duplicate_votes(patch: Patcher) -> None:

@@ -38,7 +38,7 @@ class Mutant(NamedTuple):
     """
 
     apply: Callable[[Patcher], None]
-    hole: str
+    defect: str
     scenarios: tuple[str, ...]
     seeds: tuple[tuple[str, int], ...] = ()
 
@@ -47,7 +47,7 @@ class Mutant(NamedTuple):
         return self.apply.__name__
 
     @property
-    def breaks(self) -> str:
+    def description(self) -> str:
         """The mutant's docstring on one line."""
         return " ".join((self.apply.__doc__ or "").split())
 

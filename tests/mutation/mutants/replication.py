@@ -13,7 +13,7 @@ from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.replication import Replication
 from quorate.consensus.raft.snapshot_install import SnapshotReceiver
-from tests.mutation.patch import Patcher
+from tests.mutation.patch import Patcher, override_instance_attribute
 
 
 def always(value: Any) -> Callable[..., Any]:
@@ -39,7 +39,7 @@ def skip_fsync_wait(patch: Patcher) -> None:
 def acknowledge_unflushed(patch: Patcher) -> None:
     """Treat entries in memory as flushed."""
     unflushed = property(lambda self: self.last_index, always(None))
-    patch.setattr(RaftState, "flushed_index", unflushed, raising=False)
+    override_instance_attribute(patch, RaftState, "flushed_index", unflushed)
 
 
 def count_an_unflushed_leader(patch: Patcher) -> None:
@@ -51,7 +51,7 @@ def count_an_unflushed_leader(patch: Patcher) -> None:
     def keep(self: RaftState, index: int) -> None:
         vars(self)["_flushed"] = index
 
-    patch.setattr(RaftState, "flushed_index", property(flushed_index, keep), raising=False)
+    override_instance_attribute(patch, RaftState, "flushed_index", property(flushed_index, keep))
 
 
 def commit_without_quorum(patch: Patcher) -> None:

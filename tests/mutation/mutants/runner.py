@@ -33,17 +33,17 @@ class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
         caught_by: The profile or scenario that caught the mutant, or "" if it survived.
         check: The check that failed.
         seed: The failing seed, if a profile caught the mutant.
-        seeds: Number of runs performed.
+        runs: Number of runs performed.
     """
 
     mutant: str
-    hole: str
-    breaks: str
+    defect: str
+    description: str
     caught_by: str = ""
     check: str = ""
     text: str = ""
     seed: int | None = None
-    seeds: int = 0
+    runs: int = 0
     seconds: float = 0.0
 
     @property
@@ -56,28 +56,34 @@ def search_all(
     seeds: int = SEEDS,
     jobs: int = 1,
     progress: Callable[[MutantResult], None] | None = None,
+    *,
+    known_first: bool = False,
 ) -> list[MutantResult]:
-    """Run `search` for the named mutants (default: all) and pass each result to `progress`.
+    """Test the named mutants (default: all) and pass each result to `progress`.
+
+    Uses `catch` if `known_first` is true, and `search` otherwise.
 
     Raises:
         KeyError: A name is not a registered mutant.
     """
     selected = list(MUTANTS) if names is None else [MUTANTS[name].name for name in names]
     results = []
-    for result in _search_each(selected, seeds, jobs):
+    for result in _search_each(catch if known_first else search, selected, seeds, jobs):
         results.append(result)
         if progress is not None:
             progress(result)
     return results
 
 
-def _search_each(selected: list[str], seeds: int, jobs: int) -> Iterator[MutantResult]:
+def _search_each(
+    strategy: Callable[[str, int], MutantResult], selected: list[str], seeds: int, jobs: int
+) -> Iterator[MutantResult]:
     if jobs == 1:
         for name in selected:
-            yield search(name, seeds)
+            yield strategy(name, seeds)
         return
     with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
-        yield from pool.map(search, selected, [seeds] * len(selected))
+        yield from pool.map(strategy, selected, [seeds] * len(selected))
 
 
 def search(name: str, seeds: int) -> MutantResult:
@@ -103,20 +109,20 @@ def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None
         if violation_found is not None and violation_found.check != SETUP:
             return MutantResult(
                 mutant=mutant.name,
-                hole=mutant.hole,
-                breaks=mutant.breaks,
+                defect=mutant.defect,
+                description=mutant.description,
                 caught_by=scenario_or_profile,
                 check=violation_found.check,
                 text=violation_found.text,
                 seed=seed,
-                seeds=tried,
+                runs=tried,
                 seconds=time.perf_counter() - started_at,
             )
     return MutantResult(
         mutant=mutant.name,
-        hole=mutant.hole,
-        breaks=mutant.breaks,
-        seeds=len(candidates),
+        defect=mutant.defect,
+        description=mutant.description,
+        runs=len(candidates),
         seconds=time.perf_counter() - started_at,
     )
 

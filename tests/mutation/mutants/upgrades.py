@@ -21,7 +21,9 @@ def propose_above_feature_level(patch: Patcher) -> None:
 
 def raise_level_without_all_voters(patch: Patcher) -> None:
     """Raise the feature level as soon as one voter supports it."""
-    patch.setattr(UpgradeManager, "highest_common_level", lambda self: max(newest for _, newest in self.known.values()))
+    patch.setattr(
+        UpgradeManager, "highest_common_level", lambda self: max(newest for _, newest in self.peer_levels.values())
+    )
 
 
 def use_new_behaviour_before_level_raise(patch: Patcher) -> None:

@@ -1,0 +1,1 @@
+"""Crash-consistency and corruption tests."""

@@ -1,0 +1,1 @@
+"""Tests of the endpoints for groups, schedules and other resources."""
