@@ -100,7 +100,7 @@ class Raft(RaftView):
             MissingSnapshotError: No valid snapshot covers the start of the log.
             UnauditedEngineError: The wrong version of PySyncObj is installed.
         """
-        parts, recovery = assemble(given=self, host=self, state=self)
+        parts, recovery = assemble(arguments=self, host=self, state=self)
         self._p, self._core = parts, parts.core
         self._core.voters.addresses[self.me] = self.address
         self._handlers = message_handlers(parts)

@@ -77,21 +77,21 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.commit_unverified_entries,
-        test_follower.test_what_another_leader_verified_is_not_verified_for_this_one,
+        test_follower.test_new_leader_resets_verified_index,
     ),
     Mutant(
         "1",
         bugs.grant_two_votes_in_a_term,
-        test_pysyncobj_votes.test_l3_ours_repeats_its_vote_to_the_same_candidate_and_to_nobody_else,
+        test_pysyncobj_votes.test_l3_quorate_resends_vote_only_to_same_candidate,
     ),
-    Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_nobody_promises_a_vote_to_whom_lacks_entries),
+    Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_pre_vote_is_denied_to_outdated_log),
     Mutant(
         "1",
         bugs.let_a_wiped_disk_vote,
         test_guarantees.test_a_wiped_disk_does_not_vote_under_its_old_name_until_the_majority_has_taken_it_back,
     ),
-    Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_votes_from_another_disk_of_a_voter_are_not_counted),
-    Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_s8_ours_never_goes_back),
+    Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_vote_from_unknown_disk_is_not_counted),
+    Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_s8_quorate_ignores_old_snapshot),
     Mutant(
         "2",
         bugs.skip_fence_check,
@@ -137,7 +137,7 @@ MUTANTS = [
     Mutant(
         "5",
         bugs.read_before_first_commit_of_term,
-        test_leader.test_a_new_leader_gives_no_index_before_it_has_committed_in_its_own_term,
+        test_leader.test_read_index_waits_for_commit_in_current_term,
     ),
     Mutant("5", bugs.report_zero_staleness, test_guarantees.test_promise_5_a_stale_answer_states_its_age),
     Mutant(
@@ -172,7 +172,11 @@ MUTANTS = [
         bugs.drop_reply_on_timeout,
         test_guarantees.test_promise_7_a_cut_off_peer_says_refused_within_the_deadline,
     ),
-    Mutant("7", bugs.treat_one_rejection_as_final, test_proposer.test_one_refusal_does_not_clear_an_earlier_sending),
+    Mutant(
+        "7",
+        bugs.treat_one_rejection_as_final,
+        test_proposer.test_outcome_stays_unknown_if_earlier_leader_may_have_operation,
+    ),
     Mutant(
         "8",
         bugs.fire_occurrence_on_every_proposal,

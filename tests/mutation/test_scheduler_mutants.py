@@ -90,7 +90,7 @@ MUTANTS = [
     Mutant(ignore_group_keys_in_history, check_group_key_reuse),
     Mutant(
         reserve_capacity_on_every_peer,
-        test_capacity_reservation.test_one_peer_keeps_room_the_others_go_on_and_all_agree_which,
+        test_capacity_reservation.test_exactly_one_peer_reserves_capacity,
     ),
 ]
 
