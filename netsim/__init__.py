@@ -1,6 +1,9 @@
-"""One virtual world in which whole clusters of real `consensus.Peer` objects run, fail and heal, reproducibly.
+"""Deterministic simulation of whole Quorate clusters under injected faults.
 
-Law: a run is a function of its seed. Time, network, disk and work are simulated; the peers are not: they are the
-objects that ship, driven through the same ports as by `node`. This layer never imports `node`, and nothing that ships
-in a real process depends on it.
+Time, the network, disks and handlers are simulated. The peers are the production `Peer` objects, driven through the
+same ports that `node` implements.
+
+Invariants:
+- A run depends only on its scenario and seed.
+- This package never imports `node`, and no production code depends on it.
 """

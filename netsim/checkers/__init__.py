@@ -1,7 +1,7 @@
-"""What must hold at every step of every run and at its end, one file per promise or family.
+"""Checkers that verify safety invariants during a run and liveness at its end.
 
-Law: a checker knows nothing of how peers work; it looks at what they did, said and flushed. Each has a mistake planted
-that it is seen to catch (`tests/netsim/checkers/test_injected_bugs.py`).
+Checkers observe the actions, responses and flushed bytes of peers. They do not rely on the peers' own logic. Every
+checker must detect at least one deliberate bug in `tests/netsim/checkers/test_injected_bugs.py`.
 """
 
 from quorate.netsim.checkers.coordination import coordination_checkers
@@ -57,15 +57,16 @@ from quorate.netsim.world.world import World
 
 
 def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
-    """All of them, before anything of the world has started. Each step of a peer goes to each, in this order: the
-    first two say what the step has changed.
+    """Create all checkers. Call this before any peer starts.
+
+    Checkers run in list order. The first two track what a step changed, and the others depend on them.
     """
     progress, logs, disks = ProgressTracker(), DurableLogs(world), DiskTracker()
-    story, commits = MergedEventLog(progress), CommitTracker(progress, logs)
-    ledger = Ledger(progress, story, logs, commits)
+    event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
+    ledger = Ledger(progress, event_log, logs, commits)
     return [
         progress,
-        story,
+        event_log,
         LogMatching(logs),
         commits,
         FlushedMajority(progress, logs),
@@ -75,37 +76,37 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         VotersCaughtUp(world, logs, commits, disks),
         EqualStates(progress),
         FullStates(world, progress),
-        IncreasingFences(world, story),
-        OneHolder(story),
-        OneResult(world, story, record),
-        RetriesEnforced(story),
-        DependencyOrder(story),
-        ValidStart(world, progress, story),
+        IncreasingFences(world, event_log),
+        OneHolder(event_log),
+        OneResult(world, event_log, record),
+        RetriesEnforced(event_log),
+        DependencyOrder(event_log),
+        ValidStart(world, progress, event_log),
         HandlersStopped(),
         HandlersWarned(),
-        LeaseSafety(world, story),
-        SagaCompensation(story),
-        GroupCountsChecker(world, story),
-        GroupOutcomeChecker(world, story),
-        GroupConcurrency(world, story),
-        WorkItemsOnce(world, story),
-        NoDuplicates(story, record),
-        TaskDurability(world, progress, story, record),
-        RejectedNeverApplied(story, record),
+        LeaseSafety(world, event_log),
+        SagaCompensation(event_log),
+        GroupCountsChecker(world, event_log),
+        GroupOutcomeChecker(world, event_log),
+        GroupConcurrency(world, event_log),
+        WorkItemsOnce(world, event_log),
+        NoDuplicates(event_log, record),
+        TaskDurability(world, progress, event_log, record),
+        RejectedNeverApplied(event_log, record),
         OneResponse(world, record),
-        ReadsSeeAcknowledged(story, record),
+        ReadsSeeAcknowledged(event_log, record),
         Linearizable(record),
-        WaitersWoken(progress, story),
+        WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
         ReplicasConverge(world),
         TasksFinish(world),
         GroupsFinish(world),
         HistoriesEqual(world),
-        EveryEventOnce(world, story, record),
-        WaitResults(world, story, record),
+        EveryEventOnce(world, event_log, record),
+        WaitResults(world, event_log, record),
         *scheduling_checkers(world, record, ledger),
-        *coordination_checkers(world, record, story, ledger),
+        *coordination_checkers(world, record, event_log, ledger),
         *island_checkers(world, record),
         OfflineResultsAccounted(world, ledger),
         ConflictResolutionChecker(world, ledger),
@@ -113,7 +114,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
 
 
 def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> list[Checker]:
-    """What holds of the order, the places, the times and the ends of tasks, and of what is kept beside them."""
+    """Create the checkers for task order, placement, timing, outcomes and side effects."""
     return [
         ledger,
         BoundedTimestamps(world),
@@ -136,7 +137,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
 
 
 def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
-    """As `standard`, for runs that may leave tasks without an end."""
+    """Create all checkers except the one that requires every task to finish."""
     return [checker for checker in all_checkers(world, record) if not isinstance(checker, TasksFinish)]
 
 

@@ -1,1 +1,1 @@
-"""A run drawn as one HTML page that needs nothing else: no network, no server, no other file."""
+"""Render the trace of a run as a text transcript or as a self-contained HTML page."""

@@ -1,8 +1,6 @@
-"""What happened, in one sentence an outsider understands.
+"""Describe trace events in plain sentences, for both the transcript and the HTML report.
 
-Laws:
-- The same event is told in the same words in a transcript, in a report and on the screen.
-- A task is called by the key it was submitted under, as soon as anybody was told that it is that task.
+A task is named by its idempotency key if a response linked the key to its ID.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -24,11 +22,11 @@ EVENT_TEXT = {
     "settled": "all is settled: every request answered, every task ended, all replicas equal",
     "cut": "more happened than is kept of one run; from here on only violations are told",
 }
-"""Kinds whose facts add little."""
+"""Templates for events that need only the peer's name."""
 
 ROLE_TEXT = {"leader": "becomes leader of", "candidate": "asks for votes in", "follower": "follows in"}
 OUTCOME_TEXT = {"done": "accepted", "ok": "answered", "gone": "no answer"}
-"""In words that say more than ours; others are told as they are."""
+"""Display text for request outcomes. Other outcomes are shown unchanged."""
 RECOVERY_TEXT = {"fresh": "with an empty disk", "restarted": "from what is on its disk"}
 FAULT_TEXT = {
     "partition": "{on} cut off from {to}, both ways",
@@ -64,9 +62,9 @@ FAULT_TEXT = {
     "narrow": "little passes between {on} and {to}",
     "damage": "a byte of the log of {on} changes while it is down",
 }
-"""By kind; `narrow` and `damage` come in live chaos only."""
+"""Templates by fault kind. The last two kinds occur only in live chaos tests."""
 ONE_SIDED_FAULT_TEXT = {"slow_link": "links among {on} take longer"}
-"""Where a fault names no other side."""
+"""Templates for link faults that have no other side."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
     "version": ", which knows feature levels up to {:g}",
@@ -80,7 +78,7 @@ AMOUNT_TEXT = {
     "clock_rate": ", {:g} times as fast",
     "narrow": ", {:g} bytes a second",
 }
-"""Kinds whose amount is a number worth telling."""
+"""Suffixes for faults with a numeric amount."""
 CONTROL_TEXT = {
     "recur": "run {key} on a schedule",
     "stop_recurring": "drop the schedule {key}",
@@ -103,28 +101,28 @@ CONTROL_TEXT = {
     "roll_back": "take version 2 of {key} back",
     "put": "take in {key}, whatever it reaches",
 }
-"""What is asked beside single tasks; others say themselves what they are."""
+"""Templates for control operations. The default is the operation's name followed by its key."""
 SHORT_ID_LENGTH = 8
-"""Characters of an id that tell it from others."""
+"""Number of trailing characters that are shown of a task ID."""
 
 
 class EventFormatter:
-    """Tells the events of one run."""
+    """Describes the events of one run."""
 
     def __init__(self, events: Iterable[TraceEvent]) -> None:
         events = tuple(events)
         self._names: dict[str, str] = {}
         self.targets: dict[str, FaultTargets] = {}
-        """Whom each fault struck, by its number."""
+        """The affected peers, by fault number."""
         self._requests: dict[str, TraceFields] = {}
-        """What was asked, by the number of the request."""
-        standing = RoleTracker(peers_of(events))
+        """The trace fields of each request, by request number."""
+        roles = RoleTracker(peers_of(events))
         for event in events:
-            standing.observe(event)
+            roles.observe(event)
             if event.kind == "invoke":
                 self._requests[str(event.fields.get("n"))] = event.fields
             if event.kind == "fault":
-                self.targets[str(event.fields.get("n"))] = standing.targets_of(event)
+                self.targets[str(event.fields.get("n"))] = roles.targets_of(event)
             if event.kind == "told" and event.fields.get("outcome") == "done" and event.fields.get("detail"):
                 self._names.setdefault(str(event.fields["detail"]), str(event.fields.get("client", "")))
         self._formatters: dict[str, Callable[[TraceEvent], str]] = {
@@ -150,32 +148,32 @@ class EventFormatter:
         }
 
     def describe(self, event: TraceEvent) -> str:
-        """Without the time."""
-        tell = self._formatters.get(event.kind)
-        if tell is not None:
-            return tell(event)
-        facts = ", ".join(f"{name} {value}" for name, value in event.fields.items())
-        more = f" ({facts})" if facts else ""
+        """Describe an event, without its time."""
+        formatter = self._formatters.get(event.kind)
+        if formatter is not None:
+            return formatter(event)
+        fields = ", ".join(f"{name} {value}" for name, value in event.fields.items())
+        details = f" ({fields})" if fields else ""
         if event.kind in EVENT_TEXT:
-            return EVENT_TEXT[event.kind].format(peer=event.peer) + more
+            return EVENT_TEXT[event.kind].format(peer=event.peer) + details
         subject = f"{event.peer}: " if event.peer else ""
-        return f"{subject}{event.kind.replace('_', ' ')}{more}"
+        return f"{subject}{event.kind.replace('_', ' ')}{details}"
 
-    def describe_fault(self, facts: TraceFields) -> str:
-        """E.g. `a cut off from b, c, both ways`."""
-        kind, amount = str(facts.get("do", "?")), facts.get("amount")
-        sides = self.targets.get(str(facts.get("n")), FaultTargets((), ()))
-        on, to = (", ".join(side) or "nobody" for side in sides)
-        words = (not sides.to and ONE_SIDED_FAULT_TEXT.get(kind)) or FAULT_TEXT.get(
+    def describe_fault(self, fields: TraceFields) -> str:
+        """Describe a fault, such as "a is partitioned from b, c"."""
+        kind, amount = str(fields.get("do", "?")), fields.get("amount")
+        targets = self.targets.get(str(fields.get("n")), FaultTargets((), ()))
+        on, to = (", ".join(side) or "nobody" for side in targets)
+        text = (not targets.to and ONE_SIDED_FAULT_TEXT.get(kind)) or FAULT_TEXT.get(
             kind, kind.replace("_", " ") + " of {on}"
         )
-        words = words.format(on=on, to=to, amount=amount)
-        return words + (
+        text = text.format(on=on, to=to, amount=amount)
+        return text + (
             AMOUNT_TEXT[kind].format(amount) if kind in AMOUNT_TEXT and isinstance(amount, int | float) else ""
         )
 
     def describe_request(self, event: TraceEvent) -> str:
-        """E.g. `a client asks c to submit k7`."""
+        """Describe a request, such as "a client asks c to submit k7"."""
         return f"a client asks {event.peer} to {self._operation(event.fields)}"
 
     @staticmethod
@@ -184,29 +182,31 @@ class EventFormatter:
         return f"a client asks {event.peer} to {CONTROL_TEXT.get(do, do + ' {key}').format(key=key)}"
 
     def _response(self, event: TraceEvent) -> str:
-        asked = self._operation(self._requests.get(str(event.fields.get("n")), event.fields))
-        does = "gives up" if event.fields.get("outcome") == "gone" else "is told"
-        return f"the client that asked {event.peer} to {asked} {does}: {self.describe_outcome(event.fields)}"
+        request = self._operation(self._requests.get(str(event.fields.get("n")), event.fields))
+        verb = "gives up" if event.fields.get("outcome") == "gone" else "is told"
+        return f"the client that asked {event.peer} to {request} {verb}: {self.describe_outcome(event.fields)}"
 
-    def describe_outcome(self, facts: TraceFields) -> str:
-        """E.g. `accepted`, `refused (no_quorum)`."""
-        outcome, detail = str(facts.get("outcome", "?")), facts.get("detail")
-        words = OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")
-        return f"{words} ({detail})" if detail and outcome not in ("done", "ok") else words
+    def describe_outcome(self, fields: TraceFields) -> str:
+        """Describe an outcome, such as "accepted" or "rejected (no_quorum)"."""
+        outcome, detail = str(fields.get("outcome", "?")), fields.get("detail")
+        text = OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")
+        return f"{text} ({detail})" if detail and outcome not in ("done", "ok") else text
 
-    def describe_task(self, facts: TraceFields) -> str:
-        """E.g. `k7 (fence 12)`."""
-        task = str(facts.get("task", "?"))
-        return f"{self._names.get(task, f'task …{task[-SHORT_ID_LENGTH:]}')} (fence {facts.get('fence', '?')})"
+    def describe_task(self, fields: TraceFields) -> str:
+        """Describe an attempt, such as "k7 (fence 12)"."""
+        task = str(fields.get("task", "?"))
+        return f"{self._names.get(task, f'task …{task[-SHORT_ID_LENGTH:]}')} (fence {fields.get('fence', '?')})"
 
     @staticmethod
-    def _operation(facts: TraceFields) -> str:
-        return " ".join(str(part) for part in (facts.get("do", ""), facts.get("key", facts.get("client", ""))) if part)
+    def _operation(fields: TraceFields) -> str:
+        return " ".join(
+            str(part) for part in (fields.get("do", ""), fields.get("key", fields.get("client", ""))) if part
+        )
 
     @staticmethod
     def _start(event: TraceEvent) -> str:
-        how = str(event.fields.get("recovery", ""))
-        return f"{event.peer} starts {RECOVERY_TEXT.get(how, how)}".rstrip()
+        outcome = str(event.fields.get("recovery", ""))
+        return f"{event.peer} starts {RECOVERY_TEXT.get(outcome, outcome)}".rstrip()
 
     @staticmethod
     def _killed_at(event: TraceEvent) -> str:
@@ -225,5 +225,5 @@ class EventFormatter:
 
 
 def _attempt_outcome(event: TraceEvent) -> str:
-    how = str(event.fields.get("how", "is over"))
-    return "was cancelled" if how == "cancelled" else how
+    outcome = str(event.fields.get("how", "is over"))
+    return "was cancelled" if outcome == "cancelled" else outcome

@@ -1,6 +1,6 @@
-"""What a page shows, computed from what happened.
+"""Compute the timeline chart of the HTML report from trace events.
 
-Law: everything is taken from events. What never ended (a fault, an attempt, a leadership) ends where the run ends.
+A fault, attempt or leadership that never ended extends to the end of the run.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,18 +12,18 @@ from quorate.netsim.report.roles import INSTANT_FAULTS
 from quorate.netsim.scenario.trace import TraceEvent
 
 MAX_MESSAGES = 100_000
-"""A page with more is slow to open; the first ones are kept, and the page says so."""
+"""More messages would make the page slow. The page keeps the first ones and notes the truncation."""
 MAX_ROWS = 50_000
 DEFAULT_LATENCY_S = 0.001
-"""How long a message is drawn to travel where nothing says when it arrived."""
+"""The latency shown for a message whose arrival time is unknown."""
 MARKS = ("start", "kill", "killed_at", "power", "wipe", "snapshot", "installed")
 VISIBLE_STATES = ("leader", "candidate", "down", "frozen")
 UNLISTED_EVENTS = ("message", "commit")
-"""Drawn or counted, not told line by line."""
+"""Event kinds that are left out of the event table."""
 
 
 class ChartSpan(msgspec.Struct):
-    """On the lane of `peer`. `row`: of bars that overlap, each has its own."""
+    """A bar in a peer's lane. Overlapping bars have different values of `row`."""
 
     peer: str
     kind: str
@@ -43,7 +43,7 @@ class ChartMark(msgspec.Struct):
 
 
 class ChartFault(msgspec.Struct):
-    """A fault: `on` and `to` are peers; between them, links are shaded."""
+    """A fault. The chart shades the links between the peers in `on` and those in `to`."""
 
     kind: str
     on: tuple[str, ...]
@@ -89,7 +89,7 @@ class Chart(msgspec.Struct):
     peers: list[str]
     seconds: float
     look_until: float
-    """What comes later is calm: the page shows it when it is asked to."""
+    """The end of the initial view, which hides the idle time after the cluster has settled."""
     spans: list[ChartSpan]
     marks: list[ChartMark]
     faults: list[ChartFault]
@@ -99,20 +99,20 @@ class Chart(msgspec.Struct):
     asked_rows: int
     messages: list[ChartMessage]
     left_out: int
-    """Messages and rows that are not on the page."""
+    """Number of messages and rows that were dropped because of the size limits."""
     rows: list[EventRow]
     violation: ChartViolation | None
 
 
 def build_chart(title: str, peers: Sequence[str], events: Sequence[TraceEvent], facts: dict[str, str]) -> Chart:
-    """`facts`: what stands at the head of the page, by name."""
+    """Build the chart for a run. `facts` holds the labels and values for the page header."""
     seconds = max((event.at for event in events), default=0.0)
-    teller = EventFormatter(events)
-    tasks = list(_tasks(events, seconds, teller))
-    asked = list(_requests(events, seconds, teller))
+    formatter = EventFormatter(events)
+    tasks = list(_tasks(events, seconds, formatter))
+    requests = list(_requests(events, seconds, formatter))
     messages = list(_messages(events))
     rows = [
-        EventRow(round(event.at, 6), event.kind, event.peer, teller.describe(event))
+        EventRow(round(event.at, 6), event.kind, event.peer, formatter.describe(event))
         for event in events
         if event.kind not in UNLISTED_EVENTS
     ]
@@ -122,13 +122,13 @@ def build_chart(title: str, peers: Sequence[str], events: Sequence[TraceEvent], 
         peers=list(peers),
         seconds=seconds,
         look_until=_initial_view_end(events, seconds),
-        spans=list(_spans(peers, events, seconds, teller)),
-        marks=[ChartMark(e.peer, e.kind, e.at, teller.describe(e)) for e in events if e.kind in MARKS],
-        faults=list(_faults(events, seconds, teller)),
+        spans=list(_spans(peers, events, seconds, formatter)),
+        marks=[ChartMark(e.peer, e.kind, e.at, formatter.describe(e)) for e in events if e.kind in MARKS],
+        faults=list(_faults(events, seconds, formatter)),
         tasks=tasks,
         task_rows={peer: _assign_rows([task for task in tasks if task.peer == peer]) for peer in peers},
-        asked=asked,
-        asked_rows=_assign_rows(asked),
+        asked=requests,
+        asked_rows=_assign_rows(requests),
         messages=messages[:MAX_MESSAGES],
         left_out=max(0, len(messages) - MAX_MESSAGES) + max(0, len(rows) - MAX_ROWS),
         rows=rows[:MAX_ROWS],
@@ -137,15 +137,15 @@ def build_chart(title: str, peers: Sequence[str], events: Sequence[TraceEvent], 
 
 
 def _spans(
-    peers: Sequence[str], events: Sequence[TraceEvent], seconds: float, teller: EventFormatter
+    peers: Sequence[str], events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter
 ) -> Iterable[ChartSpan]:
-    """How each peer was: leading in a term, down, frozen; what is not drawn is following."""
+    """Yield the periods in which each peer was leader, candidate, down or frozen."""
     for peer in peers:
         open_span = ChartSpan(peer, "down", 0.0, seconds, f"{peer} is off")
         for event in events:
             if event.peer != peer:
                 continue
-            following = _next_span(open_span, event, teller)
+            following = _next_span(open_span, event, formatter)
             if following is None:
                 continue
             open_span.until = event.at
@@ -157,74 +157,81 @@ def _spans(
             yield open_span
 
 
-def _next_span(now: ChartSpan, event: TraceEvent, teller: EventFormatter) -> ChartSpan | None:
-    """What begins with this event; None: all stays as it is."""
+def _next_span(current: ChartSpan, event: TraceEvent, formatter: EventFormatter) -> ChartSpan | None:
+    """Return the span that this event starts, or None if the peer's state is unchanged."""
     peer, at = event.peer, event.at
     match event.kind:
         case "start" | "thaw":
             return ChartSpan(peer, "follower", at, at, "")
         case "kill" | "power" | "wipe":
-            return None if now.kind == "down" else ChartSpan(peer, "down", at, at, teller.describe(event), "down")
+            return (
+                None if current.kind == "down" else ChartSpan(peer, "down", at, at, formatter.describe(event), "down")
+            )
         case "freeze":
             return ChartSpan(peer, "frozen", at, at, f"{peer} is frozen", "frozen")
-        case "role" if now.kind not in ("down", "frozen"):
+        case "role" if current.kind not in ("down", "frozen"):
             role, term = str(event.fields.get("role", "")), int(event.fields.get("term", 0))
-            return ChartSpan(peer, role, at, at, teller.describe(event), f"term {term}", term)
+            return ChartSpan(peer, role, at, at, formatter.describe(event), f"term {term}", term)
     return None
 
 
-def _faults(events: Sequence[TraceEvent], seconds: float, teller: EventFormatter) -> Iterable[ChartFault]:
+def _faults(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter) -> Iterable[ChartFault]:
     opened: dict[str, ChartFault] = {}
     for event in events:
         if event.kind not in ("fault", "fault_over"):
             continue
         number = str(event.fields.get("n"))
         if event.kind == "fault":
-            sides, title = teller.targets[number], teller.describe_fault(event.fields)
+            targets, title = formatter.targets[number], formatter.describe_fault(event.fields)
             kind = str(event.fields.get("do", ""))
             until = event.at if kind in INSTANT_FAULTS else seconds
-            struck = ChartFault(kind, sides.on, sides.to, event.at, until, title)
-            opened[number] = struck
-            yield struck
+            fault = ChartFault(kind, targets.on, targets.to, event.at, until, title)
+            opened[number] = fault
+            yield fault
         elif number in opened and opened[number].kind not in INSTANT_FAULTS:
             opened.pop(number).until = event.at
 
 
-def _tasks(events: Sequence[TraceEvent], seconds: float, teller: EventFormatter) -> Iterable[ChartSpan]:
+def _tasks(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter) -> Iterable[ChartSpan]:
     running: dict[tuple[str, str, str], ChartSpan] = {}
     for event in events:
         key = (event.peer, str(event.fields.get("task", "")), str(event.fields.get("fence", "")))
         if event.kind == "attempt":
             span = ChartSpan(
-                event.peer, "running", event.at, seconds, teller.describe(event), teller.describe_task(event.fields)
+                event.peer,
+                "running",
+                event.at,
+                seconds,
+                formatter.describe(event),
+                formatter.describe_task(event.fields),
             )
             running[key] = span
             yield span
         elif event.kind == "attempt_over" and key in running:
             span = running.pop(key)
-            span.until, span.title = event.at, teller.describe(event)
+            span.until, span.title = event.at, formatter.describe(event)
             span.kind = str(event.fields.get("how", "over"))
         elif event.kind in ("kill", "power", "wipe"):
-            for one in [one for one in running if one[0] == event.peer]:
-                span = running.pop(one)
+            for item in [item for item in running if item[0] == event.peer]:
+                span = running.pop(item)
                 span.until, span.kind = event.at, "killed"
                 span.title += "; it died with the peer"
 
 
-def _requests(events: Sequence[TraceEvent], seconds: float, teller: EventFormatter) -> Iterable[ChartRequest]:
+def _requests(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter) -> Iterable[ChartRequest]:
     waiting: dict[str, ChartRequest] = {}
     for event in events:
         if event.kind not in ("invoke", "told"):
             continue
         key = str(event.fields.get("n", event.fields.get("client", "")))
         if event.kind == "invoke":
-            told = teller.describe(event)
-            waiting[key] = ChartRequest(event.peer, event.at, seconds, "unanswered", told)
+            title = formatter.describe(event)
+            waiting[key] = ChartRequest(event.peer, event.at, seconds, "unanswered", title)
             yield waiting[key]
         elif key in waiting:
-            one = waiting.pop(key)
-            one.until, one.outcome = event.at, str(event.fields.get("outcome", ""))
-            one.title += f" → {teller.describe_outcome(event.fields)}"
+            item = waiting.pop(key)
+            item.until, item.outcome = event.at, str(event.fields.get("outcome", ""))
+            item.title += f" → {formatter.describe_outcome(event.fields)}"
 
 
 def _messages(events: Sequence[TraceEvent]) -> Iterable[ChartMessage]:
@@ -237,7 +244,7 @@ def _messages(events: Sequence[TraceEvent]) -> Iterable[ChartMessage]:
 
 
 def _assign_rows(bars: Sequence[ChartSpan] | Sequence[ChartRequest]) -> int:
-    """Gives each the first row that is free; how many rows there are."""
+    """Assign each bar to the first free row, and return the number of rows."""
     free_at: list[float] = []
     for bar in bars:
         for row, at in enumerate(free_at):
@@ -251,7 +258,7 @@ def _assign_rows(bars: Sequence[ChartSpan] | Sequence[ChartRequest]) -> int:
 
 
 def _initial_view_end(events: Sequence[TraceEvent], seconds: float) -> float:
-    """A little beyond the moment when all is settled, or is broken."""
+    """Return a time shortly after the cluster settled or a check failed."""
     last = max((event.at for event in events if event.kind in ("settled", "violation")), default=seconds)
     return min(seconds, last * 1.03)
 

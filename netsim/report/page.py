@@ -1,6 +1,8 @@
-"""Puts the drawing of a run, its style and its program into one page.
+"""Render the HTML report with its data, styles and script inlined.
 
-Law: the page refers to nothing outside itself; what strangers wrote in a run is text there, never markup or code.
+Invariants:
+- The page loads no external resources.
+- All text from the run is escaped and cannot become markup or code.
 """
 
 import html
@@ -18,44 +20,44 @@ ASSETS = ("page.html", "page.css", "page.js")
 def render_page(
     title: str, peers: Sequence[str], events: Sequence[TraceEvent], facts: dict[str, str], transcript: str
 ) -> str:
-    """One HTML document. `facts`: what stands at its head. `transcript`: the run in words."""
-    drawing = build_chart(title, peers, events, facts)
-    frame, style, program = (files(__package__).joinpath(name).read_text("utf-8") for name in ASSETS)
+    """Return the report as one HTML document. `facts` holds the labels and values for its header."""
+    chart = build_chart(title, peers, events, facts)
+    template, style, script = (files(__package__).joinpath(name).read_text("utf-8") for name in ASSETS)
     filled = {
         "title": html.escape(title),
-        "verdict": _verdict(drawing),
+        "verdict": _verdict(chart),
         "facts": "".join(f"<dt>{html.escape(name)}</dt><dd>{html.escape(text)}</dd>" for name, text in facts.items()),
-        "summary": html.escape(_summary(drawing)),
+        "summary": html.escape(_summary(chart)),
         "transcript": html.escape(transcript),
         "style": style,
-        "program": program,
-        "data": as_script_data(drawing),
+        "program": script,
+        "data": as_script_data(chart),
     }
     for name, text in filled.items():
-        frame = frame.replace(f"<!--{name}-->", text)
-    return frame
+        template = template.replace(f"<!--{name}-->", text)
+    return template
 
 
-def as_script_data(drawing: Chart) -> str:
-    """JSON that may stand inside a script element: nothing in it can end the element or begin another."""
-    encoded = msgspec.json.encode(drawing).decode()
+def as_script_data(chart: Chart) -> str:
+    """Encode the chart as JSON that is safe to embed in a script element."""
+    encoded = msgspec.json.encode(chart).decode()
     for char in "<>&\u2028\u2029":
         encoded = encoded.replace(char, f"\\u{ord(char):04x}")
     return encoded
 
 
-def _verdict(drawing: Chart) -> str:
-    broken = drawing.violation
-    if broken is None:
+def _verdict(chart: Chart) -> str:
+    violation = chart.violation
+    if violation is None:
         return '<p class="verdict ok">✓ No promise was broken.</p>'
-    text = html.escape(f"{broken.check}: {broken.text}")
-    return f'<p class="verdict bad">✗ At {broken.at:.3f} s: {text}</p>'
+    text = html.escape(f"{violation.check}: {violation.text}")
+    return f'<p class="verdict bad">✗ At {violation.at:.3f} s: {text}</p>'
 
 
-def _summary(drawing: Chart) -> str:
-    """What the picture shows, in a sentence."""
-    leaderships = sum(span.kind == "leader" for span in drawing.spans)
+def _summary(chart: Chart) -> str:
+    """Summarize the chart in one sentence."""
+    leaderships = sum(span.kind == "leader" for span in chart.spans)
     return (
-        f"{len(drawing.peers)} peers: {leaderships} leaderships, "
-        f"{len(drawing.faults)} faults, {len(drawing.tasks)} attempts, {len(drawing.asked)} requests."
+        f"{len(chart.peers)} peers: {leaderships} leaderships, "
+        f"{len(chart.faults)} faults, {len(chart.tasks)} attempts, {len(chart.asked)} requests."
     )

@@ -1,7 +1,4 @@
-"""Who leads and who lives, as far as events tell, and whom a fault struck.
-
-Law: the roles `leader`, `follower`, `all`, `others` are taken as they were when the fault struck.
-"""
+"""Resolve the roles in a traced fault (`leader`, `follower`, `all`, `others`) to the peers that had them at the time."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -11,7 +8,7 @@ from quorate.netsim.scenario.trace import TraceEvent
 DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
 UP_EVENTS = ("start", "thaw")
 LINK_FAULTS = ("partition", "partial", "one_way", "drop", "half_open", "stall", "slow_link", "leftovers", "narrow")
-"""Kinds of fault that lie between peers."""
+"""Fault kinds that affect the links between peers."""
 INSTANT_FAULTS = (
     "drop",
     "leftovers",
@@ -28,24 +25,24 @@ INSTANT_FAULTS = (
     "bit_rot",
     "disk_error",
 )
-"""Kinds whose end says nothing, or is seen by somebody starting."""
+"""Fault kinds whose end is not reported, because it has no effect or already appears as a restart."""
 
 
 class FaultTargets(NamedTuple):
-    """`to`: the other side; of faults that lie between peers only."""
+    """The peers that a fault affected. `to` is set only for link faults."""
 
     on: tuple[str, ...]
     to: tuple[str, ...]
 
 
 class RoleTracker:
-    """Given the events of a run in order."""
+    """Tracks the live peers and the leader from trace events, which must be observed in order."""
 
     def __init__(self, peers: Iterable[str]) -> None:
         self._peers = tuple(peers)
         self._live: set[str] = set()
         self._leader_terms: dict[str, int] = {}
-        """Peer -> term, of all that believe they lead."""
+        """The term of each peer that considers itself the leader."""
 
     def observe(self, event: TraceEvent) -> None:
         if event.kind in DOWN_EVENTS:
@@ -66,29 +63,29 @@ class RoleTracker:
         to = self._resolve(str(fault.fields.get("to", "others")), on)
         return FaultTargets(on, tuple(peer for peer in to if peer not in on))
 
-    def _resolve(self, names: str, here: tuple[str, ...]) -> tuple[str, ...]:
+    def _resolve(self, names: str, targets: tuple[str, ...]) -> tuple[str, ...]:
         found: set[str] = set()
         for name in names.replace(",", " ").split():
             match name:
                 case "leader":
                     found.add(self._leader())
                 case "follower":
-                    leads = self._leader()
-                    found.update([peer for peer in self._peers if peer in self._live and peer != leads][:1])
+                    leader = self._leader()
+                    found.update([peer for peer in self._peers if peer in self._live and peer != leader][:1])
                 case "all":
                     found.update(self._peers)
                 case "others":
-                    found.update(peer for peer in self._peers if peer not in here)
+                    found.update(peer for peer in self._peers if peer not in targets)
                 case _:
                     found.add(name)
         return tuple(peer for peer in self._peers if peer in found)
 
     def _leader(self) -> str:
-        """Of the highest term, among those that live."""
+        """Return the live leader with the highest term, or an empty string."""
         leaders = [peer for peer in self._leader_terms if peer in self._live]
         return max(leaders, key=lambda peer: self._leader_terms[peer], default="")
 
 
 def peers_of(events: Iterable[TraceEvent]) -> tuple[str, ...]:
-    """All that ever started."""
+    """Return all peers that started during the run."""
     return tuple(sorted({event.peer for event in events if event.kind == "start"}))

@@ -1,9 +1,9 @@
-"""A run told in words: what a person needs to follow it, one line for each thing that matters.
+"""Format a trace as a readable transcript with one line per significant event.
 
-Laws:
-- Told from events alone, so that the same run is told in the same words everywhere.
-- Requests and attempts are told one by one while they are few; of many, only how they ended between two things that
-  matter more.
+Requests and attempts are listed individually if there are few of them. Otherwise, request outcomes are summarized
+between major events.
+
+Invariant: the transcript depends only on the trace.
 """
 
 from collections import Counter
@@ -17,7 +17,7 @@ from quorate.netsim.scenario.trace import TraceEvent
 MAX_LISTED_REQUESTS = 25
 MAX_LISTED_ATTEMPTS = 12
 SLOW_RESPONSE_S = 1.0
-"""An answer within it needs no word about how long it took."""
+"""The latency of a response is shown only if it exceeds this value."""
 MAJOR_EVENTS = (
     "start",
     "kill",
@@ -34,9 +34,9 @@ MAJOR_EVENTS = (
     "cut",
     "violation",
 )
-"""Told always; so is a role where somebody begins to lead."""
+"""Event kinds that always appear. The election of a leader does too."""
 SELF_REPORTING_FAULTS = ("freeze", "kill", "power", "wipe")
-"""Faults that need no word beside what they do."""
+"""Faults that get no line of their own, because their effect already has one."""
 
 
 @dataclass(slots=True)
@@ -46,36 +46,38 @@ class _TranscriptLine:
 
 
 def format_transcript(events: Sequence[TraceEvent]) -> str:
-    """Lines of `seconds  sentence`, with a line break at the end of each."""
+    """Return the transcript. Each line has a time in seconds, a description and a trailing newline."""
     lines = sorted(_lines(events), key=lambda line: line.at)
     return "".join(f"{line.at:9.3f}  {line.text}\n" for line in lines)
 
 
 def _lines(events: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:
-    teller = EventFormatter(events)
-    before: TraceEvent | None = None
+    formatter = EventFormatter(events)
+    previous: TraceEvent | None = None
     for event in events:
-        # Whoever died at a point was killed by it: one line says both.
-        is_told = before is not None and before.kind == "killed_at" and event.kind in ("kill", "power")
-        if _is_major(event) and not is_told:
-            yield _TranscriptLine(event.at, teller.describe(event))
-        before = event
+        # A `killed_at` line already describes the kill that follows it.
+        is_duplicate = previous is not None and previous.kind == "killed_at" and event.kind in ("kill", "power")
+        if _is_major(event) and not is_duplicate:
+            yield _TranscriptLine(event.at, formatter.describe(event))
+        previous = event
     requests = [event for event in events if event.kind in ("invoke", "told")]
     if sum(event.kind == "invoke" for event in requests) <= MAX_LISTED_REQUESTS:
-        yield from _list_requests(events, teller)
+        yield from _list_requests(events, formatter)
     else:
         yield from _summarize_requests(events, requests)
     attempts = _attempts(events)
     if len(attempts) <= 2 * MAX_LISTED_ATTEMPTS:
-        yield from (_TranscriptLine(event.at, teller.describe(event)) for event in attempts)
+        yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in attempts)
     for kind in ("control", "program"):
-        told = [event for event in events if event.kind == kind]
-        if len(told) <= MAX_LISTED_REQUESTS:
-            yield from (_TranscriptLine(event.at, teller.describe(event)) for event in told)
-    yield from (_TranscriptLine(event.at, teller.describe(event)) for event in events if event.kind == "installed")
+        selected = [event for event in events if event.kind == kind]
+        if len(selected) <= MAX_LISTED_REQUESTS:
+            yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in selected)
+    yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in events if event.kind == "installed")
     snapshots = Counter(event.peer for event in events if event.kind == "snapshot")
     if snapshots.total() <= MAX_LISTED_ATTEMPTS:
-        yield from (_TranscriptLine(event.at, teller.describe(event)) for event in events if event.kind == "snapshot")
+        yield from (
+            _TranscriptLine(event.at, formatter.describe(event)) for event in events if event.kind == "snapshot"
+        )
 
 
 def _is_major(event: TraceEvent) -> bool:
@@ -89,47 +91,49 @@ def _is_major(event: TraceEvent) -> bool:
 
 
 def _attempts(events: Sequence[TraceEvent]) -> list[TraceEvent]:
-    """Beginnings and ends; what a process had in its hands when it died has no end worth telling."""
-    told = []
+    """Return the start and end events of attempts, without the ends of attempts whose peer had crashed."""
+    selected = []
     running: set[tuple[str, object]] = set()
     for event in events:
         attempt = (event.peer, event.fields.get("fence"))
         if event.kind == "attempt":
             running.add(attempt)
-            told.append(event)
+            selected.append(event)
         elif event.kind == "attempt_over" and attempt in running:
-            told.append(event)
+            selected.append(event)
         elif event.kind in ("kill", "power", "wipe"):
-            running = {one for one in running if one[0] != event.peer}
-    return told
+            running = {other for other in running if other[0] != event.peer}
+    return selected
 
 
-def _list_requests(events: Sequence[TraceEvent], teller: EventFormatter) -> Iterator[_TranscriptLine]:
-    """On one line with its answer, unless something that matters happened between the two."""
-    told = {str(event.fields.get("n")): (place, event) for place, event in enumerate(events) if event.kind == "told"}
-    for place, event in enumerate(events):
+def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> Iterator[_TranscriptLine]:
+    """Yield one line per request and response, or two lines if a major event separates them."""
+    responses = {
+        str(event.fields.get("n")): (position, event) for position, event in enumerate(events) if event.kind == "told"
+    }
+    for position, event in enumerate(events):
         if event.kind != "invoke":
             continue
-        asked = teller.describe(event)
-        found = told.get(str(event.fields.get("n")))
+        request = formatter.describe(event)
+        found = responses.get(str(event.fields.get("n")))
         if found is None:
-            yield _TranscriptLine(event.at, f"{asked} → no answer")
+            yield _TranscriptLine(event.at, f"{request} → no answer")
             continue
-        until, answer = found
-        if any(_is_major(between) for between in events[place + 1 : until]):
-            yield _TranscriptLine(event.at, asked)
-            yield _TranscriptLine(answer.at, teller.describe(answer))
+        until, response = found
+        if any(_is_major(between) for between in events[position + 1 : until]):
+            yield _TranscriptLine(event.at, request)
+            yield _TranscriptLine(response.at, formatter.describe(response))
             continue
-        took_s = answer.at - event.at
+        took_s = response.at - event.at
         late = f" after {took_s:.3f} s" if took_s > SLOW_RESPONSE_S else ""
-        yield _TranscriptLine(event.at, f"{asked} → {teller.describe_outcome(answer.fields)}{late}")
+        yield _TranscriptLine(event.at, f"{request} → {formatter.describe_outcome(response.fields)}{late}")
 
 
 def _summarize_requests(events: Sequence[TraceEvent], requests: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:
-    """How many ended how, up to each thing that matters."""
+    """Yield the counts of request outcomes between consecutive major events."""
     ends = [event.at for event in events if _is_major(event) and event.kind != "start"]
     ends.append(events[-1].at)
-    answers: Counter[str] = Counter()
+    outcomes: Counter[str] = Counter()
     waiting = iter(requests)
     event = next(waiting, None)
     for end in ends:
@@ -139,9 +143,9 @@ def _summarize_requests(events: Sequence[TraceEvent], requests: Sequence[TraceEv
             until = event.at
             if event.kind == "told":
                 outcome = str(event.fields.get("outcome"))
-                answers[OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")] += 1
+                outcomes[OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")] += 1
             event = next(waiting, None)
-        if answers:
-            how = ", ".join(f"{count} {answer}" for answer, count in sorted(answers.items()))
-            yield _TranscriptLine(until, f"requests meanwhile: {how}")
-            answers.clear()
+        if outcomes:
+            summary = ", ".join(f"{count} {response}" for response, count in sorted(outcomes.items()))
+            yield _TranscriptLine(until, f"requests meanwhile: {summary}")
+            outcomes.clear()

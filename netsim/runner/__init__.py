@@ -1,0 +1,1 @@
+"""Generate, load, run and shrink scenarios, individually or in campaigns."""

@@ -1,8 +1,8 @@
-"""Many runs on several processes, and what came of them by profile, fault, point and check.
+"""Run many simulations in parallel and aggregate the results by profile, fault, failpoint and checker.
 
-Laws:
-- Verdicts come in the order in which the runs were asked for, whatever the number of processes.
-- A run that ends in an error of the simulator itself is a failure too: nothing that went wrong counts as passed.
+Invariants:
+- Results arrive in job order, regardless of the number of processes.
+- An exception in the simulator itself counts as a failure.
 """
 
 import signal
@@ -24,13 +24,16 @@ from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 OK = "ok"
 ERROR = "error"
-"""Check of a run that ended in an exception nobody foresaw."""
+"""The check name reported for a run that raised an unexpected exception."""
 JOBS_PER_PROCESS = 2
-"""Runs handed to each process before their verdicts are taken."""
+"""Number of jobs queued for each worker process."""
 
 
 class CampaignJob(msgspec.Struct, frozen=True):
-    """A seed of a profile, or (with `scenario`) a scenario; `profile` is then what its row of the table is called."""
+    """One run: either a seed of a profile or an explicit scenario.
+
+    If `scenario` is set, `profile` is only the label under which the result is counted.
+    """
 
     profile: str
     seed: int
@@ -41,7 +44,14 @@ class CampaignJob(msgspec.Struct, frozen=True):
 
 
 class JobResult(msgspec.Struct, frozen=True):
-    """`check`: `ok`, the check that failed, or `error`. `at`: when, in virtual seconds. `text`: what was broken."""
+    """The result of one job.
+
+    Attributes:
+        check: `ok`, `error`, or the name of the checker that failed.
+        expect: The value of `check` that the scenario expects.
+        text: The violation message.
+        at: Time of the violation, in virtual seconds.
+    """
 
     profile: str
     seed: int
@@ -62,31 +72,31 @@ class JobResult(msgspec.Struct, frozen=True):
 
 
 def run_job(job: CampaignJob) -> JobResult:
-    """Plays it; never raises for what goes wrong in the run."""
-    began = time.perf_counter()
+    """Run a job. Failures are reported in the result and never raised."""
+    started = time.perf_counter()
     scenario = job.build_scenario()
     try:
         outcome = play(scenario)
-    except Exception as error:  # noqa: BLE001  # whatever it is, it is told as the verdict on this run
+    except Exception as error:  # noqa: BLE001 - reported in the result
         text = f"{type(error).__name__}: {error}"
-        return JobResult(job.profile, job.seed, ERROR, scenario.expect, text, real_s=time.perf_counter() - began)
-    return _to_result(job, scenario, outcome, time.perf_counter() - began)
+        return JobResult(job.profile, job.seed, ERROR, scenario.expect, text, real_s=time.perf_counter() - started)
+    return _to_result(job, scenario, outcome, time.perf_counter() - started)
 
 
 def last_line(text: str) -> str:
-    """Of a text that ends with what happened, as that of an exception does."""
+    """Return the last line of a text, such as the error line of a traceback."""
     return text.strip().rpartition("\n")[2]
 
 
 def _to_result(job: CampaignJob, scenario: Scenario, outcome: RunOutcome, real_s: float) -> JobResult:
-    broken, report = outcome.violation, outcome.report
+    violation, report = outcome.violation, outcome.report
     return JobResult(
         profile=job.profile,
         seed=job.seed,
-        check=OK if broken is None else broken.check,
+        check=OK if violation is None else violation.check,
         expect=scenario.expect,
-        text="" if broken is None else broken.text,
-        at=0.0 if broken is None else broken.at,
+        text="" if violation is None else violation.text,
+        at=0.0 if violation is None else violation.at,
         digest=report.digest,
         virtual_s=report.virtual_s,
         real_s=real_s,
@@ -97,32 +107,32 @@ def _to_result(job: CampaignJob, scenario: Scenario, outcome: RunOutcome, real_s
 
 
 def run(
-    jobs: Iterable[CampaignJob], processes: int, judging: Callable[[CampaignJob], JobResult] = run_job
+    jobs: Iterable[CampaignJob], processes: int, runner: Callable[[CampaignJob], JobResult] = run_job
 ) -> Generator[JobResult, None, None]:
-    """In order. Whoever stops listening stops the campaign; what runs then ends first."""
+    """Yield the results in job order. Closing the generator cancels queued jobs and waits for running ones."""
     if processes == 1:
-        yield from map(judging, jobs)
+        yield from map(runner, jobs)
         return
-    coming = iter(jobs)
+    remaining = iter(jobs)
     pool = ProcessPoolExecutor(processes, get_context("spawn"), initializer=_ignore_sigint)
     try:
         waiting: deque[Future[JobResult]] = deque(
-            pool.submit(judging, job) for job in islice(coming, processes * JOBS_PER_PROCESS)
+            pool.submit(runner, job) for job in islice(remaining, processes * JOBS_PER_PROCESS)
         )
         while waiting:
             yield waiting.popleft().result()
-            waiting.extend(pool.submit(judging, job) for job in islice(coming, 1))
+            waiting.extend(pool.submit(runner, job) for job in islice(remaining, 1))
     finally:
         pool.shutdown(cancel_futures=True)
 
 
 def _ignore_sigint() -> None:
-    """Ctrl-C goes to all processes of a terminal; the one that gave us the runs decides what it means."""
+    """Leave Ctrl-C to the parent. The terminal sends the signal to the whole process group."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 class ProfileStats(msgspec.Struct):
-    """Of one profile. `first_bad`: its smallest bad seed in the order of playing."""
+    """Totals for one profile. `first_failed` is the first seed that failed."""
 
     seeds: int = 0
     bad: int = 0
@@ -132,7 +142,7 @@ class ProfileStats(msgspec.Struct):
 
 
 class CampaignStats(msgspec.Struct):
-    """What many runs came to. Points and kinds that were never met stand in it with 0."""
+    """Totals for a campaign. Failpoints and fault kinds that never occurred have a count of 0."""
 
     profiles: dict[str, ProfileStats] = {}
     faults: dict[str, int] = {}
@@ -140,36 +150,40 @@ class CampaignStats(msgspec.Struct):
     checks: dict[str, int] = {}
     violations: dict[str, int] = {}
 
-    def add(self, verdict: JobResult) -> None:
-        row = self.profiles.setdefault(verdict.profile, ProfileStats())
+    def add(self, result: JobResult) -> None:
+        row = self.profiles.setdefault(result.profile, ProfileStats())
         row.seeds += 1
-        row.virtual_s += verdict.virtual_s
-        row.real_s += verdict.real_s
-        if verdict.failed:
+        row.virtual_s += result.virtual_s
+        row.real_s += result.real_s
+        if result.failed:
             row.bad += 1
-            row.first_bad = verdict.seed if row.first_bad is None else row.first_bad
-            self.violations[verdict.check] = self.violations.get(verdict.check, 0) + 1
-        for told, seen in ((self.faults, verdict.faults), (self.points, verdict.points), (self.checks, verdict.checks)):
-            for name, count in seen.items():
-                told[name] = told.get(name, 0) + count
+            row.first_bad = result.seed if row.first_bad is None else row.first_bad
+            self.violations[result.check] = self.violations.get(result.check, 0) + 1
+        for totals, counts in (
+            (self.faults, result.faults),
+            (self.points, result.points),
+            (self.checks, result.checks),
+        ):
+            for name, count in counts.items():
+                totals[name] = totals.get(name, 0) + count
 
     @property
     def failed(self) -> int:
         return sum(row.bad for row in self.profiles.values())
 
     def coverage_gaps(self) -> list[str]:
-        """Fault kinds and fault points that no run came by."""
+        """Return the fault kinds and failpoints that no run exercised."""
         kinds = [f"fault {kind}" for kind in FAULT_KINDS if not self.faults.get(kind)]
         return kinds + [f"point {point}" for point in sorted(ALL_FAILPOINTS) if not self.points.get(point)]
 
 
 def empty_stats() -> CampaignStats:
-    """With every known kind and point at 0."""
+    """Return statistics with a count of 0 for every known fault kind and failpoint."""
     return CampaignStats(faults=dict.fromkeys(sorted(FAULT_KINDS), 0), points=dict.fromkeys(sorted(ALL_FAILPOINTS), 0))
 
 
 def interleave_jobs(profiles: Sequence[str], seeds: range) -> Iterator[CampaignJob]:
-    """One seed of each profile in turn."""
+    """Yield one job per profile for the first seed, then for the second seed, and so on."""
     return (CampaignJob(name, seed) for seed in seeds for name in profiles)
 
 

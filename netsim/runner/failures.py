@@ -1,6 +1,6 @@
-"""What is made of a run that broke a promise: a small scenario that breaks the same one, and its story.
+"""Turn a failing run into a minimal scenario file and a transcript.
 
-Law: the file alone repeats it: `quorate netsim replay FILE`.
+Invariant: the file is sufficient to reproduce the failure with `quorate netsim replay FILE`.
 """
 
 import time
@@ -25,7 +25,7 @@ SHRINK_TIMEOUT_S = 120.0
 
 
 class RecordedRun(msgspec.Struct, frozen=True):
-    """One run, played with everything kept. `check`: `ok`, or what failed."""
+    """A run with its full trace. `check` is `ok` or the name of the checker that failed."""
 
     scenario: Scenario
     check: str
@@ -37,7 +37,6 @@ class RecordedRun(msgspec.Struct, frozen=True):
 
     @property
     def transcript(self) -> str:
-        """The transcript."""
         return format_transcript(self.events)
 
     @property
@@ -46,7 +45,7 @@ class RecordedRun(msgspec.Struct, frozen=True):
 
 
 class MinimizedFailure(msgspec.Struct, frozen=True):
-    """`file`: where the small scenario was written."""
+    """A minimized failing run. `file` is the path of its scenario file."""
 
     run: RecordedRun
     shrunk: ShrinkResult
@@ -54,35 +53,46 @@ class MinimizedFailure(msgspec.Struct, frozen=True):
 
 
 def record_run(scenario: Scenario, *, messages: bool = False) -> RecordedRun:
-    """Plays it and keeps what happened; an error of the simulator is told as the check `error`."""
+    """Run a scenario and keep its trace. An exception in the simulator is reported as the check `error`."""
     trace = Trace(keep=True, messages=messages)
     try:
         outcome = play(scenario, trace=trace)
-    except Exception as error:  # noqa: BLE001  # what happened until then is worth telling, whatever ended it
+    except Exception as error:  # noqa: BLE001 - the trace up to the error is still useful
         text = f"{type(error).__name__}: {error}"
         last = trace.events[-1].at if trace.events else 0.0
         trace.record(last, "violation", check=ERROR, text=text)
         return RecordedRun(scenario, ERROR, text, last, last, trace.digest, trace.events)
-    broken, report = outcome.violation, outcome.report
-    if broken is None:
+    violation, report = outcome.violation, outcome.report
+    if violation is None:
         return RecordedRun(scenario, OK, "", 0.0, report.virtual_s, report.digest, trace.events)
-    return RecordedRun(scenario, broken.check, broken.text, broken.at, report.virtual_s, report.digest, trace.events)
+    return RecordedRun(
+        scenario, violation.check, violation.text, violation.at, report.virtual_s, report.digest, trace.events
+    )
 
 
 def failing_check(scenario: Scenario) -> str:
-    """`ok`, or the name of the check that fails."""
+    """Run a scenario and return `ok` or the name of the checker that failed."""
     try:
-        broken = play(scenario).violation
-    except Exception:  # noqa: BLE001  # an error of the simulator is shrunk like any other
+        violation = play(scenario).violation
+    except Exception:  # noqa: BLE001 - simulator errors are shrunk like other failures
         return ERROR
-    return OK if broken is None else broken.check
+    return OK if violation is None else violation.check
 
 
 def minimize_failure(
-    scenario: Scenario, name: str, folder: Path, runs: int = SHRINK_RUNS, within_s: float = SHRINK_TIMEOUT_S
+    scenario: Scenario, name: str, directory: Path, runs: int = SHRINK_RUNS, within_s: float = SHRINK_TIMEOUT_S
 ) -> MinimizedFailure | None:
-    """Shrinks it and writes `folder/name.yaml`; None if it breaks nothing. `name`: as `plain-17`. `runs`, `within_s`:
-    how much trying may cost, in candidates and in real seconds.
+    """Shrink a failing scenario and write it to a file.
+
+    Args:
+        scenario: The scenario to shrink.
+        name: File name without the extension, such as `plain-17`.
+        directory: Directory for the file.
+        runs: Maximum number of candidates to run.
+        within_s: Time limit for shrinking, in real seconds.
+
+    Returns:
+        The minimized failure, or None if the scenario passes.
     """
     scenario = expand_load(scenario)
     check = failing_check(scenario)
@@ -90,19 +100,19 @@ def minimize_failure(
         return None
     until = time.monotonic() + within_s
     shrunk = shrink(scenario, _fails_with(check), runs, lambda: time.monotonic() < until)
-    small = msgspec.structs.replace(shrunk.scenario, name=scenario.name or name)
-    told = record_run(small)
-    folder.mkdir(parents=True, exist_ok=True)
-    file = folder / f"{name}.yaml"
+    minimal = msgspec.structs.replace(shrunk.scenario, name=scenario.name or name)
+    run = record_run(minimal)
+    directory.mkdir(parents=True, exist_ok=True)
+    file = directory / f"{name}.yaml"
     notes = (
-        f"Breaks {check}: {last_line(told.text)}",
+        f"Breaks {check}: {last_line(run.text)}",
         f"Made smaller from {name} (seed {scenario.seed}) in {shrunk.runs} runs.",
         f"To see it again: quorate netsim replay {file}",
     )
-    file.write_text(loader.dump_scenario(small, notes), "utf-8")
-    return MinimizedFailure(told, shrunk, file)
+    file.write_text(loader.dump_scenario(minimal, notes), "utf-8")
+    return MinimizedFailure(run, shrunk, file)
 
 
 def _fails_with(check: str) -> Callable[[Scenario], bool]:
-    """A candidate that could not be read again, or whose tasks could never end, shows nothing."""
+    """Return a predicate that accepts scenarios that are valid and fail the given check."""
     return lambda candidate: next(find_problems(candidate), None) is None and failing_check(candidate) == check

@@ -1,7 +1,8 @@
-"""Scenario files: YAML that says what the world is like, what goes wrong and when, and what clients ask.
+"""Load and save scenario files in YAML.
 
-Law: reading is strict; what is refused is refused with file, line and field, what was got and what was expected. What
-is written is read again as the very same scenario.
+Invariants:
+- Loading is strict. An error names the file, line and field, the actual value and the expected one.
+- Saving and then loading a scenario returns an equal scenario.
 """
 
 import re
@@ -34,7 +35,7 @@ TYPE_HINTS = {
     "object": "write fields, as in {rate: 20}",
     "str": "write a word, in quotes if it looks like a number",
 }
-"""What to do about a value of the wrong type, by the one that was expected."""
+"""The hint for a type error, by expected type."""
 _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
     "": Scenario,
     "conditions": Conditions,
@@ -46,10 +47,10 @@ _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
     "steps": GroupStepParams,
     "breaker": BreakerRule,
 }
-"""What stands under each name ..."""
+"""The struct type that each key holds."""
 _WITH_TYPE: tuple[type[msgspec.Struct], ...] = (TaskFlow, SequentialFlow, ParallelFlow, *PARAMS_TYPES.values())
-_TAGGED = {str(shape.__struct_config__.tag): shape for shape in _WITH_TYPE}
-"""... and what says itself what it is, by its `type`."""
+_TAGGED = {str(struct.__struct_config__.tag): struct for struct in _WITH_TYPE}
+"""The struct types that are selected by a `type` field, by tag."""
 _ERROR_PATH = re.compile(r"^(.*?)(?: - at `(?:key in )?\$\.?([^`]*)`)?$", re.DOTALL)
 _STEP = re.compile(r"\[(\d+)\]|([^.\[\]]+)")
 _EXPECTED = re.compile(r"[Ee]xpected `(\w+)")
@@ -57,18 +58,18 @@ _UNKNOWN = re.compile(r"^Object contains unknown field `([^`]*)`$")
 
 
 class ScenarioError(ValueError):
-    """`FILE, line N: field: what was got, what was expected. What to do.`"""
+    """A scenario is invalid. The message has the form `FILE, line N: field: problem. Hint.`"""
 
-    def __init__(self, file: str, line: int, field: str, message: str, to_do: str) -> None:
+    def __init__(self, file: str, line: int, field: str, message: str, hint: str) -> None:
         where = f"{file}, line {line}" if line else file
         what = f"{field}: {message}" if field else message
-        super().__init__(f"{where}: {what}. {to_do[:1].upper()}{to_do[1:]}.")
+        super().__init__(f"{where}: {what}. {hint[:1].upper()}{hint[1:]}.")
         self.line = line
         self.field = field
 
 
 def load_scenario(path: Path) -> Scenario:
-    """Raises ScenarioError; OSError if the file cannot be read."""
+    """Load a scenario file. Raises `ScenarioError` if it is invalid and `OSError` if it cannot be read."""
     with path.open("rb") as stream:
         raw = stream.read(plain_yaml.MAX_TEXT_BYTES + 1)
     name = str(path)
@@ -77,59 +78,59 @@ def load_scenario(path: Path) -> Scenario:
         raise ScenarioError(name, 0, "", message, "check that it is the right file")
     try:
         text = raw.decode("utf-8-sig")
-    except UnicodeDecodeError as bad:
-        line = raw.count(b"\n", 0, bad.start) + 1
+    except UnicodeDecodeError as error:
+        line = raw.count(b"\n", 0, error.start) + 1
         raise ScenarioError(
-            name, line, "", f"got byte 0x{raw[bad.start]:02x}, expected UTF-8 text", "save it as UTF-8"
-        ) from bad
+            name, line, "", f"got byte 0x{raw[error.start]:02x}, expected UTF-8 text", "save it as UTF-8"
+        ) from error
     return parse_scenario(text, name)
 
 
 def parse_scenario(text: str, name: str = "scenario") -> Scenario:
-    """`name`: of the file, for errors. Raises ScenarioError."""
+    """Parse a scenario. Raises `ScenarioError`, whose message uses `name` as the file name."""
     try:
         plain, lines = plain_yaml.parse(text)
-    except plain_yaml.NotPlain as bad:
-        raise ScenarioError(name, bad.line, "", bad.message, bad.to_do) from bad
+    except plain_yaml.NotPlain as error:
+        raise ScenarioError(name, error.line, "", error.message, error.to_do) from error
     try:
         scenario = msgspec.convert(plain, Scenario)
-    except msgspec.ValidationError as bad:
-        wrong = _to_problem(str(bad), plain)
+    except msgspec.ValidationError as error:
+        problem = _to_problem(str(error), plain)
     else:
         found = next(find_problems(scenario), None)
         if found is None:
             return scenario
-        wrong = found
-    raise ScenarioError(name, plain_yaml.line_of(lines, wrong.field), *wrong)
+        problem = found
+    raise ScenarioError(name, plain_yaml.line_of(lines, problem.field), *problem)
 
 
 def _to_problem(error: str, plain: Any) -> ScenarioProblem:
-    """What msgspec says of the plain data, with the place it names."""
+    """Convert a msgspec validation message to a problem with a field path and a hint."""
     matched = _ERROR_PATH.match(error)
     assert matched is not None
-    message, place = matched[1], matched[2] or ""
+    message, path = matched[1], matched[2] or ""
     if unknown := _UNKNOWN.match(message):
-        key = f"{place}.{unknown[1]}" if place else unknown[1]
-        return ScenarioProblem(key, "there is no such field", f"there are {join_names(_fields(plain, place))}")
+        key = f"{path}.{unknown[1]}" if path else unknown[1]
+        return ScenarioProblem(key, "there is no such field", f"there are {join_names(_fields(plain, path))}")
     expected = _EXPECTED.search(message)
-    to_do = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
-    if place.endswith(".type"):
-        to_do = f"write one of {join_names(FLOWS)}"
-    return ScenarioProblem(place, message[:1].lower() + message[1:], to_do)
+    hint = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
+    if path.endswith(".type"):
+        hint = f"write one of {join_names(FLOWS)}"
+    return ScenarioProblem(path, message[:1].lower() + message[1:], hint)
 
 
-def _fields(plain: Any, place: str) -> tuple[str, ...]:
-    """Of what stands at `place`."""
+def _fields(plain: Any, path: str) -> tuple[str, ...]:
+    """Return the valid field names of the mapping at `path`."""
     name = ""
-    for index, key in _STEP.findall(place):
+    for index, key in _STEP.findall(path):
         plain = plain[int(index) if index else key]
         name = key or name
-    shape = _TAGGED.get(plain.get("type")) or _STRUCT_BY_KEY[name]
-    return shape.__struct_fields__
+    struct = _TAGGED.get(plain.get("type")) or _STRUCT_BY_KEY[name]
+    return struct.__struct_fields__
 
 
 def dump_scenario(scenario: Scenario, notes: tuple[str, ...] = ()) -> str:
-    """As a file a person can edit: one line for each fault and operation. `notes`: comments at its top, one a line."""
+    """Format a scenario as YAML with one line per fault and operation. `notes` become comments at the top."""
     plain = {name: value for name, value in msgspec.to_builtins(scenario).items() if value != {}}
     plain = plain or {"seed": scenario.seed}
     out = [f"# {_one_line(note)}" for note in notes]

@@ -1,7 +1,7 @@
-"""Playing a scenario: start, load and faults, heal, settle, final checks. The one loop of all runs.
+"""The main loop of a simulation: start the peers, apply the workload and faults, heal, settle and check.
 
-Law: safety is checked at every step; at the end every accepted task has ended, every request was answered, all
-replicas are equal. What breaks is told as a `Violation`, never raised out of `play`.
+Safety is checked after every step. At the end, every accepted task must have ended, every request must be answered, and
+all replicas must be equal.
 """
 
 import gc
@@ -21,29 +21,29 @@ from quorate.netsim.workload.clients import SimClients
 from quorate.netsim.world.world import World
 
 TOMBSTONES_EXPIRED_S = 17.0
-"""By then the state has forgotten what has ended, and only history can answer for it."""
+"""After this time, finished tasks have left the state machine and exist only in history."""
 LEADER_WITHIN_S = 10.0
 POLL_S = 0.1
 TRACEBACK_LINES = 6
 
 Observer = Callable[[World], None]
-"""Given the world before anything starts; it may add watchers."""
+"""A hook that is called before any peer starts. It may add watchers to the world."""
 
 
 class RunReport(msgspec.Struct, frozen=True, kw_only=True):
-    """`faults`: struck, by kind. `points`: fault points reached, by name. `checks`: made, by name."""
+    """Statistics of a run. `faults`, `failpoints` and `checks` count injections, hits and checker calls by name."""
 
     name: str
     seed: int
     digest: str
     virtual_s: float
     operations: int
-    """Requests answered."""
+    """Number of answered requests."""
     accepted: int
-    """Tasks acknowledged."""
+    """Number of acknowledged tasks."""
     attempts: int
     stale_writes: int
-    """Tried by programs that held their lock no more; all of them were refused."""
+    """Number of writes by former lock holders that fencing rejected."""
     faults: dict[str, int]
     points: dict[str, int]
     checks: dict[str, int]
@@ -55,7 +55,7 @@ class RunOutcome(msgspec.Struct, frozen=True):
 
 
 def run(seed: int, profile: Profile) -> RunReport:
-    """One drawn run. Raises the `Violation` that it ends in."""
+    """Generate a scenario from a seed and run it. Raises `Violation` if a check fails."""
     outcome = play(generate_scenario(seed, profile))
     if outcome.violation is not None:
         raise outcome.violation
@@ -63,31 +63,31 @@ def run(seed: int, profile: Profile) -> RunReport:
 
 
 def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[Observer] = ()) -> RunOutcome:
-    """Never raises for what peers, checkers or clients find wrong: that is the outcome's `violation`."""
+    """Run a scenario. A failed check or an exception in a peer is returned as the outcome's `violation`."""
     scenario = expand_load(scenario)
     world = World(scenario.seed, conditions=scenario.conditions, trace=trace)
     clients = SimClients(world)
-    watch = InvariantMonitor(world, all_checkers(world, clients.record))
-    world.watchers.append(watch.step)
+    monitor = InvariantMonitor(world, all_checkers(world, clients.record))
+    world.watchers.append(monitor.step)
     violation: Violation | None = None
     with _no_garbage_collection():
         try:
             for observe in observers:
                 observe(world)
-            _play(world, scenario, clients, watch)
-        except Violation as broken:
-            violation = broken
-        except AssertionError as broken:
-            violation = Violation("assertion", _last_lines(broken))
-        except Exception as broken:  # noqa: BLE001 - whatever a peer raises is what is looked for
-            violation = Violation("no_exception", _last_lines(broken))
+            _play(world, scenario, clients, monitor)
+        except Violation as error:
+            violation = error
+        except AssertionError as error:
+            violation = Violation("assertion", _last_lines(error))
+        except Exception as error:  # noqa: BLE001 - any exception in a peer is a bug to report
+            violation = Violation("no_exception", _last_lines(error))
     if violation is not None:
         violation.at = world.now
         world.trace.record(world.now, "violation", check=violation.check, text=violation.text)
-    return RunOutcome(_report(world, scenario, clients, watch), violation)
+    return RunOutcome(_report(world, scenario, clients, monitor), violation)
 
 
-def _play(world: World, scenario: Scenario, clients: SimClients, watch: InvariantMonitor) -> None:
+def _play(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> None:
     clients.schedule(scenario.operations)
     for fault in scenario.faults:
         world.schedule_fault(fault)
@@ -98,19 +98,19 @@ def _play(world: World, scenario: Scenario, clients: SimClients, watch: Invarian
     world.run(max(0.0, scenario.seconds - world.now))
     world.heal_everything()
     clients.stop()
-    within = world.now + SETTLE_WITHIN_S
-    while what := clients.outstanding() or watch.outstanding():
-        if world.now > within:
-            watch.end()  # the checker that demands it says so
-            raise Violation("progress", f"not settled {SETTLE_WITHIN_S:g} s after healing: {what}")
+    deadline = world.now + SETTLE_WITHIN_S
+    while outstanding := clients.outstanding() or monitor.outstanding():
+        if world.now > deadline:
+            monitor.end()  # Let the responsible checker raise a specific violation first.
+            raise Violation("progress", f"not settled {SETTLE_WITHIN_S:g} s after healing: {outstanding}")
         world.run(POLL_S)
     world.trace.record(world.now, "settled")
-    watch.end()
+    monitor.end()
     world.run(TOMBSTONES_EXPIRED_S)
-    watch.end()
+    monitor.end()
 
 
-def _report(world: World, scenario: Scenario, clients: SimClients, watch: InvariantMonitor) -> RunReport:
+def _report(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> RunReport:
     return RunReport(
         name=scenario.name,
         seed=scenario.seed,
@@ -122,19 +122,19 @@ def _report(world: World, scenario: Scenario, clients: SimClients, watch: Invari
         stale_writes=clients.record.coordination.stale_writes,
         faults=dict(sorted(world.injected.items())),
         points=dict(sorted(world.reached.items())),
-        checks=watch.check_counts(),
+        checks=monitor.check_counts(),
     )
 
 
 @contextmanager
 def _no_garbage_collection() -> Iterator[None]:
-    """A run makes little that refers to itself, and looking for it takes a tenth of the time."""
-    was = gc.isenabled()
+    """Disable the cycle collector. A run creates few cycles, and collection costs about 10% of the time."""
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if was:
+        if was_enabled:
             gc.enable()
 
 

@@ -1,7 +1,4 @@
-"""Profiles: which faults a seed may draw, how hard it pushes, in what kind of world.
-
-Law: a profile is bounds, a scenario is one draw within them (`swarm.draw`). Pairs are (least, most).
-"""
+"""Profiles, which define the ranges from which random scenarios are generated."""
 
 import msgspec
 from msgspec.structs import replace
@@ -12,14 +9,14 @@ from quorate.netsim.world.failpoints import ISLAND_FAILPOINTS
 from quorate.scheduling.model.breaker import BreakerRule
 
 FREQUENT_SNAPSHOTS = (30, 80)
-"""Entries from one snapshot to the next: several in every run."""
+"""A range of snapshot intervals, in entries, that produces several snapshots per run."""
 HETEROGENEOUS_PEERS = Conditions(
     regions={"east": ("a", "b"), "west": ("c",)},
     resources={"a": {"gpu": 1_000}, "b": {"gpu": 2_000}, "c": {"gpu": 1_500}},
     run_s=(0.01, 0.5),
     breaker=BreakerRule(failures=5, percent=60, window_ms=1_500, open_ms=500, probes=2),
 )
-"""Peers that differ, and handlers that are spared when they fail too often."""
+"""Peers with different regions and resources, and a circuit breaker on every handler."""
 COMMON_FAULTS = {
     "kill": 1.0,
     "freeze": 0.5,
@@ -35,8 +32,15 @@ COMMON_FAULTS = {
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
-    """`faults`: kinds and their weights; a seed leaves some of them out. `always`: those it never leaves out.
-    `pace_s`: between two faults. `rate`: operations per virtual second. `wants`, `controls`: as of `Load`.
+    """The ranges for generated scenarios. Each pair is (minimum, maximum).
+
+    Attributes:
+        faults: Fault kinds and their weights. Each seed omits a random subset.
+        always: Fault kinds that are never omitted.
+        option_share: See `Load`.
+        controls: See `Load`.
+        rate: Operations per virtual second.
+        fault_interval_s: Mean time between faults.
     """
 
     name: str
@@ -50,17 +54,17 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     rate: tuple[float, float] = (20.0, 30.0)
     fault_interval_s: tuple[float, float] = (0.4, 1.5)
     duration_factor: float = 1.0
-    """So many times as long as elsewhere a fault lasts."""
+    """Multiplier for the duration of faults."""
     failpoints: tuple[str, ...] = ()
-    """Where `kill_at` strikes; none: at any point that every cluster comes to."""
+    """The failpoints that `kill_at` chooses from. Empty means all that do not require an outbox workload."""
     snapshot_entries: tuple[int, int] = (400, 400)
     keep_entries: tuple[int, int] = (20, 100)
     segment_bytes: tuple[int, int] = (32_768, 65_536)
     step_delay_s: tuple[float, float] = (0.0, 0.004)
     conditions: Conditions = Conditions()
-    """What does not vary."""
+    """The conditions that are the same for every seed."""
     parent_count: tuple[int, int] | None = None
-    """Each seed crosses so many of the other profiles (`crossing.py`)."""
+    """If set, each seed combines this many other profiles (see `crossover.py`)."""
 
 
 PROFILES = {
@@ -368,9 +372,9 @@ PROFILES = {
         Profile(name="crossed", faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
     )
 }
-"""By name. `anything` draws from all kinds and leaves open how many peers there are."""
+"""All profiles, by name."""
 
 
 def with_duration(profile: Profile, seconds: float) -> Profile:
-    """The same for fewer (or more) seconds of faults and load."""
+    """Return a copy of a profile with a different duration."""
     return replace(profile, seconds=seconds)

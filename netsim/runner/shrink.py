@@ -1,12 +1,11 @@
-"""A failing scenario made small.
+"""Shrink a failing scenario to a minimal one.
 
-Laws:
-- What comes out fails with the same check as what went in: nothing is kept that was not seen to fail.
-- The same scenario and the same number of runs give the same result, on every machine.
-- Leaving much out moves every later moment, and may lose a failure that is only a matter of luck: then other seeds are
-  tried too.
+Lists are reduced with ddmin (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002). A large
+reduction changes the timing and can hide the failure, so such candidates are also tried with other seeds.
 
-Source: Zeller and Hildebrandt, Simplifying and Isolating Failure-Inducing Input (2002), for the lists (ddmin).
+Invariants:
+- A candidate is kept only if it was run and failed the same check as the original.
+- The same scenario and run budget give the same result on every machine.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,37 +24,37 @@ MIN_SECONDS = 0.1
 SEEDS_TRIED = 3
 COARSE_PIECES = 4
 DIGITS = (0, 1, 2, 3)
-"""After the point: what a person likes to read, fewest first."""
+"""The numbers of decimal places to try when rounding."""
 
 
 class ShrinkResult(msgspec.Struct, frozen=True):
     scenario: Scenario
     runs: int
-    """How many candidates were played."""
+    """Number of candidates that were run."""
     finished: bool
-    """False: the allowance was used up, more might have been possible."""
+    """False if the budget ran out before the search was complete."""
 
 
 class _BudgetExhausted(Exception):
-    """The allowance is used up; the best so far is known."""
+    """Raised to stop the search when its budget is exhausted."""
 
 
 class _ShrinkSearch:
-    """The smallest scenario seen to fail, and how many more may be tried."""
+    """Tracks the smallest failing scenario and the remaining budget."""
 
     def __init__(
-        self, scenario: Scenario, fails: Callable[[Scenario], bool], runs: int, may_go_on: Callable[[], bool]
+        self, scenario: Scenario, fails: Callable[[Scenario], bool], runs: int, should_continue: Callable[[], bool]
     ) -> None:
         self.best = scenario
         self.runs = 0
         self._fails = fails
         self._max_runs = runs
-        self._should_continue = may_go_on
+        self._should_continue = should_continue
         self._seed = scenario.seed
         self._tried = {msgspec.json.encode(scenario)}
 
     def try_candidate(self, candidate: Scenario) -> bool:
-        """Whether it fails too; then it is the best. Each is played once."""
+        """Run a new candidate. If it fails, keep it as the best scenario and return True."""
         encoded = msgspec.json.encode(candidate)
         if encoded in self._tried:
             return False
@@ -69,14 +68,14 @@ class _ShrinkSearch:
         return True
 
     def try_with_seeds(self, candidate: Scenario) -> bool:
-        """The same with another seed will do."""
+        """Try a candidate with its own seed and with a few neighboring seeds."""
         if candidate == self.best:
             return False
         others = (replace(candidate, seed=self._seed + more) for more in range(SEEDS_TRIED))
         return self.try_candidate(candidate) or any(self.try_candidate(other) for other in others)
 
     def descend(self, candidates: Candidates) -> None:
-        """From the best to the first candidate that fails, until none does."""
+        """Repeatedly adopt the first failing candidate, until no candidate fails."""
         while any(self.try_candidate(candidate) for candidate in candidates(self.best)):
             continue
 
@@ -84,9 +83,9 @@ class _ShrinkSearch:
         while any(self.try_with_seeds(candidate) for candidate in candidates(self.best)):
             continue
 
-    def ddmin(self, items: tuple[T, ...], whole: Callable[[tuple[T, ...]], Scenario]) -> None:
-        """ddmin: leave out ever smaller pieces. `whole`: the best scenario with these items only."""
-        if items and self.try_with_seeds(whole(())):
+    def ddmin(self, items: tuple[T, ...], build: Callable[[tuple[T, ...]], Scenario]) -> None:
+        """Remove progressively smaller chunks of `items`. `build` creates a scenario from the remaining items."""
+        if items and self.try_with_seeds(build(())):
             return
         pieces = 2
         while len(items) > 1:
@@ -94,7 +93,7 @@ class _ShrinkSearch:
             for start in range(0, len(items), size):
                 kept = items[:start] + items[start + size :]
                 take = self.try_with_seeds if pieces <= COARSE_PIECES else self.try_candidate
-                if take(whole(kept)):
+                if take(build(kept)):
                     items, pieces = kept, max(pieces - 1, 2)
                     break
             else:
@@ -109,8 +108,13 @@ def shrink(
     runs: int = 300,
     should_continue: Callable[[], bool] = lambda: True,
 ) -> ShrinkResult:
-    """`scenario` must fail. `fails`: whether a scenario fails with the check that is looked for. `runs`: at most so
-    many candidates are played. `may_go_on`: asked before each; a clock may end it early.
+    """Search for a smaller scenario that still fails.
+
+    Args:
+        scenario: A failing scenario.
+        fails: Returns whether a candidate reproduces the failure.
+        runs: Maximum number of candidates to run.
+        should_continue: Called before each run. Returning False ends the search.
     """
     search = _ShrinkSearch(scenario, fails, runs, should_continue)
     try:
@@ -124,7 +128,7 @@ def shrink(
 
 
 def _shrink_pass(search: _ShrinkSearch) -> None:
-    """Coarse first: what leaves out most saves most runs later."""
+    """Try every reduction once, starting with those that remove the most."""
     for candidates in (_shorter, _without_a_kind, _flows_of_one_task):
         search.descend_with_seeds(candidates)
     search.ddmin(search.best.faults, lambda kept: replace(search.best, faults=kept))
@@ -142,9 +146,9 @@ def _shrink_pass(search: _ShrinkSearch) -> None:
 
 
 def _shorter(best: Scenario) -> Iterator[Scenario]:
-    """What would come after the new end goes with it."""
-    for share in FRACTIONS:
-        seconds = _rounded(max(best.seconds * share, MIN_SECONDS))
+    """Yield shorter scenarios, without the faults and operations that fall after the new end."""
+    for fraction in FRACTIONS:
+        seconds = _rounded(max(best.seconds * fraction, MIN_SECONDS))
         if seconds < best.seconds:
             faults = tuple(fault for fault in best.faults if fault.at < seconds)
             operations = tuple(operation for operation in best.operations if operation.at < seconds)
@@ -159,7 +163,7 @@ def _without_a_kind(best: Scenario) -> Iterator[Scenario]:
 
 
 def _flows_of_one_task(best: Scenario) -> Iterator[Scenario]:
-    """All at once; one by one comes later."""
+    """Yield a scenario in which every flow is a single default task."""
     yield replace(best, operations=tuple(replace(operation, flow=None) for operation in best.operations))
 
 
@@ -173,10 +177,10 @@ def _less_load(best: Scenario) -> Iterator[Scenario]:
 
 def _lighter(load: Load, seconds: float) -> Iterator[Load]:
     until_s = seconds if load.until_s is None else load.until_s
-    for share in FRACTIONS:
-        if (rate := _rounded(load.rate * share)) > 0:
+    for fraction in FRACTIONS:
+        if (rate := _rounded(load.rate * fraction)) > 0:
             yield replace(load, rate=rate)
-        yield replace(load, until_s=_rounded(until_s * share))
+        yield replace(load, until_s=_rounded(until_s * fraction))
     if load.wants:
         yield replace(load, wants=0.0)
     for kind in sorted(load.controls):
@@ -184,17 +188,19 @@ def _lighter(load: Load, seconds: float) -> Iterator[Load]:
 
 
 def _fewer_peers(best: Scenario) -> Iterator[Scenario]:
-    """The last of them goes, and whatever speaks of it."""
+    """Yield a scenario without the last peer and without the faults and operations that name it."""
     left = best.conditions.peers - 1
     if not left:
         return
-    gone = PEER_NAMES[left]
-    regions = {name: tuple(peer for peer in peers if peer != gone) for name, peers in best.conditions.regions.items()}
+    removed = PEER_NAMES[left]
+    regions = {
+        name: tuple(peer for peer in peers if peer != removed) for name, peers in best.conditions.regions.items()
+    }
     yield replace(
         best,
         conditions=replace(best.conditions, peers=left, regions=regions),
-        faults=tuple(fault for fault in best.faults if gone not in (*fault.on, *fault.to)),
-        operations=tuple(operation for operation in best.operations if operation.via != gone),
+        faults=tuple(fault for fault in best.faults if removed not in (*fault.on, *fault.to)),
+        operations=tuple(operation for operation in best.operations if operation.via != removed),
     )
 
 
@@ -205,16 +211,16 @@ def _smaller_flows(best: Scenario) -> Iterator[Scenario]:
 
 
 def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
-    """Any part of a flow is a flow: it may stand for the whole."""
+    """Yield simpler versions of a flow, including each of its parts."""
     if flow is None:
         return
     yield None
     if isinstance(flow, TaskFlow):
         yield from _toward_default(flow, TaskFlow())
         if flow.wants is not None:
-            yield from (replace(flow, wants=wants) for wants in _toward_default(flow.wants, TaskOptionsSpec()))
+            yield from (replace(flow, wants=options) for options in _toward_default(flow.wants, TaskOptionsSpec()))
         if flow.acts is not None:
-            yield from (replace(flow, acts=acts) for acts in _toward_default(flow.acts, HandlerScript()))
+            yield from (replace(flow, acts=script) for script in _toward_default(flow.acts, HandlerScript()))
         return
     yield from flow.parts
     for n, part in enumerate(flow.parts):
@@ -227,36 +233,36 @@ def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
 
 def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
     for n, operation in enumerate(best.operations):
-        for ask in _simpler_params(operation.ask):
-            yield replace(best, operations=_with(best.operations, n, replace(operation, ask=ask)))
+        for params in _simpler_params(operation.ask):
+            yield replace(best, operations=_with(best.operations, n, replace(operation, ask=params)))
 
 
-def _simpler_params(ask: OperationParams | None) -> Iterator[OperationParams | None]:
-    """Nothing said, as usual, one step of a group less."""
-    if ask is None:
+def _simpler_params(params: OperationParams | None) -> Iterator[OperationParams | None]:
+    """Yield no parameters, parameters closer to the defaults, and groups with one step removed."""
+    if params is None:
         return
     yield None
-    yield from _toward_default(ask, type(ask)())
-    if isinstance(ask, GroupParams) and len(ask.steps) > 1:
-        for n in range(len(ask.steps)):
-            yield replace(ask, steps=(*ask.steps[:n], *ask.steps[n + 1 :]))
+    yield from _toward_default(params, type(params)())
+    if isinstance(params, GroupParams) and len(params.steps) > 1:
+        for n in range(len(params.steps)):
+            yield replace(params, steps=(*params.steps[:n], *params.steps[n + 1 :]))
 
 
 def _default_conditions(best: Scenario) -> Iterator[Scenario]:
-    usual = replace(Conditions(), peers=best.conditions.peers)
-    for conditions in _toward_default(best.conditions, usual):
+    default = replace(Conditions(), peers=best.conditions.peers)
+    for conditions in _toward_default(best.conditions, default):
         yield replace(best, conditions=conditions)
 
 
-def _toward_default(value: T, usual: T) -> Iterator[T]:
-    """All as usual, then one field after the other: what is as usual need not be written down."""
+def _toward_default(value: T, default: T) -> Iterator[T]:
+    """Yield the default, then copies of `value` with one field reset to its default."""
     assert isinstance(value, msgspec.Struct)
-    if value == usual:
+    if value == default:
         return
-    yield usual
+    yield default
     for name in value.__struct_fields__:
-        if getattr(value, name) != getattr(usual, name):
-            yield replace(value, **{name: getattr(usual, name)})
+        if getattr(value, name) != getattr(default, name):
+            yield replace(value, **{name: getattr(default, name)})
 
 
 def _milder_faults(best: Scenario) -> Iterator[Scenario]:
@@ -267,7 +273,7 @@ def _milder_faults(best: Scenario) -> Iterator[Scenario]:
 
 
 def _milder(fault: Fault) -> Iterator[Fault]:
-    """One struck peer less, a rounder moment, a rounder length."""
+    """Yield versions of a fault with one target removed or with one number rounded."""
     for name in ("on", "to"):
         peers = getattr(fault, name)
         if len(peers) > 1:

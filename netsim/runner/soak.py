@@ -1,9 +1,9 @@
-"""Seeds by the thousand: every profile goes on where it stopped, and what was seen adds up.
+"""Resumable soak tests, which run thousands of seeds and accumulate the results in a table.
 
-Laws:
-- Before drawn seeds come the scenario files, each under a new seed: they are the way to what drawn runs hardly reach.
-- A seed counts for the commit it was played on; the next one of a profile is the first that no run of it has seen.
-- What is kept is replaced whole: a soak that is killed has counted what it had written.
+Invariants:
+- The scenario files run first, each with a new seed, because they reach states that random scenarios rarely do.
+- Results are attributed to a revision. Each profile continues with the first seed that it has never run.
+- The table is replaced atomically, so a killed soak test keeps its saved results.
 """
 
 import os
@@ -29,16 +29,21 @@ from quorate.netsim.runner.campaign import (
 TABLE = Path(".soak/table.json")
 MAX_TABLE_BYTES = 64 * 1024 * 1024
 SAVE_EVERY = 20
-"""Verdicts."""
+"""Number of results between two saves of the table."""
 CRASH_BATCH_SIZE = 1_000
 SCENARIOS = "scenarios"
-"""The row of the table for scenario files."""
-SCENARIOS_DIR = Path(__file__).parent / SCENARIOS
+"""The profile name under which scenario files are counted."""
+SCENARIOS_DIR = Path(__file__).parents[1] / SCENARIOS
 
 
 class SoakTable(msgspec.Struct):
-    """`next_seed`: of each profile. `commits`: what each came to, in the order of their first seeds. `crashes`: by
-    commit, how many crash states and damaged files there were and what became of them. `next_crashes`: their seed.
+    """The persistent state of a soak test.
+
+    Attributes:
+        next_seed: The next seed of each profile.
+        commits: Results by revision, oldest first.
+        next_crashes: The next seed for crash-state tests.
+        crashes: Counts of crash-state and corruption outcomes, by revision.
     """
 
     next_seed: dict[str, int] = {}
@@ -48,7 +53,7 @@ class SoakTable(msgspec.Struct):
 
 
 def load(path: Path) -> SoakTable:
-    """An empty table if there is none yet; ValueError if it is not one."""
+    """Load the table, or return an empty one if the file does not exist. Raises `ValueError` if it is invalid."""
     if not path.exists():
         return SoakTable()
     raw = path.read_bytes()
@@ -56,15 +61,15 @@ def load(path: Path) -> SoakTable:
         raise ValueError(f"{path}: longer than {MAX_TABLE_BYTES:,} bytes, which no table of a soak is")
     try:
         return msgspec.json.decode(raw, type=SoakTable)
-    except msgspec.MsgspecError as bad:
-        raise ValueError(f"{path}: {bad}; move it away to begin a new table") from bad
+    except msgspec.MsgspecError as error:
+        raise ValueError(f"{path}: {error}; move it away to begin a new table") from error
 
 
-def save(path: Path, soaked: SoakTable) -> None:
+def save(path: Path, state: SoakTable) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
-    beside = path.with_suffix(".new")
-    beside.write_bytes(msgspec.json.format(msgspec.json.encode(soaked)))
-    os.replace(beside, path)
+    temporary = path.with_suffix(".new")
+    temporary.write_bytes(msgspec.json.format(msgspec.json.encode(state)))
+    os.replace(temporary, path)
 
 
 def soak(
@@ -76,47 +81,51 @@ def soak(
     *,
     goal: int,
 ) -> Generator[tuple[JobResult, CampaignStats], None, None]:
-    """Each verdict, with what this commit came to so far. The table at `path` grows along. Ends when `may_go_on` says
-    no, with the first bad verdict, or when each profile has `goal` seeds of this commit.
+    """Run seeds, update the table at `path`, and yield each result with the revision's totals.
+
+    Stops at the first failure, when `should_continue` returns False, or when each profile has run `goal` seeds on this
+    revision.
     """
-    soaked = load(path)
-    here = soaked.commits.setdefault(commit, empty_stats())
-    files = () if profiles else scenario_jobs(soaked.next_seed.get(SCENARIOS, 0))
-    verdicts = run(
-        chain(files, _generate_jobs(remaining_seeds(here, profiles, goal), dict(soaked.next_seed))), processes
+    state = load(path)
+    stats = state.commits.setdefault(commit, empty_stats())
+    files = () if profiles else scenario_jobs(state.next_seed.get(SCENARIOS, 0))
+    results = run(
+        chain(files, _generate_jobs(remaining_seeds(stats, profiles, goal), dict(state.next_seed))), processes
     )
     try:
-        for number, verdict in enumerate(verdicts, 1):
-            here.add(verdict)
-            soaked.next_seed[verdict.profile] = verdict.seed + 1
+        for number, result in enumerate(results, 1):
+            stats.add(result)
+            state.next_seed[result.profile] = result.seed + 1
             if number % SAVE_EVERY == 0:
-                save(path, soaked)
-            yield verdict, here
-            if verdict.failed or not should_continue():
+                save(path, state)
+            yield result, stats
+            if result.failed or not should_continue():
                 return
     finally:
-        verdicts.close()
-        save(path, soaked)
+        results.close()
+        save(path, state)
 
 
-def remaining_seeds(tally: CampaignStats, profiles: tuple[str, ...], goal: int) -> dict[str, int]:
-    """How many seeds each of `profiles` (none: of all) has yet to play."""
-    return {name: max(0, goal - tally.profiles.get(name, ProfileStats()).seeds) for name in profiles or profile_names()}
+def remaining_seeds(stats: CampaignStats, profiles: tuple[str, ...], goal: int) -> dict[str, int]:
+    """Return the number of seeds that each profile still has to run. Empty `profiles` means all profiles."""
+    return {name: max(0, goal - stats.profiles.get(name, ProfileStats()).seeds) for name in profiles or profile_names()}
 
 
-def _generate_jobs(lacks: dict[str, int], first: dict[str, int]) -> Iterator[CampaignJob]:
-    """Who lacks most goes first: soaks that end in the middle of a round leave nobody behind."""
-    for left in range(max(lacks.values()), 0, -1):
-        yield from (CampaignJob(name, first.get(name, 0) + lack - left) for name, lack in lacks.items() if lack >= left)
+def _generate_jobs(remaining: dict[str, int], first: dict[str, int]) -> Iterator[CampaignJob]:
+    """Yield jobs for the profiles with the most remaining seeds first, so that interrupted runs stay balanced."""
+    for left in range(max(remaining.values()), 0, -1):
+        yield from (
+            CampaignJob(name, first.get(name, 0) + count - left) for name, count in remaining.items() if count >= left
+        )
 
 
 def scenario_jobs(first: int) -> list[CampaignJob]:
-    """One for each scenario file, from the `first`th on as they come round again and again."""
+    """Return one job per scenario file, with consecutive seeds starting at `first`."""
     return [job_of(SCENARIOS, number) for number in range(first, first + len(_files()))]
 
 
 def job_of(profile: str, seed: int) -> CampaignJob:
-    """What a verdict is on."""
+    """Rebuild the job that produced a result."""
     if profile != SCENARIOS:
         return CampaignJob(profile, seed)
     files = _files()
@@ -128,27 +137,28 @@ def _files() -> list[Path]:
 
 
 def soak_crash_states(path: Path, commit: str, states: int) -> Iterator[int]:
-    """So many crash states, as many flipped bits and a fifth as many truncations, in rounds; gives the states so far.
-    Raises Violation. A round that is broken off counts for nothing.
+    """Test `states` crash states, as many bit flips and a fifth as many truncations, in batches.
+
+    Yields the number of states tested so far. An interrupted batch is not counted. Raises `Violation` on failure.
     """
     from quorate.netsim.crashes.campaign import campaign
 
-    soaked = load(path)
-    counts = soaked.crashes.setdefault(commit, {})
+    state = load(path)
+    counts = state.crashes.setdefault(commit, {})
     done = 0
     while done < states:
         size = min(CRASH_BATCH_SIZE, states - done)
-        table = msgspec.to_builtins(campaign(size, size, -(-size // 5), soaked.next_crashes))
+        table = msgspec.to_builtins(campaign(size, size, -(-size // 5), state.next_crashes))
         for name, count in _flatten(table):
             counts[name] = counts.get(name, 0) + count
-        soaked.next_crashes += 1
-        save(path, soaked)
+        state.next_crashes += 1
+        save(path, state)
         done += size
         yield done
 
 
 def _flatten(table: dict[str, Any]) -> Iterator[tuple[str, int]]:
-    """`{"flips": {"refused": 3}}` as `flips: refused`, 3."""
+    """Flatten nested counts. For example, `{"a": {"b": 3}}` yields `("a: b", 3)`."""
     for name, value in table.items():
         if isinstance(value, dict):
             yield from ((f"{name}: {inner}", count) for inner, count in _flatten(value))

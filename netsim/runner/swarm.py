@@ -1,8 +1,9 @@
-"""Scenarios drawn from seeds. Every seed takes its own mix of fault kinds, weights, pace, sizes and limits (swarm
-testing: Groce et al., ISSTA 2012): what some seeds leave out gives the rest room to go further.
+"""Generate scenarios from seeds by swarm testing (Groce et al., ISSTA 2012).
 
-Law: pure. The same seed and profile give the same scenario; whatever the run will need beyond it is named by the
-scenario itself.
+Each seed uses its own subset of fault kinds and its own weights, rates and limits. Omitting some faults lets the
+remaining ones drive the cluster into deeper states.
+
+Invariant: the same seed and profile always produce the same self-contained scenario.
 """
 
 from collections.abc import Callable
@@ -21,10 +22,10 @@ from quorate.netsim.world.failpoints import ALL_FAILPOINTS, ISLAND_FAILPOINTS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 FIRST_FAULT_S = 1.5
-"""By then a leader has been elected, mostly."""
+"""Faults start after this time, by which a leader has usually been elected."""
 FIRST_OPERATION_S = 0.2
 OMIT_PROBABILITY = 0.35
-"""The share of kinds a seed does without."""
+"""Probability that a seed omits a fault kind."""
 
 MIX = (
     ("submit", 0.40),
@@ -35,27 +36,27 @@ MIX = (
     ("cancel", 0.06),
     ("retry", 0.03),
 )
-"""What clients ask, by share. `twin`: a submission sent to two peers at once under one key."""
+"""The default share of each operation. `twin` sends one submission to two peers at once."""
 READS = frozenset({"look", "read", "list"})
 WAIT_PROBABILITY = 0.15
-"""The share of submissions for which somebody waits."""
+"""Probability that a client waits for a submitted task."""
 MAX_WAIT_DELAY_S = 1.5
-"""At most, after it was asked for."""
+"""Maximum time between a submission and the start of the wait."""
 MAX_SUBSCRIBERS = 3
 RECENT_KEYS = 30
-"""Of which of the last submissions the other operations speak."""
+"""Operations on existing tasks choose among this many recent submissions."""
 
 Amount = float | str | None
 
 
 class FaultRanges(NamedTuple):
-    """How one kind is drawn: how long it lasts, its amount, whether it has another side."""
+    """The ranges from which the duration, amount and targets of one fault kind are generated."""
 
     for_s: tuple[float, float] | None
-    amount: Callable[[SeededEntropy], Amount] = lambda _draw: None
+    amount: Callable[[SeededEntropy], Amount] = lambda _rng: None
     has_other_side: bool = False
     multi_target: bool = False
-    """It may hit several at once."""
+    """Whether the fault may target several peers."""
     is_cluster_wide: bool = False
 
 
@@ -67,80 +68,80 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "drop": FaultRanges(None, has_other_side=True),
     "half_open": FaultRanges((0.2, 2.0), has_other_side=True),
     "stall": FaultRanges((0.05, 1.5), has_other_side=True),
-    "slow_link": FaultRanges((0.3, 3.0), lambda draw: round(draw.between(0.02, 0.3), 3), has_other_side=True),
-    "leftovers": FaultRanges(None, lambda draw: round(draw.between(0.05, 0.8), 3), has_other_side=True),
+    "slow_link": FaultRanges((0.3, 3.0), lambda rng: round(rng.between(0.02, 0.3), 3), has_other_side=True),
+    "leftovers": FaultRanges(None, lambda rng: round(rng.between(0.05, 0.8), 3), has_other_side=True),
     "freeze": FaultRanges((0.1, 6.0)),
-    "starve": FaultRanges((1.0, 9.0), lambda draw: round(draw.between(0.05, 0.4), 3)),
+    "starve": FaultRanges((1.0, 9.0), lambda rng: round(rng.between(0.05, 0.4), 3)),
     "kill": FaultRanges((0.0, 2.0)),
-    "kill_at": FaultRanges((0.5, 5.0), lambda draw: _POINTS[draw.below(len(_POINTS))]),
+    "kill_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
     "power": FaultRanges((0.0, 2.0)),
-    "power_at": FaultRanges((0.5, 5.0), lambda draw: _POINTS[draw.below(len(_POINTS))]),
+    "power_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
     "torn": FaultRanges((0.0, 2.0)),
     "everybody_kill": FaultRanges((0.1, 2.0), is_cluster_wide=True),
     "everybody_power": FaultRanges((0.1, 2.0), is_cluster_wide=True),
-    "rolling": FaultRanges((1.0, 4.0), lambda draw: round(draw.between(0.05, 0.8), 3), is_cluster_wide=True),
-    "twice": FaultRanges((0.5, 2.0), lambda draw: round(draw.between(0.01, 0.4), 3)),
-    "version": FaultRanges((0.05, 1.0), lambda draw: float(NEWEST - draw.with_probability(0.35))),
+    "rolling": FaultRanges((1.0, 4.0), lambda rng: round(rng.between(0.05, 0.8), 3), is_cluster_wide=True),
+    "twice": FaultRanges((0.5, 2.0), lambda rng: round(rng.between(0.01, 0.4), 3)),
+    "version": FaultRanges((0.05, 1.0), lambda rng: float(NEWEST - rng.with_probability(0.35))),
     "handover": FaultRanges(None, is_cluster_wide=True),
-    "member": FaultRanges(None, lambda draw: ("voter", "voter", "nonvoter", "out")[draw.below(4)]),
-    "overload": FaultRanges(None, lambda draw: float(20 + draw.below(180))),
+    "member": FaultRanges(None, lambda rng: ("voter", "voter", "nonvoter", "out")[rng.below(4)]),
+    "overload": FaultRanges(None, lambda rng: float(20 + rng.below(180))),
     "wipe": FaultRanges((0.0, 1.0)),
-    "bit_rot": FaultRanges((0.0, 1.0), lambda draw: float(1 + draw.below(8))),
-    "disk_slow": FaultRanges((0.3, 3.0), lambda draw: round(draw.between(0.005, 0.3), 4)),
+    "bit_rot": FaultRanges((0.0, 1.0), lambda rng: float(1 + rng.below(8))),
+    "disk_slow": FaultRanges((0.3, 3.0), lambda rng: round(rng.between(0.005, 0.3), 4)),
     "disk_error": FaultRanges((0.1, 2.0)),
-    "disk_full": FaultRanges((0.3, 2.0), lambda draw: "enospc" if draw.with_probability(0.5) else "floor"),
-    "clock_jump": FaultRanges((0.5, 5.0), lambda draw: round(draw.between(-3_600.0, 3_600.0), 1)),
-    "clock_rate": FaultRanges((0.5, 5.0), lambda draw: round(draw.between(0.99, 1.01), 4)),
+    "disk_full": FaultRanges((0.3, 2.0), lambda rng: "enospc" if rng.with_probability(0.5) else "floor"),
+    "clock_jump": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(-3_600.0, 3_600.0), 1)),
+    "clock_rate": FaultRanges((0.5, 5.0), lambda rng: round(rng.between(0.99, 1.01), 4)),
 }
 
 
 def generate_scenario(seed: int, profile: Profile) -> Scenario:
-    """One scenario within the bounds of a profile."""
-    dice = SeededEntropy(f"{seed} swarm {profile.name}")
+    """Generate the scenario for a seed of a profile."""
+    rng = SeededEntropy(f"{seed} swarm {profile.name}")
     if profile.parent_count is not None:
-        profile = combine_profiles(profile, pick_parents(dice, _random_int(dice, profile.parent_count)))
-    peers = _random_int(dice, profile.peers)
+        profile = combine_profiles(profile, pick_parents(rng, _random_int(rng, profile.parent_count)))
+    peers = _random_int(rng, profile.peers)
     conditions = replace(
         profile.conditions,
         peers=peers,
-        snapshot_entries=_random_int(dice, profile.snapshot_entries),
-        keep_entries=_random_int(dice, profile.keep_entries),
-        segment_bytes=_random_int(dice, profile.segment_bytes),
-        turn_s=round(dice.between(*profile.step_delay_s), 5),
+        snapshot_entries=_random_int(rng, profile.snapshot_entries),
+        keep_entries=_random_int(rng, profile.keep_entries),
+        segment_bytes=_random_int(rng, profile.segment_bytes),
+        turn_s=round(rng.between(*profile.step_delay_s), 5),
     )
-    rate = round(dice.between(*profile.rate), 1)
+    rate = round(rng.between(*profile.rate), 1)
     return Scenario(
         name=f"{profile.name} {seed}",
         seed=seed,
         seconds=profile.seconds,
         conditions=conditions,
         load=Load(rate=rate, reads=profile.reads, wants=profile.option_share, controls=profile.controls),
-        faults=_faults(dice, profile, peer_names(peers)),
+        faults=_faults(rng, profile, peer_names(peers)),
     )
 
 
-def _random_int(dice: SeededEntropy, pair: tuple[int, int]) -> int:
-    return pair[0] + dice.below(pair[1] - pair[0] + 1)
+def _random_int(rng: SeededEntropy, pair: tuple[int, int]) -> int:
+    return pair[0] + rng.below(pair[1] - pair[0] + 1)
 
 
-def _faults(dice: SeededEntropy, profile: Profile, ids: tuple[str, ...]) -> tuple[Fault, ...]:
+def _faults(rng: SeededEntropy, profile: Profile, ids: tuple[str, ...]) -> tuple[Fault, ...]:
     weights: dict[str, float] = {}
     for kind, weight in profile.faults.items():
-        own = weight * dice.between(0.5, 1.5)
-        if kind in profile.always or not dice.with_probability(OMIT_PROBABILITY):
-            weights[kind] = own
+        scaled = weight * rng.between(0.5, 1.5)
+        if kind in profile.always or not rng.with_probability(OMIT_PROBABILITY):
+            weights[kind] = scaled
     weights = weights or dict(profile.faults)
-    pace = dice.between(*profile.fault_interval_s)
-    at, made = FIRST_FAULT_S, []
-    while (at := at + dice.random() * 2.0 * pace) < profile.seconds:
-        made.append(_fault(dice, round(at, 4), _pick(dice, weights), ids, profile))
-    if not made:
-        made.append(_fault(dice, FIRST_FAULT_S, _pick(dice, weights), ids, profile))
-    return tuple(made)
+    interval_s = rng.between(*profile.fault_interval_s)
+    at, generated = FIRST_FAULT_S, []
+    while (at := at + rng.random() * 2.0 * interval_s) < profile.seconds:
+        generated.append(_fault(rng, round(at, 4), _pick(rng, weights), ids, profile))
+    if not generated:
+        generated.append(_fault(rng, FIRST_FAULT_S, _pick(rng, weights), ids, profile))
+    return tuple(generated)
 
 
-def _pick(dice: SeededEntropy, weights: dict[str, float]) -> str:
-    point = dice.random() * sum(weights.values())
+def _pick(rng: SeededEntropy, weights: dict[str, float]) -> str:
+    point = rng.random() * sum(weights.values())
     for kind, weight in weights.items():
         point -= weight
         if point < 0:
@@ -148,92 +149,96 @@ def _pick(dice: SeededEntropy, weights: dict[str, float]) -> str:
     return next(iter(weights))
 
 
-def _fault(dice: SeededEntropy, at: float, kind: str, ids: tuple[str, ...], profile: Profile) -> Fault:
-    small = FAULT_RANGES[kind]
-    on = () if small.is_cluster_wide else _pick_targets(dice, ids, small.multi_target)
+def _fault(rng: SeededEntropy, at: float, kind: str, ids: tuple[str, ...], profile: Profile) -> Fault:
+    ranges = FAULT_RANGES[kind]
+    on = () if ranges.is_cluster_wide else _pick_targets(rng, ids, ranges.multi_target)
     to: tuple[str, ...] = ()
-    if small.has_other_side:
+    if ranges.has_other_side:
         others = [peer for peer in ids if peer not in on] or list(ids)
-        to = (others[dice.below(len(others))],)
-    for_s = round(profile.duration_factor * dice.between(*small.for_s), 3) if small.for_s is not None else None
-    amount = small.amount(dice)
+        to = (others[rng.below(len(others))],)
+    for_s = round(profile.duration_factor * rng.between(*ranges.for_s), 3) if ranges.for_s is not None else None
+    amount = ranges.amount(rng)
     if kind == "kill_at" and profile.failpoints:
-        amount = profile.failpoints[dice.below(len(profile.failpoints))]
+        amount = profile.failpoints[rng.below(len(profile.failpoints))]
     return Fault(at=at, do=kind, on=on, to=to, for_s=for_s, amount=amount)
 
 
-def _pick_targets(dice: SeededEntropy, ids: tuple[str, ...], side: bool) -> tuple[str, ...]:
-    """A third of the time whoever leads by then."""
-    if dice.with_probability(0.33):
+def _pick_targets(rng: SeededEntropy, ids: tuple[str, ...], multi_target: bool) -> tuple[str, ...]:
+    """Pick the targets of a fault. One third of all faults target the current leader."""
+    if rng.with_probability(0.33):
         return ("leader",)
-    if side and len(ids) > 3 and dice.with_probability(0.5):
-        return tuple(peer for peer in ids if dice.with_probability(0.4)) or ids[:1]
-    return (ids[dice.below(len(ids))],)
+    if multi_target and len(ids) > 3 and rng.with_probability(0.5):
+        return tuple(peer for peer in ids if rng.with_probability(0.4)) or ids[:1]
+    return (ids[rng.below(len(ids))],)
 
 
-# --- load
+# --- Workload
 
 
 def expand_load(scenario: Scenario) -> Scenario:
-    """The same, with its load as operations one by one."""
+    """Return an equivalent scenario in which `load` is replaced by explicit operations."""
     if scenario.load is None:
         return scenario
     load = scenario.load
     until = scenario.seconds if load.until_s is None else min(load.until_s, scenario.seconds)
-    dice = SeededEntropy(f"{scenario.seed} load")
+    rng = SeededEntropy(f"{scenario.seed} load")
     ids = peer_names(scenario.conditions.peers)
-    made: list[Operation] = []
+    generated: list[Operation] = []
     keys: list[str] = []
     at, mix = FIRST_OPERATION_S, _mix(load.reads)
-    while (at := at + dice.random() * 2.0 / load.rate) < until:
-        made += _operations(dice, mix, round(at, 4), keys, ids, scenario.conditions.run_s)
+    while (at := at + rng.random() * 2.0 / load.rate) < until:
+        generated += _operations(rng, mix, round(at, 4), keys, ids, scenario.conditions.run_s)
     if load.wants:
-        made = add_task_options(scenario, made, load.wants)
-    made += generate_controls(scenario, load.controls, ids, until)
-    made += _slow_operations(scenario, made, until, ids)
-    return replace(scenario, load=None, operations=(*scenario.operations, *made))
+        generated = add_task_options(scenario, generated, load.wants)
+    generated += generate_controls(scenario, load.controls, ids, until)
+    generated += _slow_operations(scenario, generated, until, ids)
+    return replace(scenario, load=None, operations=(*scenario.operations, *generated))
 
 
-def _slow_operations(scenario: Scenario, made: list[Operation], until: float, ids: tuple[str, ...]) -> list[Operation]:
-    """Clients that take their time. They draw from a stream of their own: what others ask does not depend on them."""
-    dice = SeededEntropy(f"{scenario.seed} slow clients")
+def _slow_operations(
+    scenario: Scenario, generated: list[Operation], until: float, ids: tuple[str, ...]
+) -> list[Operation]:
+    """Generate subscribers and waiters from a separate random stream, so that they do not affect other operations."""
+    rng = SeededEntropy(f"{scenario.seed} slow clients")
     slow = [
-        Operation(at=round(dice.between(FIRST_OPERATION_S, until / 2), 4), do="follow", via=ids[dice.below(len(ids))])
-        for _ in range(dice.below(MAX_SUBSCRIBERS + 1))
+        Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="follow", via=ids[rng.below(len(ids))])
+        for _ in range(rng.below(MAX_SUBSCRIBERS + 1))
     ]
-    for each in made:
-        at = round(each.at + dice.random() * MAX_WAIT_DELAY_S, 4)
-        if each.do == "submit" and dice.with_probability(WAIT_PROBABILITY) and at < scenario.seconds:
-            slow.append(Operation(at=at, do="wait", via=ids[dice.below(len(ids))], key=each.key))
-    return [each for each in slow if each.at < scenario.seconds]
+    for operation in generated:
+        at = round(operation.at + rng.random() * MAX_WAIT_DELAY_S, 4)
+        if operation.do == "submit" and rng.with_probability(WAIT_PROBABILITY) and at < scenario.seconds:
+            slow.append(Operation(at=at, do="wait", via=ids[rng.below(len(ids))], key=operation.key))
+    return [operation for operation in slow if operation.at < scenario.seconds]
 
 
 def _mix(reads: float | None) -> dict[str, float]:
-    """Weights of what clients ask; `reads`: the share of what only reads."""
+    """Return the operation weights, scaled so that read operations make up the fraction `reads`."""
     mix = dict(MIX)
     if reads is None:
         return mix
-    reading = sum(weight for do, weight in MIX if do in READS)
-    return {do: weight * (reads / reading if do in READS else (1.0 - reads) / (1.0 - reading)) for do, weight in MIX}
+    read_weight = sum(weight for do, weight in MIX if do in READS)
+    return {
+        do: weight * (reads / read_weight if do in READS else (1.0 - reads) / (1.0 - read_weight)) for do, weight in MIX
+    }
 
 
 def _operations(
-    dice: SeededEntropy,
+    rng: SeededEntropy,
     mix: dict[str, float],
     at: float,
     keys: list[str],
     ids: tuple[str, ...],
     run_s: tuple[float, float],
 ) -> list[Operation]:
-    do = _pick(dice, mix)
-    via = ids[dice.below(len(ids))]
+    do = _pick(rng, mix)
+    via = ids[rng.below(len(ids))]
     if do in ("submit", "twin") or not keys:
         keys.append(f"k{len(keys) + 1}")
-        first = Operation(at=at, do="submit", via=via, key=keys[-1], flow=random_flow(dice, run_s))
-        other = ids[dice.below(len(ids))]
+        first = Operation(at=at, do="submit", via=via, key=keys[-1], flow=random_flow(rng, run_s))
+        other = ids[rng.below(len(ids))]
         return [first, replace(first, via=other)] if do == "twin" and other != via else [first]
     recent = keys[-RECENT_KEYS:]
-    key = "" if do in ("read", "list") else recent[dice.below(len(recent))]
+    key = "" if do in ("read", "list") else recent[rng.below(len(recent))]
     return [Operation(at=at, do=do, via=via, key=key)]
 
 

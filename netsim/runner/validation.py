@@ -1,7 +1,7 @@
-"""What is wrong with a scenario though every value has the right type.
+"""Semantic validation of scenarios.
 
-Law: what could only be ignored, or could never end, is named here before it is played, so that no mistake in a scenario
-looks like one of the cluster.
+Validation rejects fields that would be ignored and tasks that could never finish, so that an error in a scenario is not
+mistaken for a bug in the cluster.
 """
 
 import math
@@ -81,9 +81,8 @@ PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
     "count": CounterParams,
     "put": OutboxParams,
 }
-"""What an operation may ask in detail."""
+"""The parameter type of each operation that takes parameters."""
 KEYLESS_OPERATIONS = frozenset({"read", "list", "follow"})
-"""What speaks of nothing in particular."""
 ROLES = ("leader", "follower", "all", "others")
 ANY_PEER = "any"
 
@@ -95,7 +94,7 @@ class ScenarioProblem(NamedTuple):
 
 
 def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
-    """Limits, names, times; none: it can be played."""
+    """Yield every invalid limit, name and time in a scenario."""
     yield from _check_range("seconds", scenario.seconds, 0.001, MAX_SECONDS)
     yield from _check_range("conditions.peers", scenario.conditions.peers, 1, MAX_PEERS)
     yield from _check_range("conditions.spares", scenario.conditions.spares, 0, scenario.conditions.peers - 1)
@@ -119,7 +118,7 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
 
 
 def _check_time(field: str, at: float, seconds: float) -> Iterator[ScenarioProblem]:
-    """What would come after the end would never come, and nobody would be told."""
+    """Reject a time outside the scenario's duration, because the event would silently never happen."""
     if not 0.0 <= at <= seconds:
         yield ScenarioProblem(
             field, f"got {at}", f"write a number from 0 to {seconds:g}, the `seconds` of this scenario"
@@ -128,9 +127,9 @@ def _check_time(field: str, at: float, seconds: float) -> Iterator[ScenarioProbl
 
 def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
     for name in ("delay_s", "flush_s", "run_s"):
-        least, most = getattr(conditions, name)
-        yield from _check_range(f"conditions.{name}", least, 0.0, MAX_DELAY_S)
-        yield from _check_range(f"conditions.{name}", most, least, MAX_DELAY_S)
+        minimum, maximum = getattr(conditions, name)
+        yield from _check_range(f"conditions.{name}", minimum, 0.0, MAX_DELAY_S)
+        yield from _check_range(f"conditions.{name}", maximum, minimum, MAX_DELAY_S)
     yield from _check_range("conditions.history_flush_s", conditions.history_flush_s, 0.0, MAX_DELAY_S)
     yield from _check_range("conditions.deadline_s", conditions.deadline_s, 0.001, MAX_DELAY_S)
     yield from _check_range("conditions.turn_s", conditions.turn_s, 0.0, MAX_DELAY_S)
@@ -143,29 +142,27 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
 
 
 def _check_versions(scenario: Scenario) -> Iterator[ScenarioProblem]:
-    asked = {operation.do for operation in scenario.operations}
-    asked |= {"roll_out"} if scenario.load is not None and "rollouts" in scenario.load.controls else set()
-    if "roll_out" in asked and not any("2" in versions for versions in scenario.conditions.versions.values()):
-        to_do = "give it to some, as in versions: {b: ['1', '2']}"
-        yield ScenarioProblem(
-            "conditions.versions", "version 2 of the handler is rolled out, and no peer has it", to_do
-        )
+    requested = {operation.do for operation in scenario.operations}
+    requested |= {"roll_out"} if scenario.load is not None and "rollouts" in scenario.load.controls else set()
+    if "roll_out" in requested and not any("2" in versions for versions in scenario.conditions.versions.values()):
+        hint = "give it to some, as in versions: {b: ['1', '2']}"
+        yield ScenarioProblem("conditions.versions", "version 2 of the handler is rolled out, and no peer has it", hint)
 
 
 def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
-    """Who is where, and has what."""
+    """Check the regions, resources and handler versions that are assigned to peers."""
     names = peer_names(conditions.peers)
-    taken: dict[str, str] = {}
+    region_of: dict[str, str] = {}
     for region, peers in conditions.regions.items():
         for peer in peers:
             field = f"conditions.regions.{region}"
             if peer not in names:
                 yield ScenarioProblem(field, f"got {peer!r}", f"write some of {join_names(names)}")
-            if peer in taken:
+            if peer in region_of:
                 yield ScenarioProblem(
-                    field, f"got {peer}, which is in {taken[peer]} already", "leave it out of one of them"
+                    field, f"got {peer}, which is in {region_of[peer]} already", "leave it out of one of them"
                 )
-            taken[peer] = region
+            region_of[peer] = region
     for name in ("resources", "versions"):
         for peer in getattr(conditions, name):
             if peer not in names:
@@ -180,8 +177,8 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
     for pair, added in conditions.region_delay_s.items():
         field = f"conditions.region_delay_s.{pair}"
         if pair not in between:
-            to_do = f"write some of {join_names(between)}" if between else _region_hint(regions)
-            yield ScenarioProblem(field, "there are no such two regions", to_do)
+            hint = f"write some of {join_names(between)}" if between else _region_hint(regions)
+            yield ScenarioProblem(field, "there are no such two regions", hint)
         yield from _check_range(field, added, 0.0, MAX_DELAY_S)
 
 
@@ -204,95 +201,95 @@ def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
             )
         yield from _check_range(f"load.controls.{name}", rate, 0.001, MAX_RATE)
     if load.rate * seconds > MAX_OPERATIONS:
-        asked = f"got {load.rate:g} a second for {seconds:g} s"
+        requested = f"got {load.rate:g} a second for {seconds:g} s"
         yield ScenarioProblem(
-            "load.rate", f"{asked}, expected at most {MAX_OPERATIONS} operations in all", "ask for less"
+            "load.rate", f"{requested}, expected at most {MAX_OPERATIONS} operations in all", "ask for less"
         )
 
 
-def _check_fault(at: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[ScenarioProblem]:
+def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[ScenarioProblem]:
     if fault.do not in FAULT_KINDS:
-        yield ScenarioProblem(f"{at}.do", f"got {fault.do!r}", f"write one of {join_names(tuple(FAULT_KINDS))}")
+        yield ScenarioProblem(f"{path}.do", f"got {fault.do!r}", f"write one of {join_names(tuple(FAULT_KINDS))}")
     elif expected := FAULT_KINDS[fault.do].check_amount(fault.amount):
         got = "none" if fault.amount is None else repr(fault.amount)
-        yield ScenarioProblem(f"{at}.amount", f"got {got}, expected {expected}", "correct the value")
+        yield ScenarioProblem(f"{path}.amount", f"got {got}, expected {expected}", "correct the value")
     else:
-        yield from _check_unused_fields(at, fault)
+        yield from _check_unused_fields(path, fault)
     if fault.for_s is not None:
-        yield from _check_range(f"{at}.for_s", fault.for_s, 0.0, MAX_SECONDS)
+        yield from _check_range(f"{path}.for_s", fault.for_s, 0.0, MAX_SECONDS)
     for field in ("on", "to"):
         for name in getattr(fault, field):
             if name not in peers and name not in ROLES:
                 yield ScenarioProblem(
-                    f"{at}.{field}",
+                    f"{path}.{field}",
                     f"got {name!r}",
                     f"write one of {join_names(peers)} or of the roles {join_names(ROLES)}",
                 )
 
 
-def _check_unused_fields(at: str, fault: Fault) -> Iterator[ScenarioProblem]:
+def _check_unused_fields(path: str, fault: Fault) -> Iterator[ScenarioProblem]:
     kind = FAULT_KINDS[fault.do]
     if fault.to and not kind.has_other_side:
-        yield ScenarioProblem(f"{at}.to", f"{fault.do} strikes `on` and has no other side", "leave it out")
+        yield ScenarioProblem(f"{path}.to", f"{fault.do} strikes `on` and has no other side", "leave it out")
     if fault.on and kind.is_cluster_wide:
-        yield ScenarioProblem(f"{at}.on", f"{fault.do} does not ask whom", "leave it out")
+        yield ScenarioProblem(f"{path}.on", f"{fault.do} does not ask whom", "leave it out")
     if fault.for_s is not None and not kind.has_duration:
-        yield ScenarioProblem(f"{at}.for_s", f"{fault.do} is over at once", "leave it out")
+        yield ScenarioProblem(f"{path}.for_s", f"{fault.do} is over at once", "leave it out")
 
 
-def _check_operation(at: str, operation: Operation, conditions: Conditions) -> Iterator[ScenarioProblem]:
+def _check_operation(path: str, operation: Operation, conditions: Conditions) -> Iterator[ScenarioProblem]:
     peers = peer_names(conditions.peers)
     if operation.do not in OPERATIONS:
-        yield ScenarioProblem(f"{at}.do", f"got {operation.do!r}", f"write one of {join_names(OPERATIONS)}")
+        yield ScenarioProblem(f"{path}.do", f"got {operation.do!r}", f"write one of {join_names(OPERATIONS)}")
     if operation.via not in peers and operation.via not in (ANY_PEER, *ROLES[:2]):
         yield ScenarioProblem(
-            f"{at}.via", f"got {operation.via!r}", f"write one of {join_names(peers)}, any, leader or follower"
+            f"{path}.via", f"got {operation.via!r}", f"write one of {join_names(peers)}, any, leader or follower"
         )
     if len(operation.key) > MAX_KEY_LENGTH:
-        yield ScenarioProblem(f"{at}.key", f"got {len(operation.key)} characters", f"use at most {MAX_KEY_LENGTH}")
+        yield ScenarioProblem(f"{path}.key", f"got {len(operation.key)} characters", f"use at most {MAX_KEY_LENGTH}")
     if not operation.key and operation.do in OPERATIONS and operation.do not in KEYLESS_OPERATIONS:
-        yield ScenarioProblem(f"{at}.key", "got none", f"say what to {operation.do}, as in key: k1")
+        yield ScenarioProblem(f"{path}.key", "got none", f"say what to {operation.do}, as in key: k1")
     if operation.flow is not None:
-        yield from _check_flow(f"{at}.flow", operation.flow, operation.do, conditions)
+        yield from _check_flow(f"{path}.flow", operation.flow, operation.do, conditions)
     expected = PARAMS_TYPES.get(operation.do)
     if operation.ask is not None and not (expected and isinstance(operation.ask, expected)):
         got = type(operation.ask).__name__.lower()
-        to_do = f"write one of type {expected.__name__.lower()}" if expected else "leave it out"
-        yield ScenarioProblem(f"{at}.ask", f"{operation.do} does not ask for {got}", to_do)
+        hint = f"write one of type {expected.__name__.lower()}" if expected else "leave it out"
+        yield ScenarioProblem(f"{path}.ask", f"{operation.do} does not ask for {got}", hint)
 
 
-def _check_flow(at: str, flow: Flow, do: str, conditions: Conditions) -> Iterator[ScenarioProblem]:
+def _check_flow(path: str, flow: Flow, do: str, conditions: Conditions) -> Iterator[ScenarioProblem]:
     if do != "submit":
-        yield ScenarioProblem(at, f"{do} submits nothing", "leave it out")
-    yield from _check_parts(at, flow)
+        yield ScenarioProblem(path, f"{do} submits nothing", "leave it out")
+    yield from _check_parts(path, flow)
     if not all(leaf.wants is None or _is_placeable(leaf.wants, conditions) for leaf in leaves(flow)):
         yield ScenarioProblem(
-            at, "a task wants a region and resources that no peer has", "ask for less, or change `conditions`"
+            path, "a task wants a region and resources that no peer has", "ask for less, or change `conditions`"
         )
 
 
-def _is_placeable(wants: TaskOptionsSpec, conditions: Conditions) -> bool:
-    """Otherwise the task would wait for ever."""
+def _is_placeable(options: TaskOptionsSpec, conditions: Conditions) -> bool:
+    """Return whether any peer satisfies the task's region and resource requirements."""
     region = {peer: name for name, peers in conditions.regions.items() for peer in peers}
     return any(
-        (not wants.regions or region.get(peer) in wants.regions)
-        and all(conditions.resources.get(peer, {}).get(name, 0) >= amount for name, amount in wants.requires.items())
+        (not options.regions or region.get(peer) in options.regions)
+        and all(conditions.resources.get(peer, {}).get(name, 0) >= amount for name, amount in options.requires.items())
         for peer in peer_names(conditions.peers)
     )
 
 
-def _check_parts(at: str, flow: Flow) -> Iterator[ScenarioProblem]:
+def _check_parts(path: str, flow: Flow) -> Iterator[ScenarioProblem]:
     if isinstance(flow, TaskFlow):
         return
     if not flow.parts:
-        yield ScenarioProblem(f"{at}.parts", "got no part", "give it at least one part")
+        yield ScenarioProblem(f"{path}.parts", "got no part", "give it at least one part")
     for n, part in enumerate(flow.parts):
-        yield from _check_parts(f"{at}.parts[{n}]", part)
+        yield from _check_parts(f"{path}.parts[{n}]", part)
 
 
-def _check_range(field: str, value: float, least: float, most: float) -> Iterator[ScenarioProblem]:
-    if not math.isfinite(value) or not least <= value <= most:
-        yield ScenarioProblem(field, f"got {value}", f"write a number from {least:g} to {most:g}")
+def _check_range(field: str, value: float, minimum: float, maximum: float) -> Iterator[ScenarioProblem]:
+    if not math.isfinite(value) or not minimum <= value <= maximum:
+        yield ScenarioProblem(field, f"got {value}", f"write a number from {minimum:g} to {maximum:g}")
 
 
 def join_names(names: tuple[str, ...]) -> str:

@@ -1,0 +1,1 @@
+"""The data types that describe a run and its results."""

@@ -1,8 +1,7 @@
-"""What a task asks for beyond the plain, what its handler does meanwhile, and what is asked of the cluster beside
-tasks: as data of a scenario.
+"""Task options, handler scripts and operation parameters for scenarios.
 
-Law: plain values with usual ones as defaults, so that a scenario can be printed, read strictly, and made smaller field
-by field. The types say which numbers make sense: no other is read from a file.
+All types are plain data with defaults, so a scenario can be printed, parsed strictly and shrunk field by field. The
+loader enforces the ranges in the annotations.
 """
 
 from typing import Annotated, Literal
@@ -15,7 +14,7 @@ from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 
 RATE_BOUND = 0.05
-"""By so much the rates of two clocks may differ: peers are told, and whatever breaks beyond it breaks no promise."""
+"""The clock drift bound that peers are configured with. The guarantees do not apply beyond it."""
 Seconds = Annotated[float, Meta(ge=0.0, le=3_600.0)]
 Lifetime = Annotated[float, Meta(ge=0.1, le=3_600.0)]
 NonNegative = Annotated[int, Meta(ge=0, le=10_000)]
@@ -27,13 +26,22 @@ Priority = Annotated[int, Meta(ge=-100, le=100)]
 
 
 class StrictSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """Strict, comparable, short when printed."""
+    """Base class for immutable scenario data that rejects unknown fields and omits defaults when encoded."""
 
 
 class TaskOptionsSpec(StrictSpec, frozen=True):
-    """The terms of a task. `throttle`: the key of one, with at most `at_once` running and `per_second` starts (0: no
-    such limit). `requires`: thousandths of resources. `regions`: where it may run; empty: anywhere. `deadline_s`: from
-    the moment it is asked; `total_s`: from its acceptance; 0: none.
+    """The options of a simulated task. A limit or timeout of 0 is disabled.
+
+    Attributes:
+        throttle: Throttle key.
+        concurrency: Maximum number of running tasks with that throttle key.
+        per_second: Maximum number of starts per second with that throttle key.
+        requires: Resource requirements, in thousandths.
+        regions: Regions in which the task may run. Empty means any region.
+        deadline_s: Deadline, relative to the time of the operation.
+        total_timeout_s: Total timeout, relative to the acceptance of the task.
+        failure_handler: Whether the task has a failure handler.
+        failure_handler_failures: Number of attempts of the failure handler that fail.
     """
 
     queue: str = "default"
@@ -46,15 +54,17 @@ class TaskOptionsSpec(StrictSpec, frozen=True):
     at_deadline: DeadlineAction = "nothing"
     total_s: Seconds = 0.0
     handled: bool = False
-    """It has a failure handler ..."""
     handling_fails: NonNegative = 0
-    """... whose attempts up to this number fail."""
 
 
 class HandlerScript(StrictSpec, frozen=True):
-    """What a handler does beside taking its time. `saves`: checkpoints on its way. `snoozes`: attempts that put
-    themselves off. `stages`: tasks submitted with its result, and a kept value beside them; with `refused` one of them
-    is refused.
+    """The side effects of a simulated handler.
+
+    Attributes:
+        checkpoints: Number of checkpoints that each attempt saves.
+        snoozes: Number of attempts that snooze.
+        staged_tasks: Number of tasks that are committed with the result, along with a key-value write.
+        stage_invalid: Whether to also stage a task that the cluster will reject.
     """
 
     saves: NonNegative = 0
@@ -64,7 +74,7 @@ class HandlerScript(StrictSpec, frozen=True):
 
 
 class ScheduleParams(StrictSpec, frozen=True, tag="recurring"):
-    """A task every so many seconds, in a namespace of its own."""
+    """A schedule that creates a task every `every_s` seconds in a dedicated namespace."""
 
     every_s: Positive = 1
     overlap: Overlap = "allow"
@@ -75,7 +85,7 @@ class ScheduleParams(StrictSpec, frozen=True, tag="recurring"):
 
 
 class NamespaceParams(StrictSpec, frozen=True, tag="tenant"):
-    """What a namespace is given. 0: no such limit."""
+    """The weight and quotas of a namespace. A quota of 0 is unlimited."""
 
     weight: Positive = 1
     live: NonNegative = 0
@@ -84,8 +94,11 @@ class NamespaceParams(StrictSpec, frozen=True, tag="tenant"):
 
 
 class GroupStepParams(StrictSpec, frozen=True):
-    """One task of a group. `undo_fails`: attempts of its compensation that fail (-1: it has none). `children`: tasks
-    that join the group with its success.
+    """One task of a group.
+
+    Attributes:
+        compensation_failures: Number of compensation attempts that fail, or -1 for no compensation.
+        children: Number of tasks that this task adds to the group when it succeeds.
     """
 
     run_s: Seconds = 0.01
@@ -95,8 +108,12 @@ class GroupStepParams(StrictSpec, frozen=True):
 
 
 class GroupParams(StrictSpec, frozen=True, tag="group"):
-    """A group: `steps` are its tasks, its stages or its works (map, combine, reduce; the worker), as the mode has
-    them. `items`: how many items go through, for the modes that have some. `open`: until somebody closes it.
+    """A task group.
+
+    Attributes:
+        steps: Depending on the mode: the tasks, the pipeline stages, the map, combine and reduce steps, or the workers.
+        items: Number of input items, for modes that have them.
+        open: Whether the group accepts more work until it is closed.
     """
 
     mode: Mode = "parallel"
@@ -108,7 +125,7 @@ class GroupParams(StrictSpec, frozen=True, tag="group"):
 
 
 class KvParams(StrictSpec, frozen=True, tag="keep"):
-    """A value is put (None: deleted), `compare`: only if it still is what this client knows of it."""
+    """A key-value write. A `value` of None deletes the key. `compare` makes the write a compare-and-set."""
 
     value: int | None = None
     compare: bool = False
@@ -119,16 +136,23 @@ class PriorityParams(StrictSpec, frozen=True, tag="importance"):
 
 
 class RolloutParams(StrictSpec, frozen=True, tag="trial"):
-    """Version 2 for so many percent of the tasks; taken back by itself after so many failures, if more often than
-    version 1 fails (0: never)."""
+    """A rollout of handler version 2 to a percentage of tasks.
+
+    The cluster rolls back after `failures` failures if version 2 fails more often than version 1. A value of 0 disables
+    automatic rollback.
+    """
 
     percent: Percent = 50
     failures: NonNegative = 0
 
 
 class SessionParams(StrictSpec, frozen=True):
-    """A program outside the cluster that keeps a session. `clock`: how fast its own runs. `stands_still_s`: so long,
-    when it has begun to use what it was given. `dies`: then, without a word.
+    """The behavior of a client that keeps a session.
+
+    Attributes:
+        clock_rate: Speed of the client's clock relative to simulation time.
+        freeze_s: How long the client freezes after it acquires a lock or arrives at a barrier.
+        crashes: Whether the client crashes at that point.
     """
 
     ttl_s: Lifetime = 2.0
@@ -138,9 +162,15 @@ class SessionParams(StrictSpec, frozen=True):
 
 
 class LockParams(SessionParams, frozen=True, tag="hold"):
-    """It wants something for itself, and writes to what is guarded by it. `also`: names taken together with the first.
-    `permits` of `limit`: of a semaphore. `turn_s`: after so long the token of a ring goes on, whatever its holder does.
-    `delay_s`: nobody gets it for so long after its death. `times`: one after the other, under one session.
+    """A client that acquires a lock or similar primitive and writes to the resource that it protects.
+
+    Attributes:
+        also: Further locks to acquire atomically with the first.
+        permits: Number of semaphore permits to acquire, out of `limit`.
+        delay_s: Lock delay after the holder's session expires.
+        max_hold_s: Time after which a token ring passes the token on.
+        for_s: How long the client holds the lock.
+        times: Number of consecutive acquisitions within one session.
     """
 
     kind: Literal["lock", "semaphore", "election", "membership", "ring"] = "lock"
@@ -157,8 +187,10 @@ class LockParams(SessionParams, frozen=True, tag="hold"):
 
 
 class BarrierParams(SessionParams, frozen=True, tag="arrive"):
-    """One of `parties` that wait for each other, `rounds` times. `inside_s`: the barrier has two doors; whoever has
-    passed the first stays for so long, and leaves through the second with the others. 0: it has one.
+    """One of `parties` clients that meet at a barrier `rounds` times.
+
+    A positive `inside_s` selects a double barrier. The party stays inside for that long and then leaves together with
+    the others.
     """
 
     party: str = "p1"
@@ -170,7 +202,7 @@ class BarrierParams(SessionParams, frozen=True, tag="arrive"):
 
 
 class LatchParams(StrictSpec, frozen=True, tag="count_down"):
-    """One of the `parties` for whom a latch opens; without a `party`, one who waits for it."""
+    """A client that counts down a latch. If `party` is empty, the client waits for the latch instead."""
 
     party: str = ""
     parties: Positive = 2
@@ -178,8 +210,11 @@ class LatchParams(StrictSpec, frozen=True, tag="count_down"):
 
 
 class VoteParams(StrictSpec, frozen=True, tag="ballot"):
-    """One of `voters` (v0, v1 ...) who vote on something. Each proposes it, like the others. `veto`: of the first
-    voter. `dies`: before it votes.
+    """One of `voters` clients, named v0, v1 and so on. Each proposes the same vote and casts a ballot.
+
+    Attributes:
+        veto: Whether the first voter has a veto.
+        crashes: Whether this client crashes before it casts its ballot.
     """
 
     voter: NonNegative = 0
@@ -192,7 +227,7 @@ class VoteParams(StrictSpec, frozen=True, tag="ballot"):
 
 
 class RateLimitParams(StrictSpec, frozen=True, tag="pace"):
-    """Something done `times` times, one after the other, `rate` of them a second for all together."""
+    """A client that acquires `times` permits in sequence from a limiter that allows `rate` permits per second."""
 
     rate: Positive = 5
     burst: Positive = 2
@@ -200,14 +235,19 @@ class RateLimitParams(StrictSpec, frozen=True, tag="pace"):
 
 
 class CounterParams(StrictSpec, frozen=True, tag="count"):
-    """One more. `twice`: the same wish, told to two peers at once."""
+    """A counter increment. If `twice` is set, the same request goes to two peers at once."""
 
     twice: bool = False
 
 
 class OutboxParams(StrictSpec, frozen=True, tag="put"):
-    """`run`: also on an island. `rule`: whose result stands if the cluster, or another island, has done it as well.
-    `on_partition`: what becomes of it where it runs when its peer is cut off."""
+    """A task that is submitted through a peer's outbox.
+
+    Attributes:
+        run_offline: Whether the task may run in a minority partition.
+        on_conflict: Which result wins if the task also ran elsewhere.
+        on_partition: What happens to a running attempt when its peer loses the quorum.
+    """
 
     run_s: Seconds = 0.1
     failures: NonNegative = 0
@@ -220,4 +260,4 @@ OperationParams = (
     ScheduleParams | NamespaceParams | GroupParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | LatchParams | VoteParams | RateLimitParams | CounterParams | OutboxParams
 )  # fmt: skip
-"""What an operation says beside its name and its key."""
+"""The type of `Operation.params`."""

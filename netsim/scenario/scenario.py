@@ -1,7 +1,6 @@
-"""A run as data: what the world is like, what goes wrong and when, what clients ask.
+"""The scenario: a complete description of a run's environment, faults and client operations.
 
-Law: whatever decides a run stands here, so that it can be printed, edited, shrunk and played again. Reading is strict:
-an unknown name or a value out of bounds is refused with the place where it stands.
+Invariant: a scenario contains everything that determines a run, so it can be saved, edited, shrunk and replayed.
 """
 
 import msgspec
@@ -25,55 +24,61 @@ MAX_OPERATIONS = 200_000
 
 
 class _Data(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """Strict, comparable, short when printed."""
+    """Base class for immutable scenario data that rejects unknown fields and omits defaults when encoded."""
 
 
 class Conditions(_Data, frozen=True):
-    """What the world is like from the first to the last moment. Pairs are (least, most), drawn evenly between."""
+    """The environment for the whole run. Each pair is the (minimum, maximum) of a uniform distribution."""
 
     peers: int = 3
     spares: int = 0
-    """So many of them, the last ones, do not found the cluster: they run, and wait until they are made members."""
+    """Number of peers, counted from the last, that start outside the cluster and wait to be added."""
     delay_s: tuple[float, float] = (0.0001, 0.002)
     flush_s: tuple[float, float] = (0.0002, 0.001)
     run_s: tuple[float, float] = (0.001, 0.2)
     turn_s: float = 0.0
-    """From the first input that a sleeping process gets until it has seen to it, and to all that came meanwhile."""
+    """Delay between an idle peer's first input and the step that processes all input received so far."""
     history_flush_s: float = 0.02
     deadline_s: float = 5.0
-    """Of every request."""
+    """The timeout of every request."""
     drift: float = 0.0
-    """By how much, at most, the rate of a clock is off: two differ by twice that."""
+    """Maximum deviation of a clock's rate from 1. Two clocks can differ by twice this value."""
     snapshot_entries: int = 400
     keep_entries: int = 100
     pending_ops: int = 6_000
     segment_bytes: int = 65_536
     events_kept: int = 10_000
-    """Of the event stream, at each peer, for whoever resumes."""
+    """Number of events that each peer buffers for subscribers that resume."""
     regions: dict[str, tuple[str, ...]] = {}
-    """Peers by region; empty: all in one place."""
+    """The peers in each region."""
     region_delay_s: dict[str, float] = {}
-    """One-way delay between two regions, by `from-to` in the order of names."""
+    """One-way latency between regions. Each key joins two region names in alphabetical order, as in `east-west`."""
     resources: dict[str, dict[str, int]] = {}
-    """By peer, in thousandths."""
+    """The resources of each peer, in thousandths."""
     versions: dict[str, tuple[str, ...]] = {}
-    """Of the handler, by peer; who is not named has the first."""
+    """The handler versions installed on each peer. The default is version 1."""
     leader_rest_s: float = 30.0
-    """For how long a leader leads before he hands on of his own accord."""
+    """Minimum time for which a peer leads before an automatic leadership transfer."""
     leader_regions: tuple[str, ...] = ()
-    """Where he should be, the best first."""
+    """The preferred regions for the leader, in order of preference."""
     breaker: BreakerRule | None = None
-    """Of every handler."""
+    """The circuit breaker policy for all handlers."""
     first_level: int = NEWEST
-    """The highest feature level that the version knows with which all begin; when everything heals, all get the newest
-    version."""
+    """The highest feature level that peers support at the start. Healing upgrades all peers to the newest level."""
     datagrams: bool = False
-    """A harsher network than TCP, for experiments: frames are lost, doubled and overtaken one by one."""
+    """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
 
 
 class Fault(_Data, frozen=True):
-    """`do`: a kind in `faults.KINDS`. `on`, `to`: peers or roles. `for_s`: how long; None: until everything heals.
-    `amount`: what the kind asks for, in the unit its documentation names.
+    """A fault to inject.
+
+    Attributes:
+        at: Start time, in virtual seconds.
+        do: A name from `FAULT_KINDS`.
+        on: The target peers or roles.
+        to: The peers or roles on the other side of a network fault.
+        for_s: Duration. None means until the cluster is healed.
+        amount: A parameter whose meaning and unit depend on the kind.
     """
 
     at: float
@@ -85,8 +90,12 @@ class Fault(_Data, frozen=True):
 
 
 class TaskFlow(_Data, frozen=True, tag="task"):
-    """One task. `run_s`: how long its handler takes; `failures`: how many attempts fail before one succeeds.
-    `needs_success`: of all it waits for; otherwise it runs after failures too.
+    """A flow that consists of one task.
+
+    Attributes:
+        run_s: Run time of the handler.
+        failures: Number of attempts that fail before one succeeds.
+        needs_success: Whether the dependencies must succeed. Otherwise they only have to end.
     """
 
     run_s: Seconds = 0.01
@@ -99,26 +108,32 @@ class TaskFlow(_Data, frozen=True, tag="task"):
 
 
 class SequentialFlow(_Data, frozen=True, tag="in_turn"):
-    """Each part waits for the one before."""
+    """A flow in which each part depends on the previous part."""
 
     parts: tuple["Flow", ...]
 
 
 class ParallelFlow(_Data, frozen=True, tag="together"):
-    """All parts at once."""
+    """A flow whose parts run concurrently."""
 
     parts: tuple["Flow", ...]
 
 
 Flow = TaskFlow | SequentialFlow | ParallelFlow
-"""A graph of tasks, described recursively: any part of it is a smaller graph."""
+"""A recursively defined task graph."""
 
 
 class Operation(_Data, frozen=True):
-    """What one client asks. `do`: submit, cancel, retry, read, look (at one task), list, wait (for its end, going away
-    and coming back late), follow (the event stream, reading late, from then to the end of the run), or one of
-    `CONTROLS` and `PARTIES`. `via`: a peer, or `any`. `key`: idempotency key of a submission; of the others, the
-    submission they speak of, or the name of what they are about.
+    """One client operation.
+
+    Attributes:
+        at: Start time, in virtual seconds.
+        do: `submit`, `cancel`, `retry`, `read` (a read index), `get` (one task), `list`, `wait` (for a task to end),
+            `subscribe` (to events), or a control, outbox or coordination operation.
+        via: The peer that receives the request, or `any`.
+        key: The idempotency key of the task, or the name of the object that the operation targets.
+        flow: The tasks to submit.
+        params: Parameters that depend on the operation.
     """
 
     at: float
@@ -136,34 +151,42 @@ CONTROL_OPERATIONS = (
     "keep", "recall", "forget",
     "roll_out", "promote", "roll_back",
 )  # fmt: skip
-"""What is asked about schedules (by name), namespaces, pauses (`kind name`), priorities and ends of tasks (by the key
-of their submission), groups (by key), kept values (by key) and rollouts (by handler)."""
+"""Operations that `ControlClient` sends.
+
+The key of a pause is `<kind> <name>`, and that of a rollout is the handler.
+"""
 
 
 OUTBOX_OPERATIONS = ("put",)
-"""What is given to the peer beside somebody, whatever it reaches, by key."""
+"""Operations that a peer accepts even without a quorum."""
 COORDINATION_OPERATIONS = ("hold", "arrive", "count_down", "ballot", "pace", "count")
-"""What programs outside the cluster do with locks and their like, barriers, latches, votes, rate limiters and counters,
-by their names."""
+"""Operations on locks, barriers, latches, votes, rate limiters and counters. The key is the primitive's name."""
 
 
 class Load(_Data, frozen=True):
-    """Operations drawn from the seed. `rate`: operations per virtual second. `reads`: the share of those that only
-    read, from 0 to 1; None: a little less than half.
+    """A random workload that is generated from the seed.
+
+    Attributes:
+        rate: Operations per virtual second.
+        reads: Fraction of operations that only read. Defaults to 0.45.
+        until_s: Time at which the workload stops. Defaults to the scenario's duration.
     """
 
     rate: float = 20.0
     reads: float | None = None
     until_s: float | None = None
     wants: float = 0.0
-    """The share of tasks with terms, or whose handlers do more than take their time."""
+    """Fraction of tasks that get random options or a handler script."""
     controls: dict[str, float] = {}
-    """What else is asked: groups of `CONTROLS` (`drawn.DRAWN`), each so often per virtual second."""
+    """Additional workloads: maps names in `GENERATORS` to invocations per virtual second."""
 
 
 class Scenario(_Data, frozen=True):
-    """`seconds`: how long faults and load last; healing and settling come after. `expect`: `ok`, or the name of the
-    check that fails (a scenario kept to show a mutant).
+    """A complete description of a run.
+
+    Attributes:
+        seconds: Duration of the faults and the workload. Healing and settling follow.
+        expect: `ok`, or the name of the checker that is expected to fail.
     """
 
     name: str = ""
@@ -177,5 +200,5 @@ class Scenario(_Data, frozen=True):
 
 
 def peer_names(count: int) -> tuple[str, ...]:
-    """a, b, c ..."""
+    """Return the first `count` peer IDs: a, b, c and so on."""
     return tuple(PEER_NAMES[:count])

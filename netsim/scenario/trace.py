@@ -1,17 +1,17 @@
-"""What happened in a run, in order.
+"""The trace: an ordered record of everything that happened in a run.
 
-Law: the digest is the run's identity: the same scenario gives the same digest on every machine and Python version.
+Invariant: the same scenario produces the same trace digest on every machine and Python version.
 """
 
 import hashlib
 from typing import NamedTuple
 
 MAX_EVENTS = 1_000_000
-"""Kept of one run: some hundred megabytes. What comes later is in the digest only, but for violations."""
+"""Limits a stored trace to a few hundred megabytes. Beyond this limit, only violations are stored."""
 
 
 class TraceEvent(NamedTuple):
-    """`at`: virtual seconds. `facts`: what else there is to say, by name."""
+    """One traced event. `at` is in virtual seconds, and `fields` holds details that depend on the kind."""
 
     at: float
     kind: str
@@ -20,7 +20,7 @@ class TraceEvent(NamedTuple):
 
 
 class Trace:
-    """`keep`: whether events are kept to be told later; the digest is kept always."""
+    """Computes the digest of a run. Stores the events if `keep` is set, and network messages if `messages` is set."""
 
     def __init__(self, *, keep: bool = False, messages: bool = False) -> None:
         self.keep = keep
@@ -28,20 +28,20 @@ class Trace:
         self.events: list[TraceEvent] = []
         self._digest = hashlib.blake2b(digest_size=16)
 
-    def record(self, at: float, kind: str, peer: str = "", **facts: str | int | float) -> None:
-        self.update_digest(f"{at:.9f} {kind} {peer} {facts}")
+    def record(self, at: float, kind: str, peer: str = "", **fields: str | int | float) -> None:
+        self.update_digest(f"{at:.9f} {kind} {peer} {fields}")
         if not self.keep:
             return
         if len(self.events) < MAX_EVENTS or kind == "violation":
-            self.events.append(TraceEvent(at, kind, peer, facts))
+            self.events.append(TraceEvent(at, kind, peer, fields))
         elif len(self.events) == MAX_EVENTS:
             self.events.append(TraceEvent(at, "cut", "", {}))
 
     def update_digest(self, line: str) -> None:
-        """Into the digest only."""
+        """Add a line to the digest without storing an event."""
         self._digest.update(line.encode())
 
     @property
     def digest(self) -> str:
-        """32 hexadecimal digits."""
+        """The digest of the run so far, as 32 hexadecimal digits."""
         return self._digest.hexdigest()

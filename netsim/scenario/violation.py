@@ -1,8 +1,8 @@
-"""What a checker raises."""
+"""The exception that checkers raise."""
 
 
 class Violation(AssertionError):
-    """A promise was broken. `check`: the name of the checker that saw it; `at`: virtual seconds."""
+    """An invariant was violated. `check` is the checker's name, and `at` is the time in virtual seconds."""
 
     def __init__(self, check: str, text: str, at: float = 0.0) -> None:
         super().__init__(f"{check}: {text}")

@@ -1,0 +1,1 @@
+"""Simulated clients, and the generators of their random operations."""

@@ -1,9 +1,7 @@
-"""Clients of a simulated cluster: they ask what a scenario says, ask again under the same key when they do not know,
-and remember what they were told.
+"""Simulated clients that send a scenario's operations and record the responses.
 
-Laws:
-- What is remembered is what a client can know: when it asked, what it was told and when.
-- Clients judge nothing: `record` is what checkers judge by.
+A submission with an unknown outcome is resent with the same idempotency key. The clients record only what a real client
+could observe, and leave all verification to the checkers.
 """
 
 from collections.abc import Callable
@@ -32,14 +30,14 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
 SLACK_S = 1.0
-"""What a request may take beyond its deadline, by any clock within the bounds."""
+"""How long a client waits beyond the request deadline, to allow for clock drift."""
 MAX_TRIES = 100
-"""After the load has ended; before, without end."""
+"""Maximum number of tries for a submission once the workload has stopped. Until then there is no limit."""
 PERMANENT_REJECTIONS = ("key_reused", "unknown_dependency", "too_large")
 
 
 class SimRequest:
-    """One thing asked of one life of one peer."""
+    """One request to one peer process."""
 
     __slots__ = ("answered", "boot_id", "number", "observed", "operation", "peer", "rng", "timed_out", "tries")
 
@@ -47,24 +45,24 @@ class SimRequest:
         self,
         number: int,
         operation: Operation,
-        machine: SimHost,
-        asked: ObservedRequest,
+        host: SimHost,
+        observed: ObservedRequest,
         tries: int,
-        draw: SeededEntropy,
+        rng: SeededEntropy,
     ) -> None:
         self.number = number
         self.operation = operation
-        self.observed = asked
-        self.peer = machine.id
-        self.boot_id = machine.boot_id
+        self.observed = observed
+        self.peer = host.id
+        self.boot_id = host.boot_id
         self.tries = tries
-        self.rng = draw
+        self.rng = rng
         self.answered = False
         self.timed_out = False
 
 
 class SimClients:
-    """`world.clients`, once made."""
+    """All clients of a world. The constructor registers the instance as `world.clients`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -73,17 +71,17 @@ class SimClients:
         self._sent_keys: set[str] = set()
         self.record = ClientRecord()
         self.accepted: dict[str, TaskId] = {}
-        """By key, the first task of each submission that was acknowledged."""
+        """The first task of each acknowledged submission, by idempotency key."""
         self.acknowledged: list[TaskId] = []
-        """All tasks of acknowledged submissions, in that order."""
+        """All acknowledged tasks, in order of acknowledgement."""
         self.rejected: dict[str, str] = {}
-        """By key, why for good."""
+        """The reason for each permanent rejection, by idempotency key."""
         self._slow = SlowClients(world, self.record)
         self._controls = ControlClient(world, self.record, self.accepted, self._resubmit)
         self._coordination = CoordinationClients(world, self.record)
         self._outbox = SimOutboxClient(world, self.record)
         self._submitted: dict[str, Operation] = {}
-        """By key, how it was asked first."""
+        """The original operation for each idempotency key."""
         self.requests = 0
         self.open = 0
         self.responses = 0
@@ -91,11 +89,11 @@ class SimClients:
 
     def schedule(self, operations: tuple[Operation, ...]) -> None:
         for operation in operations:
-            draw = self._world.stream(f"operation {operation.at!r} {operation.do} {operation.key} {operation.via}")
-            self._world.after(operation.at - self._world.now, self._send, operation, 0, draw)
+            rng = self._world.stream(f"operation {operation.at!r} {operation.do} {operation.key} {operation.via}")
+            self._world.after(operation.at - self._world.now, self._send, operation, 0, rng)
 
     def burst(self, peer: PeerId, operations: int) -> None:
-        """So many submissions at once."""
+        """Send a number of submissions to one peer at once."""
         now = self._world.now
         for n in range(operations):
             key = f"burst {now:.6f} {peer} {n}"
@@ -103,12 +101,12 @@ class SimClients:
             self._send(operation, 0, self._world.stream(key))
 
     def stop(self) -> None:
-        """The load is over: what is still unknown is asked for again, but not without end."""
+        """Stop the workload. Submissions with an unknown outcome are still resent, up to `MAX_TRIES` times."""
         self._running = self._slow.is_slow = False
         self._controls.stop()
 
     def outstanding(self) -> str:
-        """What is still unanswered; "": nothing."""
+        """Describe the requests that are still unanswered, or return an empty string."""
         if self.open:
             return f"{self.open} requests unanswered"
         unknown = sorted(self._sent_keys - self.accepted.keys() - self.rejected.keys())
@@ -117,16 +115,16 @@ class SimClients:
         return self._slow.outstanding() or self._controls.outstanding()
 
     def _resubmit(self, key: str) -> None:
-        """The same submission again, whose task is forgotten."""
+        """Repeat a submission after its task has been purged."""
         operation = self._submitted[key]
         self._send(operation, 0, self._world.stream(f"anew {key}"))
 
-    # --- asking
+    # --- Requests
 
-    def _send(self, operation: Operation, tries: int, draw: SeededEntropy) -> None:
+    def _send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         key, do = operation.key, operation.do
         if do not in _SENDERS:
-            self._delegate(operation, tries, draw)
+            self._delegate(operation, tries, rng)
             return
         if do == "submit":
             self._sent_keys.add(key)
@@ -134,40 +132,40 @@ class SimClients:
             if tries and key in self.accepted:
                 return
         elif do in ("cancel", "retry", "look") and key not in self.accepted:
-            return  # nothing was acknowledged that it could speak of
-        machine = self._pick_host(operation, tries, draw)
-        if machine is None or machine.peer is None:
-            self._resend_later(operation, tries, draw)
+            return  # The task that the operation refers to was never acknowledged.
+        host = self._pick_host(operation, tries, rng)
+        if host is None or host.peer is None:
+            self._resend_later(operation, tries, rng)
             return
-        peer = machine.peer
+        peer = host.peer
         self.requests += 1
         self.open += 1
         deadline = peer.now() + self._deadline_s
-        asked = self.record.add_request(machine.id, machine.boot_id, do, key, deadline)
-        request = SimRequest(self.requests, operation, machine, asked, tries, draw)
+        observed = self.record.add_request(host.id, host.boot_id, do, key, deadline)
+        request = SimRequest(self.requests, operation, host, observed, tries, rng)
         self._world.after(self._deadline_s + SLACK_S, self._on_timeout, request)
-        self._world.wake(machine.id)
+        self._world.wake(host.id)
         _SENDERS[do](self, request, peer, deadline)
 
-    def _delegate(self, operation: Operation, tries: int, draw: SeededEntropy) -> None:
-        """Those who see to everything that is more than one request."""
+    def _delegate(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
+        """Pass an operation to the specialized client that implements it."""
         do = operation.do
         if do == "follow":
-            self._slow.follow(operation, draw)
+            self._slow.follow(operation, rng)
         elif do in COORDINATION_OPERATIONS:
-            self._coordination.start(operation, draw)
+            self._coordination.start(operation, rng)
         elif do in OUTBOX_OPERATIONS:
-            self._outbox.submit(operation, draw)
+            self._outbox.submit(operation, rng)
         elif do in CONTROL_OPERATIONS:
-            self._controls.send(operation, tries, draw)
+            self._controls.send(operation, tries, rng)
         else:
             assert do == "wait", f"nobody knows how to ask for {do!r}"
             if operation.key in self.accepted:
-                self._slow.wait(self.accepted[operation.key], operation, draw)
+                self._slow.wait(self.accepted[operation.key], operation, rng)
 
-    def _pick_host(self, operation: Operation, tries: int, draw: SeededEntropy) -> SimHost | None:
-        """The one it names; a repetition goes to any that lives."""
-        return pick_live_host(self._world, "any" if tries else operation.via, draw)
+    def _pick_host(self, operation: Operation, tries: int, rng: SeededEntropy) -> SimHost | None:
+        """Pick the operation's peer for the first try, and any live peer for a retry."""
+        return pick_live_host(self._world, "any" if tries else operation.via, rng)
 
     def _submit(self, request: SimRequest, peer: Peer, deadline: float) -> None:
         operation = request.operation
@@ -183,7 +181,7 @@ class SimClients:
             if not self._mark_answered(request):
                 return
             if isinstance(outcome, Done):
-                self._accept(request, [TaskId(each) for each in outcome.value])
+                self._accept(request, [TaskId(task_id) for task_id in outcome.value])
                 return
             self._record_outcome(request, outcome)
             if isinstance(outcome, Refused) and outcome.reason in PERMANENT_REJECTIONS:
@@ -228,7 +226,6 @@ class SimClients:
     def _linearizable_read(
         self, request: SimRequest, peer: Peer, deadline: float, found: Callable[[int], HistoryValue]
     ) -> None:
-        """A linearizable question."""
         self._record_invocation(request, None)
         read = self.record.begin_read(peer.id)
 
@@ -244,7 +241,7 @@ class SimClients:
 
         peer.read(deadline, answered)
 
-    # --- being told
+    # --- Responses
 
     def _on_outcome(self, request: SimRequest, outcome: Outcome) -> None:
         self.record.add_response(request.observed, outcome, 0)
@@ -252,7 +249,7 @@ class SimClients:
             self._record_outcome(request, outcome)
 
     def _mark_answered(self, request: SimRequest) -> bool:
-        """Whether the client still waits for it."""
+        """Mark a request as answered, and return whether the client was still waiting for it."""
         if request.answered or request.timed_out:
             return False
         request.answered = True
@@ -269,7 +266,7 @@ class SimClients:
             self._record_response(request, "info", None, "unknown")
 
     def _on_timeout(self, request: SimRequest) -> None:
-        """The peer died with our request, is frozen with it, or broke its promise to answer within the deadline."""
+        """Abandon a request whose peer crashed, froze or missed the deadline."""
         if request.answered:
             return
         request.timed_out = True
@@ -278,11 +275,11 @@ class SimClients:
         if request.operation.do == "submit":
             self._resend_later(request.operation, request.tries, request.rng)
 
-    def _resend_later(self, operation: Operation, tries: int, draw: SeededEntropy) -> None:
+    def _resend_later(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         if operation.do == "submit" and (self._running or tries < MAX_TRIES):
-            self._world.after(0.2 + draw.random() * 0.3, self._send, operation, tries + 1, draw)
+            self._world.after(0.2 + rng.random() * 0.3, self._send, operation, tries + 1, rng)
 
-    # --- remembering
+    # --- History
 
     def _record_invocation(self, request: SimRequest, value: HistoryValue) -> None:
         world, operation = self._world, request.operation

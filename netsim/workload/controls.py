@@ -1,11 +1,10 @@
-"""What is asked of a simulated cluster beside tasks: schedules, namespaces, pauses, priorities, groups, kept values,
-and that something be forgotten. And somebody who puts things in order when the load is over.
+"""A simulated client for schedules, namespaces, pauses, priorities, groups, rollouts, key-value entries and purges.
 
-Laws:
-- As of clients: what is remembered is what somebody who asks can know, and nothing is judged here.
-- Nothing but groups is asked twice: what nobody answered may or may not have happened.
-- At the end no pause, no schedule and no quota is left, every open group is closed, and every parked saga has been
-  resolved by hand: from then on everything has to come to its end.
+The client records only what it observes. It retries only group submissions, so any other unanswered request may or may
+not have been applied.
+
+When the workload stops, the client acts as an operator so that every task can finish. It removes all pauses, schedules
+and quotas, closes open groups, and resolves parked sagas.
 """
 
 from collections.abc import Callable
@@ -65,18 +64,17 @@ from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.task import NewTask, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
-"""The namespace of recurring tasks."""
 KV_NAMESPACE = "default"
 CLEANUP_INTERVAL_S = 0.5
 RELEASE_QUARANTINE_AFTER_S = 15.0
-"""From the end of the load: by then every death has been counted."""
+"""Delay after the workload stops. By then the cluster has recorded every peer failure."""
 DELETE_SCHEDULES_AFTER_S = 6.0
-"""From the end of the load, until schedules are dropped: by then what is due has been decided."""
+"""Delay after the workload stops. By then every overdue occurrence has been processed."""
 GROUP_TRIES = 20
 
 
 class ControlClient:
-    """Of one world. `accepted`: tasks by the key of their submission, as clients know them."""
+    """Sends control operations. `accepted` maps idempotency keys to acknowledged tasks."""
 
     def __init__(
         self, world: World, record: ClientRecord, accepted: dict[str, TaskId], resubmit: Callable[[str], None]
@@ -88,66 +86,66 @@ class ControlClient:
         self._deadline_s = world.conditions.deadline_s
         self._groups: dict[str, TaskId] = {}
         self._known: dict[tuple[str, str], tuple[int, int | None]] = {}
-        """By whom it was asked through and key: version and content of a kept value, as last told there."""
+        """The last version and value read or written, by (peer, key)."""
         self._kv_requests = 0
         self._used = self._done = False
-        """Whether anything was asked; whether everything has been put in order."""
+        """Whether any operation was sent, and whether cleanup has finished."""
         self.open = 0
         self.waiting_for: set[str] = set()
-        """Groups that must be taken in before the end."""
+        """Keys of the groups that must be accepted before the run ends."""
 
-    def send(self, operation: Operation, tries: int, draw: SeededEntropy) -> None:
+    def send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         self._used = True
-        machine = pick_live_host(self._world, "any" if tries else operation.via, draw)
+        host = pick_live_host(self._world, "any" if tries else operation.via, rng)
         if operation.do == "group":
             self.waiting_for.add(operation.key)
             if operation.key in self._groups:
                 return
-        if machine is None or machine.peer is None:
-            self._resend_later(operation, tries, draw)
+        if host is None or host.peer is None:
+            self._resend_later(operation, tries, rng)
             return
-        peer, deadline = machine.peer, machine.peer.now() + self._deadline_s
-        asked = self._record.add_request(machine.id, machine.boot_id, operation.do, operation.key, deadline)
-        self._world.trace.record(self._world.now, "control", machine.id, do=operation.do, key=operation.key)
-        self._world.wake(machine.id)
+        peer, deadline = host.peer, host.peer.now() + self._deadline_s
+        request = self._record.add_request(host.id, host.boot_id, operation.do, operation.key, deadline)
+        self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)
+        self._world.wake(host.id)
         if operation.do == "group":
-            self._submit_group(operation, asked, peer, deadline, tries, draw)
+            self._submit_group(operation, request, peer, deadline, tries, rng)
         elif operation.do == "retry_group":
-            self._retry_group(operation, asked, peer, deadline)
+            self._retry_group(operation, request, peer, deadline)
         elif operation.do in ("keep", "recall"):
-            self._send_kv(operation, asked, peer, deadline)
+            self._send_kv(operation, request, peer, deadline)
         elif operation.do == "forget":
-            self._purge(operation, asked, peer, deadline)
+            self._purge(operation, request, peer, deadline)
         else:
             command = self._command(operation, peer)
             if command is None:
-                self._record.requests.remove(asked)
+                self._record.requests.remove(request)
                 return
-            self._call(asked, peer, command, deadline, _ignore_reply)
+            self._call(request, peer, command, deadline, _ignore_reply)
 
     def _call(
         self,
-        asked: ObservedRequest,
+        request: ObservedRequest,
         peer: Peer,
         command: Command,
         deadline: float,
         then: Callable[[Outcome, int], None],
     ) -> None:
         def answered(outcome: Outcome, index: int) -> None:
-            self._record.add_response(asked, outcome, index)
+            self._record.add_response(request, outcome, index)
             then(outcome, index)
 
         peer.propose(command, deadline, answered)
 
-    # --- commands
+    # --- Commands
 
     def _command(self, operation: Operation, peer: Peer) -> Command | None:
-        """None: there is nothing it could speak of."""
-        key, ask = operation.key, operation.ask
+        """Build the command for an operation, or return None if its target does not exist."""
+        key, params = operation.key, operation.ask
         task = self._accepted.get(key)
         match operation.do:
             case "recur":
-                return _set_schedule(key, ask if isinstance(ask, ScheduleParams) else ScheduleParams(), peer)
+                return _set_schedule(key, params if isinstance(params, ScheduleParams) else ScheduleParams(), peer)
             case "stop_recurring" | "pause_recurring":
                 return (DeleteSchedule if operation.do == "stop_recurring" else PauseSchedule)(SCHEDULE_NAMESPACE, key)
             case "resume_recurring":
@@ -155,105 +153,111 @@ class ControlClient:
             case "trigger":
                 return TriggerSchedule(SCHEDULE_NAMESPACE, key, peer.new_id())
             case "tenant":
-                tenant = ask if isinstance(ask, NamespaceParams) else NamespaceParams()
-                return SetNamespace(key, tenant.weight, tenant.live, tenant.running, tenant.rate)
+                limits = params if isinstance(params, NamespaceParams) else NamespaceParams()
+                return SetNamespace(key, limits.weight, limits.live, limits.running, limits.rate)
             case "pause":
                 kind, _, name = key.partition(" ")
-                return Pause(kind, name)  # type: ignore[arg-type]  # a kind of pause: whatever else, the state refuses
+                return Pause(kind, name)  # type: ignore[arg-type]  # the state machine rejects invalid kinds
             case "resume":
                 kind, _, name = key.partition(" ")
-                return Resume(kind, name)  # type: ignore[arg-type]  # as above
+                return Resume(kind, name)  # type: ignore[arg-type]  # the state machine rejects invalid kinds
             case "prioritize":
-                importance = ask if isinstance(ask, PriorityParams) else PriorityParams()
-                return SetPriority(task, importance.priority) if task is not None else None
+                priority_params = params if isinstance(params, PriorityParams) else PriorityParams()
+                return SetPriority(task, priority_params.priority) if task is not None else None
             case "roll_out" | "promote" | "roll_back":
                 return _rollout(operation)
             case _:
                 group = self._groups.get(key)
                 return group_command(group, operation.do) if group is not None else None
 
-    # --- groups
+    # --- Groups
 
     def _submit_group(
-        self, operation: Operation, asked: ObservedRequest, peer: Peer, deadline: float, tries: int, draw: SeededEntropy
+        self,
+        operation: Operation,
+        request: ObservedRequest,
+        peer: Peer,
+        deadline: float,
+        tries: int,
+        rng: SeededEntropy,
     ) -> None:
-        ask = operation.ask if isinstance(operation.ask, GroupParams) else GroupParams()
-        group, tasks, items = build_group(ask, operation.key, peer.new_id)
+        params = operation.ask if isinstance(operation.ask, GroupParams) else GroupParams()
+        group, tasks, items = build_group(params, operation.key, peer.new_id)
 
         def answered(outcome: Outcome, index: int) -> None:
-            self._record.add_response(asked, outcome, index)
+            self._record.add_response(request, outcome, index)
             if isinstance(outcome, Done):
                 self._groups[operation.key] = TaskId(outcome.value[0])
             else:
-                self._resend_later(operation, tries, draw)
+                self._resend_later(operation, tries, rng)
 
         peer.groups.submit(group, tasks, items, deadline, answered)
-        self._world.after(self._deadline_s + 2.0, self._resend_later, operation, tries, draw)
+        self._world.after(self._deadline_s + 2.0, self._resend_later, operation, tries, rng)
 
-    def _retry_group(self, operation: Operation, asked: ObservedRequest, peer: Peer, deadline: float) -> None:
+    def _retry_group(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
         group = self._groups.get(operation.key)
         if group is None:
-            self._record.requests.remove(asked)
+            self._record.requests.remove(request)
             return
-        peer.groups.retry(group, deadline, lambda outcome, index: self._record.add_response(asked, outcome, index))
+        peer.groups.retry(group, deadline, lambda outcome, index: self._record.add_response(request, outcome, index))
 
-    def _resend_later(self, operation: Operation, tries: int, draw: SeededEntropy) -> None:
+    def _resend_later(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         if operation.do == "group" and operation.key not in self._groups and tries < GROUP_TRIES:
-            self._world.after(0.3 + draw.random() * 0.3, self.send, operation, tries + 1, draw)
+            self._world.after(0.3 + rng.random() * 0.3, self.send, operation, tries + 1, rng)
 
-    # --- kept values
+    # --- Key-value store
 
-    def _send_kv(self, operation: Operation, asked: ObservedRequest, peer: Peer, deadline: float) -> None:
+    def _send_kv(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
         key = operation.key
         self._kv_requests += 1
         process = self._kv_requests
-        keep = operation.ask if isinstance(operation.ask, KvParams) else KvParams()
-        me = (operation.via, key)
-        known = self._known.get(me, (0, None))
+        params = operation.ask if isinstance(operation.ask, KvParams) else KvParams()
+        client_key = (operation.via, key)
+        known = self._known.get(client_key, (0, None))
 
         def note(kind: str, f: str, value: HistoryValue) -> None:
-            self._record.kv_history.append(ClientHistoryEntry(process, kind, f, key, value, self._world.now))  # type: ignore[arg-type]  # one of the four
+            self._record.kv_history.append(ClientHistoryEntry(process, kind, f, key, value, self._world.now))  # type: ignore[arg-type]  # callers pass valid literals
 
         if operation.do == "recall":
             note("invoke", "read", None)
 
             def read(index: int | None) -> None:
-                self._record.add_response(asked, None, 0)
+                self._record.add_response(request, None, 0)
                 if index is None:
                     note("fail", "read", None)
                     return
                 found = peer.machine.kv.value(KV_NAMESPACE, key)
                 content = None if found is None else int(found.value)
-                self._known[me] = (0 if found is None else found.version, content)
+                self._known[client_key] = (0 if found is None else found.version, content)
                 note("ok", "read", content)
 
             peer.read(deadline, read)
             return
-        f = "cas" if keep.compare else "write"
-        given: HistoryValue = (known[1], keep.value) if keep.compare else keep.value  # type: ignore[assignment]  # null is a value too
-        expect = known[0] if keep.compare else None
+        f = "cas" if params.compare else "write"
+        argument: HistoryValue = (known[1], params.value) if params.compare else params.value  # type: ignore[assignment]  # None is a valid value
+        expect = known[0] if params.compare else None
         change: DeleteValue | PutValue = DeleteValue(KV_NAMESPACE, key, expect)
-        if keep.value is not None:
-            change = PutValue(KV_NAMESPACE, key, b"%d" % keep.value, expect)
-        note("invoke", f, given)
+        if params.value is not None:
+            change = PutValue(KV_NAMESPACE, key, b"%d" % params.value, expect)
+        note("invoke", f, argument)
 
         def changed(outcome: Outcome, _index: int) -> None:
             if isinstance(outcome, Done):
-                self._known[me] = (int(outcome.value[0] or 0), keep.value)
-                note("ok", f, given)
+                self._known[client_key] = (int(outcome.value[0] or 0), params.value)
+                note("ok", f, argument)
             else:
-                note("fail" if isinstance(outcome, Refused) else "info", f, given)
+                note("fail" if isinstance(outcome, Refused) else "info", f, argument)
 
-        self._call(asked, peer, ChangeValue(change), deadline, changed)
+        self._call(request, peer, ChangeValue(change), deadline, changed)
 
-    # --- forgetting
+    # --- Purge
 
-    def _purge(self, operation: Operation, asked: ObservedRequest, peer: Peer, deadline: float) -> None:
-        """What was submitted under this key; when it is gone, the same is submitted anew."""
+    def _purge(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
+        """Purge the task with this idempotency key, then submit it again."""
         task = self._accepted.get(operation.key)
         found = peer.find(task) if task is not None else None
         if task is None or found is None or not found.end_seq or not peer.history_complete:
-            self._record.requests.remove(asked)
+            self._record.requests.remove(request)
             return
         self._record.purge_requested.add(task)
         self._record.purged_keys.add(operation.key)
@@ -263,18 +267,18 @@ class ControlClient:
                 self._record.purged[task] = ObservedPurge(index, len(self._record.requests), len(self._record.history))
                 self._resubmit(operation.key)
 
-        self._call(asked, peer, PurgeTasks(((task, found.end_seq),), peer.machine.index), deadline, answered)
+        self._call(request, peer, PurgeTasks(((task, found.end_seq),), peer.machine.index), deadline, answered)
 
-    # --- putting in order
+    # --- Cleanup
 
     def stop(self) -> None:
-        """The load is over."""
+        """Start the cleanup that follows the workload."""
         if self._used:
             self._clean_up(self._world.now + DELETE_SCHEDULES_AFTER_S, 0)
         self._world.after(RELEASE_QUARANTINE_AFTER_S, self._release_quarantined)
 
     def _release_quarantined(self) -> None:
-        """A task with which too many peers have died waits for a person, who knows that the faults were to blame."""
+        """Release tasks that were quarantined because injected faults killed the peers that ran them."""
         leader = self._world.leader()
         if leader is None:
             return
@@ -297,7 +301,7 @@ class ControlClient:
                 leader.propose(command, leader.now() + self._deadline_s, _ignore_reply)
             self._world.wake(leader.id)
         is_over = leader is not None and not commands and self._world.now >= schedules_at
-        # What was asked late may still come: a few quiet looks, longer than any request lives.
+        # A late request may still commit, so wait until nothing has changed for a full request deadline.
         quiet = quiet + 1 if is_over else 0
         self._done = quiet * CLEANUP_INTERVAL_S > self._deadline_s
         if not self._done:
@@ -306,40 +310,42 @@ class ControlClient:
     @staticmethod
     def _cleanup_commands(leader: Peer, *, schedules: bool) -> list[Command]:
         state = leader.machine
-        commands: list[Command] = [Resume(paused.kind, paused.name) for paused in state.pauses.values()]  # type: ignore[arg-type]  # it was accepted as one
+        commands: list[Command] = [Resume(paused.kind, paused.name) for paused in state.pauses.values()]  # type: ignore[arg-type]  # stored kinds are valid
         commands += [
-            SetNamespace(space.name, space.weight)
-            for space in state.namespaces.values()
-            if space.live or space.running or space.rate
+            SetNamespace(namespace.name, namespace.weight)
+            for namespace in state.namespaces.values()
+            if namespace.live or namespace.running or namespace.rate
         ]
         groups = list(state.groups.newest(1 << 60))
         commands += [ResumeSaga(group.id, True) for group in groups if group.phase == "parked"]
         commands += [CloseGroup(group.id) for group in groups if group.open and group.phase == "running"]
         if schedules:
-            commands += [DeleteSchedule(each.namespace, each.name) for each in state.schedules.in_namespace("")]
+            commands += [
+                DeleteSchedule(schedule.namespace, schedule.name) for schedule in state.schedules.in_namespace("")
+            ]
         return commands
 
 
 def _rollout(operation: Operation) -> SetRollout | FinishRollout:
     if operation.do != "roll_out":
         return FinishRollout(operation.key, "promoted" if operation.do == "promote" else "rolled_back")
-    trial = operation.ask if isinstance(operation.ask, RolloutParams) else RolloutParams()
-    rule = BreakerRule(failures=trial.failures, percent=20) if trial.failures else None
-    return SetRollout(operation.key, "handler", "1", "2", trial.percent * 100, rule=rule)
+    params = operation.ask if isinstance(operation.ask, RolloutParams) else RolloutParams()
+    rule = BreakerRule(failures=params.failures, percent=20) if params.failures else None
+    return SetRollout(operation.key, "handler", "1", "2", params.percent * 100, rule=rule)
 
 
-def _set_schedule(name: str, ask: ScheduleParams, peer: Peer) -> SetSchedule:
-    rule = f"every {ask.every_s}s"
+def _set_schedule(name: str, params: ScheduleParams, peer: Peer) -> SetSchedule:
+    rule = f"every {params.every_s}s"
     task = NewTask(
         TaskId(""),
         HANDLER,
-        msgspec.json.encode(HandlerBehavior(ask.run_s, ask.failures)),
+        msgspec.json.encode(HandlerBehavior(params.run_s, params.failures)),
         namespace=SCHEDULE_NAMESPACE,
         timeout_ms=TIMEOUT_MS,
         retry=RETRY,
     )
-    asked = ScheduleSpec(rule, "UTC", task, 0, ask.overlap, ask.catch_up, ask.window_s * 1000)
-    return SetSchedule(SCHEDULE_NAMESPACE, name, asked, _next_ms(rule, peer))
+    spec = ScheduleSpec(rule, "UTC", task, 0, params.overlap, params.catch_up, params.window_s * 1000)
+    return SetSchedule(SCHEDULE_NAMESPACE, name, spec, _next_ms(rule, peer))
 
 
 def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:
@@ -354,4 +360,4 @@ def _next_ms(rule: str, peer: Peer) -> int:
 
 
 def _ignore_reply(_outcome: Outcome, _index: int) -> None:
-    """Whether it was done, its checkers read in the log."""
+    """Ignore the outcome. Checkers read it from the log."""

@@ -1,4 +1,4 @@
-"""What programs outside the cluster do with locks, barriers, votes and the like, drawn from seeds."""
+"""Generate random operations on locks, barriers, votes and other coordination primitives."""
 
 from collections.abc import Callable, Iterator
 
@@ -18,131 +18,136 @@ from quorate.scheduling.policy.votes import Choice, VoteRule
 
 Time = float
 OperationGenerator = Callable[[SeededEntropy, Time, int, Conditions], Iterator[Operation]]
-"""(stream, moment, how many before it, conditions) -> what is asked from that moment on."""
+"""Takes (random stream, start time, number of earlier invocations, conditions) and yields operations."""
 
 CLOCK_RATES = (0.98, 1.02)
-"""Rates, beside those of peers within the bound of promise 4."""
+"""Range of client clock rates. Combined with peer drift, it stays within the bound of guarantee 4."""
 TTLS_S = (1.0, 3.0)
 FREEZE_S = (0.2, 6.0)
-"""Some for less than their session lasts, most for more."""
+"""Range of client freeze durations. Most freezes outlast the session TTL."""
 
 
-def _locks(dice: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    ask = LockParams(
-        clock=round(dice.between(*CLOCK_RATES), 4),
-        ttl_s=round(dice.between(*TTLS_S), 1),
-        stands_still_s=round(dice.between(*FREEZE_S), 2) if dice.with_probability(0.25) else 0.0,
-        dies=dice.with_probability(0.12),
-        priority=5 * dice.below(2) if dice.with_probability(0.4) else 0,
-        wait_s=round(dice.between(0.0, 1.0), 2) if dice.with_probability(0.15) else 600.0,
-        for_s=round(dice.between(0.02, 0.3), 3),
-        times=1 + dice.below(3),
+def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = LockParams(
+        clock=round(rng.between(*CLOCK_RATES), 4),
+        ttl_s=round(rng.between(*TTLS_S), 1),
+        stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.25) else 0.0,
+        dies=rng.with_probability(0.12),
+        priority=5 * rng.below(2) if rng.with_probability(0.4) else 0,
+        wait_s=round(rng.between(0.0, 1.0), 2) if rng.with_probability(0.15) else 600.0,
+        for_s=round(rng.between(0.02, 0.3), 3),
+        times=1 + rng.below(3),
     )
-    kind, name = dice.below(12), f"l{dice.below(3)}"
+    kind, name = rng.below(12), f"l{rng.below(3)}"
     if kind < 6:
-        also = tuple(f"l{n}" for n in range(3) if n > int(name[1:]) and dice.with_probability(0.3))
-        ask = replace(
-            ask,
+        also = tuple(f"l{n}" for n in range(3) if n > int(name[1:]) and rng.with_probability(0.3))
+        params = replace(
+            params,
             also=also,
-            shared=not also and dice.with_probability(0.3),
-            delay_s=0.5 if dice.with_probability(0.2) else 0.0,
+            shared=not also and rng.with_probability(0.3),
+            delay_s=0.5 if rng.with_probability(0.2) else 0.0,
         )
     elif kind < 8:
-        ask, name = replace(ask, kind="semaphore", permits=1 + dice.below(3)), "places"
+        params, name = replace(params, kind="semaphore", permits=1 + rng.below(3)), "places"
     elif kind < 10:
-        ask, name = replace(ask, kind="election", for_s=3 * ask.for_s), "office"
+        params, name = replace(params, kind="election", for_s=3 * params.for_s), "office"
     elif kind == 10:
-        turn_s = round(dice.between(0.2, 1.0), 2)
-        ask, name = replace(ask, kind="ring", turn_s=turn_s, for_s=3 * ask.for_s, priority=dice.below(3)), "round"
+        max_hold_s = round(rng.between(0.2, 1.0), 2)
+        params, name = (
+            replace(params, kind="ring", turn_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3)),
+            "round",
+        )
     else:
-        ask, name = replace(ask, kind="membership", for_s=5 * ask.for_s), "crew"
-    yield Operation(at=at, do="hold", key=name, ask=ask)
+        params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
+    yield Operation(at=at, do="hold", key=name, ask=params)
 
 
-def _barriers(dice: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties, rounds = 2 + dice.below(3), 1 + dice.below(3)
-    patience_s, breaks = round(dice.between(1.0, 8.0), 1), dice.with_probability(0.5)
-    missing, late_s = dice.with_probability(0.15), dice.between(0.0, 4.0) if dice.with_probability(0.4) else 0.0
+def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties, rounds = 2 + rng.below(3), 1 + rng.below(3)
+    timeout_s, breaks = round(rng.between(1.0, 8.0), 1), rng.with_probability(0.5)
+    missing, late_s = rng.with_probability(0.15), rng.between(0.0, 4.0) if rng.with_probability(0.4) else 0.0
     for n in range(parties - missing):
-        ask = BarrierParams(
+        params = BarrierParams(
             party=f"p{n}",
             parties=parties,
             rounds=rounds,
-            patience_s=patience_s,
+            patience_s=timeout_s,
             on_death="break" if breaks else "shrink",
-            clock=round(dice.between(*CLOCK_RATES), 4),
-            ttl_s=round(dice.between(*TTLS_S), 1),
-            stands_still_s=round(dice.between(*FREEZE_S), 2) if dice.with_probability(0.1) else 0.0,
-            dies=dice.with_probability(0.1),
+            clock=round(rng.between(*CLOCK_RATES), 4),
+            ttl_s=round(rng.between(*TTLS_S), 1),
+            stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            dies=rng.with_probability(0.1),
         )
         yield Operation(
-            at=round(at + dice.random() * 0.6 + (0.0 if n else late_s), 4), do="arrive", key=f"barrier{count}", ask=ask
+            at=round(at + rng.random() * 0.6 + (0.0 if n else late_s), 4),
+            do="arrive",
+            key=f"barrier{count}",
+            ask=params,
         )
 
 
-def _counters(dice: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(at=at, do="count", key=f"c{dice.below(2)}", ask=CounterParams(twice=dice.with_probability(0.4)))
+def _counters(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    yield Operation(at=at, do="count", key=f"c{rng.below(2)}", ask=CounterParams(twice=rng.with_probability(0.4)))
 
 
-def _double_barriers(dice: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    """Barriers with a way in and a way out."""
-    parties, on_death = 2 + dice.below(3), "break" if dice.with_probability(0.5) else "shrink"
+def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties, on_death = 2 + rng.below(3), "break" if rng.with_probability(0.5) else "shrink"
     for n in range(parties):
-        ask = BarrierParams(
+        params = BarrierParams(
             party=f"p{n}",
             parties=parties,
             rounds=1 + count % 2,
             patience_s=6.0,
             on_death="break" if on_death == "break" else "shrink",
-            inside_s=round(dice.between(0.01, 1.5), 2),
-            clock=round(dice.between(*CLOCK_RATES), 4),
-            dies=dice.with_probability(0.05),
-            stands_still_s=round(dice.between(*FREEZE_S), 2) if dice.with_probability(0.1) else 0.0,
+            inside_s=round(rng.between(0.01, 1.5), 2),
+            clock=round(rng.between(*CLOCK_RATES), 4),
+            dies=rng.with_probability(0.05),
+            stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
         )
-        yield Operation(at=round(at + dice.random() * 0.6, 4), do="arrive", key=f"doors{count}", ask=ask)
+        yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", ask=params)
 
 
-def _latches(dice: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties = 1 + dice.below(4)
-    for n in range(parties - dice.with_probability(0.1)):
-        ask = LatchParams(party=f"p{n}", parties=parties)
-        yield Operation(at=round(at + dice.random(), 4), do="count_down", key=f"latch{count}", ask=ask)
-    for _ in range(1 + dice.below(2)):
-        ask = LatchParams(parties=parties)
-        yield Operation(at=round(at + dice.random() * 2.0, 4), do="count_down", key=f"latch{count}", ask=ask)
+def _latches(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    parties = 1 + rng.below(4)
+    for n in range(parties - rng.with_probability(0.1)):
+        params = LatchParams(party=f"p{n}", parties=parties)
+        yield Operation(at=round(at + rng.random(), 4), do="count_down", key=f"latch{count}", ask=params)
+    for _ in range(1 + rng.below(2)):
+        params = LatchParams(parties=parties)
+        yield Operation(at=round(at + rng.random() * 2.0, 4), do="count_down", key=f"latch{count}", ask=params)
 
 
 RULES: tuple[VoteRule, ...] = ("majority", "weighted", "unanimous")
 VOTES: tuple[Choice, ...] = ("yes", "yes", "no", "yes", "abstain")
 
 
-def _votes(dice: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    ask = VoteParams(
-        voters=2 + dice.below(4),
-        rule=RULES[dice.below(len(RULES))],
-        veto=dice.with_probability(0.3),
-        patience_s=round(dice.between(0.5, 4.0), 1),
+def _votes(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = VoteParams(
+        voters=2 + rng.below(4),
+        rule=RULES[rng.below(len(RULES))],
+        veto=rng.with_probability(0.3),
+        patience_s=round(rng.between(0.5, 4.0), 1),
     )
-    for n in range(ask.voters):
-        one = replace(ask, voter=n, choice=VOTES[dice.below(len(VOTES))], dies=dice.with_probability(0.1))
-        yield Operation(at=round(at + dice.random(), 4), do="ballot", key=f"vote{count}", ask=one)
+    for n in range(params.voters):
+        ballot = replace(params, voter=n, choice=VOTES[rng.below(len(VOTES))], dies=rng.with_probability(0.1))
+        yield Operation(at=round(at + rng.random(), 4), do="ballot", key=f"vote{count}", ask=ballot)
 
 
-def _rate_limits(dice: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    ask = RateLimitParams(times=1 + dice.below(6))
-    yield Operation(at=at, do="pace", key="gateway", ask=ask)
+def _rate_limits(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = RateLimitParams(times=1 + rng.below(6))
+    yield Operation(at=at, do="pace", key="gateway", ask=params)
 
 
-def _rings(dice: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    ask = LockParams(
+def _rings(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = LockParams(
         kind="ring",
-        priority=dice.below(4),
-        turn_s=round(dice.between(0.3, 1.0), 2),
-        for_s=round(dice.between(0.2, 0.6), 2),
-        dies=dice.with_probability(0.1),
-        times=1 + dice.below(3),
+        priority=rng.below(4),
+        turn_s=round(rng.between(0.3, 1.0), 2),
+        for_s=round(rng.between(0.2, 0.6), 2),
+        dies=rng.with_probability(0.1),
+        times=1 + rng.below(3),
     )
-    yield Operation(at=at, do="hold", key="round", ask=ask)
+    yield Operation(at=at, do="hold", key="round", ask=params)
 
 
 COORDINATION_GENERATORS: dict[str, OperationGenerator] = {
@@ -155,4 +160,3 @@ COORDINATION_GENERATORS: dict[str, OperationGenerator] = {
     "paces": _rate_limits,
     "rings": _rings,
 }
-"""By kind."""

@@ -1,6 +1,7 @@
-"""Graphs of tasks: drawn, measured, and made into the tasks of one submission.
+"""Generate task graphs (flows) and convert them to submissions.
 
-Law: a flow and a key give the same submission whoever makes it, but for the ids: a repetition asks for the same.
+Invariant: the same flow and key always produce the same submission, apart from task IDs, so a retry is an identical
+request.
 """
 
 import hashlib
@@ -21,30 +22,30 @@ NAMESPACES = ("default", "tenant-1", "tenant-2", "tenant-3")
 MAX_DEPTH = 3
 
 
-def random_flow(draw: SeededEntropy, run_s: tuple[float, float]) -> Flow:
-    """Mostly one task; sometimes a few, in turn or together, within each other."""
-    namespace = NAMESPACES[draw.below(len(NAMESPACES))]
-    return _random_subflow(draw, run_s, namespace, 0 if draw.with_probability(0.2) else MAX_DEPTH)
+def random_flow(rng: SeededEntropy, run_s: tuple[float, float]) -> Flow:
+    """Generate a flow. Most are a single task, and the rest are nested sequential and parallel parts."""
+    namespace = NAMESPACES[rng.below(len(NAMESPACES))]
+    return _random_subflow(rng, run_s, namespace, 0 if rng.with_probability(0.2) else MAX_DEPTH)
 
 
-def _random_subflow(draw: SeededEntropy, run_s: tuple[float, float], namespace: str, depth: int) -> Flow:
-    if depth >= MAX_DEPTH or (depth and draw.with_probability(0.6)):
-        failures = draw.below(6) if draw.with_probability(0.25) else 0
-        needs_success = draw.with_probability(0.4)
-        took = round(draw.between(*run_s), 4)
+def _random_subflow(rng: SeededEntropy, run_s: tuple[float, float], namespace: str, depth: int) -> Flow:
+    if depth >= MAX_DEPTH or (depth and rng.with_probability(0.6)):
+        failures = rng.below(6) if rng.with_probability(0.25) else 0
+        needs_success = rng.with_probability(0.4)
+        duration_s = round(rng.between(*run_s), 4)
         return TaskFlow(
-            run_s=took,
+            run_s=duration_s,
             failures=failures,
             needs_success=needs_success,
             namespace=namespace,
-            priority=10 * draw.below(3),
+            priority=10 * rng.below(3),
         )
-    parts = tuple(_random_subflow(draw, run_s, namespace, depth + 1) for _ in range(1 + draw.below(3)))
-    return SequentialFlow(parts=parts) if draw.with_probability(0.6) else ParallelFlow(parts=parts)
+    parts = tuple(_random_subflow(rng, run_s, namespace, depth + 1) for _ in range(1 + rng.below(3)))
+    return SequentialFlow(parts=parts) if rng.with_probability(0.6) else ParallelFlow(parts=parts)
 
 
 def leaves(flow: Flow) -> Iterator[TaskFlow]:
-    """In the order of the submission."""
+    """Yield the tasks of a flow in submission order."""
     if isinstance(flow, TaskFlow):
         yield flow
         return
@@ -53,66 +54,67 @@ def leaves(flow: Flow) -> Iterator[TaskFlow]:
 
 
 def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 0.0) -> list[NewTask]:
-    """Its tasks; the first has the key itself, the others have it with their place. `at`: when it is asked for the
-    first time, from which deadlines count.
+    """Build the tasks of a flow.
+
+    The first task uses `key` as its idempotency key, and the others use `key/<position>`. Deadlines are relative to
+    `at`, the time of the first try.
     """
-    made: list[NewTask] = []
-    _add(flow, key, new_id, (), made)
+    tasks: list[NewTask] = []
+    _add(flow, key, new_id, (), tasks)
     if not any(leaf.wants is not None for leaf in leaves(flow)):
-        return made
-    return [_apply_options(task, leaf, at) for task, leaf in zip(made, leaves(flow), strict=True)]
+        return tasks
+    return [_apply_options(task, leaf, at) for task, leaf in zip(tasks, leaves(flow), strict=True)]
 
 
 def _apply_options(task: NewTask, leaf: TaskFlow, at: float) -> NewTask:
-    wants = leaf.wants
-    if wants is None:
+    spec = leaf.wants
+    if spec is None:
         return task
-    terms = TaskOptions(
-        total_timeout_ms=round(wants.total_s * 1000),
-        at_deadline=wants.at_deadline,
-        requires=wants.requires,
-        where=(Constraint("region", "in", wants.regions),) if wants.regions else (),
-        throttle=Throttle(wants.throttle, wants.at_once, wants.per_second, 1000) if wants.throttle else None,
-        on_failure=HandlerCall(HANDLER, _ENCODER.encode(HandlerBehavior(0.01, wants.handling_fails)))
-        if wants.handled
+    options = TaskOptions(
+        total_timeout_ms=round(spec.total_s * 1000),
+        at_deadline=spec.at_deadline,
+        requires=spec.requires,
+        where=(Constraint("region", "in", spec.regions),) if spec.regions else (),
+        throttle=Throttle(spec.throttle, spec.at_once, spec.per_second, 1000) if spec.throttle else None,
+        on_failure=HandlerCall(HANDLER, _ENCODER.encode(HandlerBehavior(0.01, spec.handling_fails)))
+        if spec.handled
         else None,
     )
-    deadline_ms = WALL_START_MS + round((at + wants.deadline_s) * 1000) if wants.deadline_s else 0
-    return replace(task, queue=wants.queue, deadline_ms=deadline_ms, options=terms)
+    deadline_ms = WALL_START_MS + round((at + spec.deadline_s) * 1000) if spec.deadline_s else 0
+    return replace(task, queue=spec.queue, deadline_ms=deadline_ms, options=options)
 
 
 def _add(
-    flow: Flow, key: str, new_id: Callable[[], TaskId], after: tuple[TaskId, ...], made: list[NewTask]
+    flow: Flow, key: str, new_id: Callable[[], TaskId], after: tuple[TaskId, ...], tasks: list[NewTask]
 ) -> tuple[TaskId, ...]:
-    """Returns what waits for all of it has to wait for."""
+    """Append a flow's tasks to `tasks`, and return the IDs that a subsequent task must depend on."""
     if isinstance(flow, TaskFlow):
-        made.append(_task(flow, f"{key}/{len(made)}" if made else key, new_id(), after, len(made)))
-        return (made[-1].id,)
+        tasks.append(_task(flow, f"{key}/{len(tasks)}" if tasks else key, new_id(), after, len(tasks)))
+        return (tasks[-1].id,)
     if isinstance(flow, SequentialFlow):
         for part in flow.parts:
-            after = _add(part, key, new_id, after, made)
+            after = _add(part, key, new_id, after, tasks)
         return after
-    return tuple(task for part in flow.parts for task in _add(part, key, new_id, after, made))
+    return tuple(task for part in flow.parts for task in _add(part, key, new_id, after, tasks))
 
 
 def behavior_of(leaf: TaskFlow) -> HandlerBehavior:
-    """How the handler of this task behaves."""
-    acts = leaf.acts
-    if acts is None:
+    script = leaf.acts
+    if script is None:
         return HandlerBehavior(leaf.run_s, leaf.failures)
-    return HandlerBehavior(leaf.run_s, leaf.failures, acts.snoozes, acts.saves, acts.stages, acts.refused)
+    return HandlerBehavior(leaf.run_s, leaf.failures, script.snoozes, script.saves, script.stages, script.refused)
 
 
-def _task(leaf: TaskFlow, key: str, task_id: TaskId, after: tuple[TaskId, ...], place: int) -> NewTask:
+def _task(leaf: TaskFlow, key: str, task_id: TaskId, after: tuple[TaskId, ...], position: int) -> NewTask:
     args = _ENCODER.encode(behavior_of(leaf))
-    said = args + b"%d %d %d" % (leaf.priority, place, leaf.needs_success)
+    content = args + b"%d %d %d" % (leaf.priority, position, leaf.needs_success)
     return NewTask(
         id=task_id,
         handler=HANDLER,
         args=args,
         namespace=leaf.namespace,
         key=key,
-        digest=hashlib.blake2b(said, digest_size=16).digest(),
+        digest=hashlib.blake2b(content, digest_size=16).digest(),
         priority=leaf.priority,
         after=after,
         run_after_failure=not leaf.needs_success,

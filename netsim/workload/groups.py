@@ -1,6 +1,6 @@
-"""Groups as data, made into what a peer is asked: the group and its first tasks.
+"""Convert group parameters to a group submission.
 
-Law: a description and a key give the same group whoever makes it, but for the ids.
+Invariant: the same parameters and key always produce the same group, apart from IDs.
 """
 
 import hashlib
@@ -23,30 +23,30 @@ _encode = msgspec.json.Encoder().encode
 
 
 def build_group(
-    ask: GroupParams, key: str, new_id: Callable[[], TaskId]
+    params: GroupParams, key: str, new_id: Callable[[], TaskId]
 ) -> tuple[NewGroup, list[NewTask], tuple[bytes, ...]]:
-    """The group, its tasks, and the items of its bag."""
+    """Return the group, its initial tasks and the items of its work queue."""
     group = new_id()
-    planned = _plan(ask)
+    planned = _plan(params)
     ids = [new_id() for _ in planned]
-    tasks = [_task(ask, one, group, ids, n) for n, one in enumerate(planned)]
-    digest = hashlib.blake2b(_encode(ask), digest_size=16).digest()
+    tasks = [_task(params, member, group, ids, n) for n, member in enumerate(planned)]
+    digest = hashlib.blake2b(_encode(params), digest_size=16).digest()
     new = NewGroup(
         group,
-        ask.mode,
+        params.mode,
         name=key,
         key=key,
         digest=digest,
-        max_parallel=ask.at_once,
-        tolerance_percent=ask.tolerance_percent,
-        open=ask.open,
+        max_parallel=params.at_once,
+        tolerance_percent=params.tolerance_percent,
+        open=params.open,
     )
-    items = tuple([b"%d" % n for n in range(ask.items)]) if ask.mode == "worker_pool" else ()
+    items = tuple([b"%d" % n for n in range(params.items)]) if params.mode == "worker_pool" else ()
     return new, tasks, items
 
 
 def group_command(group: TaskId, do: str) -> Command:
-    """What is asked of a group that is there."""
+    """Build the command for an operation on an existing group."""
     match do:
         case "fill_bag":
             return AddItems(group, (b"1", b"2"))
@@ -58,38 +58,38 @@ def group_command(group: TaskId, do: str) -> Command:
             return CancelGroup(group)
 
 
-def _plan(ask: GroupParams) -> list[modes.PlannedTask]:
-    steps = len(ask.steps)
-    match ask.mode:
+def _plan(params: GroupParams) -> list[modes.PlannedTask]:
+    steps = len(params.steps)
+    match params.mode:
         case "parallel":
             return modes.parallel(steps)
         case "pipelined":
-            return modes.pipelined(max(1, ask.items), steps, 2)
+            return modes.pipelined(max(1, params.items), steps, 2)
         case "map_reduce":
-            return modes.map_reduce(max(1, ask.items), 2 if steps > 1 else 0)
+            return modes.map_reduce(max(1, params.items), 2 if steps > 1 else 0)
         case "worker_pool":
             return modes.worker_pool(steps)
         case _:
             return modes.sequential(steps)
 
 
-def _task(ask: GroupParams, planned: modes.PlannedTask, group: TaskId, ids: list[TaskId], place: int) -> NewTask:
-    step = ask.steps[planned.handler_index % len(ask.steps)]
+def _task(params: GroupParams, planned: modes.PlannedTask, group: TaskId, ids: list[TaskId], position: int) -> NewTask:
+    step = params.steps[planned.handler_index % len(params.steps)]
     follows = tuple([ids[at] for at in planned.follows])
     needs = tuple([ids[at] for at in planned.needs])
     return NewTask(
-        ids[place],
+        ids[position],
         HANDLER,
-        _encode(HandlerBehavior(step.run_s, step.failures, stages=step.children, worker=ask.mode == "worker_pool")),
+        _encode(HandlerBehavior(step.run_s, step.failures, stages=step.children, worker=params.mode == "worker_pool")),
         after=tuple(dict.fromkeys((*needs, *follows))),
-        timeout_ms=TIMEOUT_MS if ask.mode != "worker_pool" else 0,
-        retry=STEP_RETRY if ask.mode == "saga" else RETRY,
+        timeout_ms=TIMEOUT_MS if params.mode != "worker_pool" else 0,
+        retry=STEP_RETRY if params.mode == "saga" else RETRY,
         options=TaskOptions(
             group=group,
             stage=planned.stage,
             ref=planned.ref,
             after_any=follows,
-            compensate=_compensation(step, ids[place]) if ask.mode == "saga" else None,
+            compensate=_compensation(step, ids[position]) if params.mode == "saga" else None,
         ),
     )
 

@@ -1,6 +1,6 @@
-"""People at sites: they give work to the peer beside them, which takes it in whether it reaches a majority or not.
+"""A simulated client that submits tasks to a peer's outbox, which accepts them even without a quorum.
 
-Law: what is remembered is what somebody at the site was told: which peer has it, under which number.
+The client records only the receipt: the accepting peer and the entry number.
 """
 
 import hashlib
@@ -20,11 +20,11 @@ from quorate.scheduling.model.options import Compensation, IslandOptions, OnConf
 from quorate.scheduling.model.task import NewTask, TaskOptions
 
 COMPENSATION = Compensation(HANDLER, msgspec.json.encode(HandlerBehavior(0.05, 0)))
-"""How any of it is undone."""
+"""The compensation of every outbox task."""
 
 
 def merge_handler_for(rule: OnConflict) -> str:
-    """The handler that merges, if any does."""
+    """Return the merge handler's name for the `merge` policy, and an empty string otherwise."""
     return MERGE_HANDLER if rule == "merge" else ""
 
 
@@ -33,35 +33,35 @@ class SimOutboxClient:
         self._world = world
         self._record = record
 
-    def submit(self, operation: Operation, draw: SeededEntropy) -> None:
-        machine = pick_live_host(self._world, operation.via, draw)
-        if machine is None or machine.peer is None:
+    def submit(self, operation: Operation, rng: SeededEntropy) -> None:
+        host = pick_live_host(self._world, operation.via, rng)
+        if host is None or host.peer is None:
             return
-        peer, ask = machine.peer, operation.ask if isinstance(operation.ask, OutboxParams) else OutboxParams()
-        args = msgspec.json.encode(HandlerBehavior(ask.run_s, ask.failures))
+        peer, params = host.peer, operation.ask if isinstance(operation.ask, OutboxParams) else OutboxParams()
+        args = msgspec.json.encode(HandlerBehavior(params.run_s, params.failures))
         task = NewTask(
             peer.new_id(),
             HANDLER,
             args,
             key=operation.key,
             digest=hashlib.blake2b(args, digest_size=16).digest(),
-            timeout_ms=TIMEOUT_MS + round(ask.run_s * 1000),
+            timeout_ms=TIMEOUT_MS + round(params.run_s * 1000),
             retry=RETRY,
             options=TaskOptions(
-                island=IslandOptions(ask.on_partition, ask.run, ask.rule, merge_handler_for(ask.rule), COMPENSATION)
+                island=IslandOptions(
+                    params.on_partition, params.run, params.rule, merge_handler_for(params.rule), COMPENSATION
+                )
             ),
         )
         self._record.outbox_keys[task.id] = operation.key
-        deadline, disk = peer.now() + self._world.conditions.deadline_s, machine.disk.wipes
-        asked = self._record.add_request(machine.id, machine.boot_id, operation.do, operation.key, deadline)
-        self._world.trace.record(self._world.now, "control", machine.id, do=operation.do, key=operation.key)
+        deadline, disk = peer.now() + self._world.conditions.deadline_s, host.disk.wipes
+        request = self._record.add_request(host.id, host.boot_id, operation.do, operation.key, deadline)
+        self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)
 
         def answered(outcome: Outcome, index: int) -> None:
-            self._record.add_response(asked, outcome, index)
+            self._record.add_response(request, outcome, index)
             if isinstance(outcome, Done):
-                self._record.outbox_receipts.append(
-                    OutboxReceipt(machine.id, disk, int(outcome.value[0]), operation.key)
-                )
+                self._record.outbox_receipts.append(OutboxReceipt(host.id, disk, int(outcome.value[0]), operation.key))
 
         peer.outbox.accept([task], answered)
-        self._world.wake(machine.id)
+        self._world.wake(host.id)

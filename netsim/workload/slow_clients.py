@@ -1,9 +1,7 @@
-"""Clients that take their time: they follow the event stream and read late, or wait for a task and come back late.
+"""Slow clients that read the event stream or wait for tasks, and that disconnect and reconnect at random.
 
-Laws:
-- They only listen: nothing of the cluster goes otherwise because they are there.
-- What they were told goes into the record; they judge nothing.
-- A follower resumes behind the last event it has read, on any peer; what was on its way to it is lost to it.
+These clients do not affect the cluster. They only record what they receive. A subscriber loses its buffered events when
+it disconnects, and resumes on any peer after the last event that it read.
 """
 
 from collections import deque
@@ -20,82 +18,82 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 
 RETRY_DELAY_S = 0.2
-"""Until who found nobody to ask looks again."""
+"""Delay before a client tries again when no peer is running."""
 DISCONNECT_PROBABILITY = 0.3
-"""How often a follower has had enough for now when it looks."""
+"""Probability that a subscriber disconnects at each poll."""
 FAST_POLL_S = 0.1
-"""Between two looks of a follower when the load is over: then it reads everything there is."""
+"""Polling interval after the workload has stopped, when subscribers read all available events."""
 
 
-def pick_live_host(world: World, via: str, draw: SeededEntropy) -> SimHost | None:
-    """The one named, if it lives; any other that does. None: nobody does."""
+def pick_live_host(world: World, via: str, rng: SeededEntropy) -> SimHost | None:
+    """Return the host `via` if it is running, otherwise a random running host, or None if there is none."""
     live = world.live()
     if via != "any":
         named = resolve_peers(world, (via,), [])
-        for machine in live:
-            if machine.id in named:
-                return machine
-    return live[draw.below(len(live))] if live else None
+        for host in live:
+            if host.id in named:
+                return host
+    return live[rng.below(len(live))] if live else None
 
 
 class SlowClients:
-    """All of one world."""
+    """Starts the slow clients of a world."""
 
     def __init__(self, world: World, record: ClientRecord) -> None:
         self.world = world
         self.record = record
         self.is_slow = True
-        """While the load goes on."""
+        """True until the workload stops."""
         self.waiting = 0
 
-    def follow(self, operation: Operation, draw: SeededEntropy) -> None:
-        followed = ObservedStream()
-        self.record.streams.append(followed)
-        SlowSubscriber(self, followed, operation.via, draw).resume()
+    def follow(self, operation: Operation, rng: SeededEntropy) -> None:
+        stream = ObservedStream()
+        self.record.streams.append(stream)
+        SlowSubscriber(self, stream, operation.via, rng).resume()
 
-    def wait(self, task: TaskId, operation: Operation, draw: SeededEntropy) -> None:
+    def wait(self, task: TaskId, operation: Operation, rng: SeededEntropy) -> None:
         self.waiting += 1
-        SlowWaiter(self, task, operation.via, draw).connect()
+        SlowWaiter(self, task, operation.via, rng).connect()
 
     def outstanding(self) -> str:
         return f"{self.waiting} still wait to be told of an end" if self.waiting else ""
 
 
 class SlowSubscriber:
-    """One reader of the event stream. Its buffer, in the peer's process, is bounded; one that overflows is dropped."""
+    """An event subscriber that is disconnected when its buffer on the peer overflows."""
 
-    def __init__(self, clients: SlowClients, followed: ObservedStream, via: str, draw: SeededEntropy) -> None:
+    def __init__(self, clients: SlowClients, stream: ObservedStream, via: str, rng: SeededEntropy) -> None:
         self._clients = clients
         self._world = clients.world
-        self._stream = followed
+        self._stream = stream
         self._via = via
-        self._rng = draw
-        self._poll_interval_s = draw.between(0.05, 0.6)
-        self._batch_size = 1 + draw.below(30)
-        self._buffer_events = 20 + draw.below(200)
+        self._rng = rng
+        self._poll_interval_s = rng.between(0.05, 0.6)
+        self._batch_size = 1 + rng.below(30)
+        self._buffer_events = 20 + rng.below(200)
         self._buffer: deque[IndexedEvent | None] = deque()
-        """None: events are missing here."""
+        """Unread events. None marks a gap."""
         self._buffer_limit = 0
-        """How much may wait in it: what was there to begin with, and a few."""
+        """The size of the initial backlog plus a fixed allowance."""
         self._subscription: Subscription | None = None
         self._host: SimHost | None = None
         self._boot_id = 0
 
     def resume(self) -> None:
-        machine = pick_live_host(self._world, self._via, self._rng)
+        host = pick_live_host(self._world, self._via, self._rng)
         self._via = "any"
-        if machine is None or machine.peer is None:
+        if host is None or host.peer is None:
             self._world.after(RETRY_DELAY_S, self.resume)
             return
         buffer: deque[IndexedEvent | None] = deque()
-        self._buffer, self._host, self._boot_id = buffer, machine, machine.boot_id
+        self._buffer, self._host, self._boot_id = buffer, host, host.boot_id
         after = self._stream.position
-        self._subscription = machine.peer.subscribe(after, self._sink_of(buffer))
+        self._subscription = host.peer.subscribe(after, self._sink_of(buffer))
         if self._subscription.gap:
             self._stream.add_gap()
         self._buffer_limit = len(buffer) + self._buffer_events
         at, n = after
-        self._world.trace.record(self._world.now, "follow", machine.id, after=f"{at}.{n}", gap=self._subscription.gap)
+        self._world.trace.record(self._world.now, "follow", host.id, after=f"{at}.{n}", gap=self._subscription.gap)
         self._schedule_poll()
 
     @staticmethod
@@ -106,14 +104,14 @@ class SlowSubscriber:
         self._world.after(self._poll_interval_s if self._clients.is_slow else FAST_POLL_S, self._poll)
 
     def _poll(self) -> None:
-        machine, subscription = self._host, self._subscription
-        assert machine is not None
+        host, subscription = self._host, self._subscription
+        assert host is not None
         assert subscription is not None
-        if machine.boot_id != self._boot_id or len(self._buffer) > self._buffer_limit or self._should_disconnect():
+        if host.boot_id != self._boot_id or len(self._buffer) > self._buffer_limit or self._should_disconnect():
             subscription.close()
             self._world.after(self._rng.between(0.02, 1.0), self.resume)
             return
-        if self._buffer and not machine.frozen:
+        if self._buffer and not host.frozen:
             self._read()
         self._schedule_poll()
 
@@ -131,26 +129,26 @@ class SlowSubscriber:
 
 
 class SlowWaiter:
-    """Waits for the end of a task, goes away when that takes too long, and comes back late, to any peer."""
+    """Waits for a task to end. After a timeout it disconnects and later retries on any peer."""
 
-    def __init__(self, clients: SlowClients, task: TaskId, via: str, draw: SeededEntropy) -> None:
+    def __init__(self, clients: SlowClients, task: TaskId, via: str, rng: SeededEntropy) -> None:
         self._clients = clients
         self._world = clients.world
         self._task = task
         self._via = via
-        self._rng = draw
+        self._rng = rng
         self._wait: ObservedWait | None = None
         self._stop: Callable[[], None] = _noop
 
     def connect(self) -> None:
-        machine = pick_live_host(self._world, self._via, self._rng)
+        host = pick_live_host(self._world, self._via, self._rng)
         self._via = "any"
-        if machine is None or machine.peer is None:
+        if host is None or host.peer is None:
             self._world.after(RETRY_DELAY_S, self.connect)
             return
-        self._wait = self._clients.record.add_wait(machine.id, self._task)
-        self._world.trace.record(self._world.now, "wait", machine.id, task=self._task)
-        self._stop = machine.peer.wait(self._task, self._wait.notify)
+        self._wait = self._clients.record.add_wait(host.id, self._task)
+        self._world.trace.record(self._world.now, "wait", host.id, task=self._task)
+        self._stop = host.peer.wait(self._task, self._wait.notify)
         self._world.after(self._rng.between(0.02, 1.0), self._on_timeout)
 
     def _on_timeout(self) -> None:
@@ -158,9 +156,9 @@ class SlowWaiter:
         if self._wait.calls or self._task in self._clients.record.purge_requested:
             self._clients.waiting -= 1
             return
-        self._stop()  # of a process that has died meanwhile there is nothing left to stop
+        self._stop()  # This is harmless if the peer has crashed.
         self._world.after(self._rng.between(0.1, 4.0), self.connect)
 
 
 def _noop() -> None:
-    """Nothing is waited for yet."""
+    """Do nothing. This placeholder is used until the first wait starts."""

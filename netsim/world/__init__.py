@@ -1,0 +1,1 @@
+"""The simulated environment of a cluster: time, hosts, disks, the network, workers and faults."""

@@ -1,7 +1,8 @@
-"""Virtual time, and each peer's own view of it.
+"""Virtual clocks and seeded random streams.
 
-Law: nothing in the simulated world reads a real clock. A peer's monotonic clock may run at another rate than the
-world's, its wall clock may also jump.
+Each peer has its own clock. Its monotonic clock may drift from simulation time, and its wall clock may also jump.
+
+Invariant: simulated code never reads a real clock.
 """
 
 import random
@@ -9,11 +10,11 @@ from collections.abc import Callable
 from typing import Any
 
 WALL_START_MS = 1_750_000_000_000
-"""Where the wall clocks of a world begin: any fixed moment serves."""
+"""An arbitrary fixed Unix time at which all wall clocks start."""
 
 
 class VirtualClock:
-    """`ports.Clock` of one peer over the world's time `now`."""
+    """Implements the clock port for one peer on top of simulation time."""
 
     def __init__(self, world: "TimeSource", rate: float = 1.0, wall_offset_ms: int = 0) -> None:
         self._world = world
@@ -24,7 +25,7 @@ class VirtualClock:
 
     @property
     def wall_offset_ms(self) -> int:
-        """To set it makes the wall clock jump."""
+        """The offset of the wall clock. Setting it makes the wall clock jump."""
         return self._offset_ms
 
     @wall_offset_ms.setter
@@ -37,7 +38,7 @@ class VirtualClock:
         return self._rate
 
     def set_rate(self, rate: float) -> None:
-        """From now on; the clock does not step."""
+        """Change the clock's rate without changing its current reading."""
         self._from_own = self.monotonic()
         self._from_world = self._world.now
         self._rate = rate
@@ -49,22 +50,22 @@ class VirtualClock:
         return WALL_START_MS + self._offset_ms + int(self.monotonic() * 1000)
 
     def furthest_ms(self) -> int:
-        """What the wall clock would show had it stayed as far ahead as it ever was."""
+        """Return the current wall-clock time with the largest offset that this clock has ever had."""
         return self.wall_ms() - self._offset_ms + self._greatest_offset_ms
 
     def world_time(self, monotonic: float) -> float:
-        """The world's second at which this clock shows `monotonic`."""
+        """Convert a reading of this monotonic clock to simulation time."""
         return self._from_world + (monotonic - self._from_own) / self._rate
 
 
 class TimeSource:
-    """What a clock needs of its world."""
+    """Provides the current simulation time, in seconds."""
 
     now: float = 0.0
 
 
 class SeededEntropy:
-    """`ports.Entropy` from one named stream of the world's seed."""
+    """Implements the entropy port with a random stream that is seeded by a string."""
 
     random: Callable[[], float]
     getrandbits: Callable[[int], int]
@@ -73,7 +74,7 @@ class SeededEntropy:
         self._seed = seed
 
     def __getattr__(self, name: str) -> Any:
-        """With the first draw: most streams have a name and are never drawn from."""
+        """Create the generator on first use, because most streams are never used."""
         if name not in ("random", "getrandbits"):
             raise AttributeError(name)
         stream = random.Random(self._seed)
@@ -81,12 +82,12 @@ class SeededEntropy:
         return vars(self)[name]
 
     def below(self, n: int) -> int:
-        """An even draw of 0 to n - 1."""
+        """Return a uniformly distributed integer from 0 to n - 1."""
         return int(self.random() * n)
 
     def between(self, low: float, high: float) -> float:
         return low + (high - low) * self.random()
 
     def with_probability(self, p: float) -> bool:
-        """True with probability `p`."""
+        """Return True with probability `p`."""
         return self.random() < p

@@ -1,11 +1,10 @@
-"""A disk with a page cache.
+"""A simulated disk with a page cache.
 
-Laws:
-- What a killed process had written stays (the page cache belongs to the kernel); of the batch it was executing, a
-  prefix happened.
-- At power loss everything not synced is gone sector by sector: each 512-byte sector of an un-synced write is there or
-  not, in any order; a file whose making was not synced may be gone.
-- A finished batch is durable: the files it touched, not those that an earlier process left un-synced.
+Invariants:
+- Writes survive a process kill, because the kernel owns the page cache. A prefix of the batch in progress is executed.
+- On power loss, each unsynced 512-byte sector independently survives or is lost. A file whose creation was not synced
+  may disappear.
+- A completed batch makes the files that it touched durable. It does not sync other files.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,8 +18,12 @@ SECTOR = 512
 
 
 class SimFile:
-    """`data`: as the page cache shows it. `unsynced`: writes since the last sync, as (offset, bytes before, length of
-    the file before). `named`: whether its making is durable.
+    """A file on the simulated disk.
+
+    Attributes:
+        data: The content as seen through the page cache.
+        unsynced: (offset, previous bytes, previous file length) for each write since the last sync.
+        name_synced: Whether the directory entry is durable.
     """
 
     def __init__(self, size: int = 0) -> None:
@@ -36,13 +39,13 @@ class SimFile:
         self.data[offset : offset + len(data)] = data
 
     def lose_power(self, entropy: SeededEntropy, keep: float) -> None:
-        """Undo un-synced sectors; each stays with probability `keep`."""
+        """Revert unsynced sectors. Each sector survives with probability `keep`."""
         for offset, before, length in reversed(self.unsynced):
             self._undo(entropy, offset, before, length, keep)
         self.unsynced.clear()
 
     def tear(self, entropy: SeededEntropy) -> None:
-        """All un-synced writes arrived, but of the last one only some sectors."""
+        """Keep all unsynced writes except for some sectors of the last one."""
         if self.unsynced:
             self._undo(entropy, *self.unsynced[-1], 0.5)
         self.unsynced.clear()
@@ -57,7 +60,7 @@ class SimFile:
 
 
 class SimDiskError(OSError):
-    """What the simulated disk reports as fatal."""
+    """A fatal I/O error of the simulated disk."""
 
 
 class CallLater(Protocol):
@@ -65,8 +68,9 @@ class CallLater(Protocol):
 
 
 class SimDisk:
-    """`ports.Disk` of one machine; it outlives the peer's process. `executing` is told of each operation before it
-    happens, and may end the process there.
+    """Implements the disk port for one host. The disk outlives the peer's process.
+
+    `before_op` is called before each operation and may kill the process.
     """
 
     def __init__(self, schedule: CallLater, entropy: SeededEntropy) -> None:
@@ -74,19 +78,19 @@ class SimDisk:
         self._entropy = entropy
         self.before_op: Callable[[DiskOp], None] = _ignore_op
         self.flush_listeners: list[Callable[[Sequence[DiskOp]], None]] = []
-        """Told of each batch the moment it is durable, before the peer is."""
+        """Called with each batch when it becomes durable, before the peer is notified."""
         self.wipe_listeners: list[Callable[[], None]] = []
-        """Told when an empty disk takes its place."""
+        """Called when the disk is wiped."""
         self.wipes = 0
         self.files: dict[str, SimFile] = {}
         self.flush_s = (0.0002, 0.001)
         self.added_s: list[float] = []
-        """What faults add to every flush."""
+        """Extra flush latency from each active fault."""
         self.free = 1 << 40
         self.full = 0
-        """How many faults say that nothing more fits."""
+        """Number of active faults that make file creation fail with ENOSPC."""
         self.low_space = 0
-        """How many faults say that space is short, though what is written still fits."""
+        """Number of active faults that make the disk report no free space while writes still succeed."""
         self.fail_next: str | None = None
         self.corrupted = False
         self.flushes = 0
@@ -96,12 +100,12 @@ class SimDisk:
         self._failed: Callable[[OSError], None] = _ignore_failure
 
     def attach(self, done: Callable[[int], None], failed: Callable[[OSError], None]) -> None:
-        """A new process opens the folder."""
+        """Attach a new process and discard the previous process's queued batches."""
         self._boot_id += 1
         self._queue.clear()
         self._done, self._failed = done, failed
 
-    # --- ports.Disk
+    # --- Disk port
 
     def names(self) -> list[str]:
         return sorted(self.files)
@@ -121,12 +125,12 @@ class SimDisk:
         return 0 if self.full or self.low_space else self.free
 
     def apply_offline(self, ops: Sequence[DiskOp]) -> None:
-        """By an operator, while no process has the folder; durable at once."""
+        """Apply and sync operations at once, as an operator would while the peer is stopped."""
         for op in ops:
             self._execute(op)
         self._sync(ops)
 
-    # --- execution
+    # --- Execution
 
     def _sync(self, ops: Sequence[DiskOp]) -> None:
         for op in ops:
@@ -137,13 +141,13 @@ class SimDisk:
 
     def _start(self) -> None:
         low, high = self.flush_s
-        takes_s = low + (high - low) * self._entropy.random()
+        duration_s = low + (high - low) * self._entropy.random()
         if self.added_s:
-            takes_s += sum(self.added_s)
-        self._schedule(takes_s, self._finish, self._boot_id)
+            duration_s += sum(self.added_s)
+        self._schedule(duration_s, self._finish, self._boot_id)
 
-    def _finish(self, life: int) -> None:
-        if life != self._boot_id or not self._queue:
+    def _finish(self, boot_id: int) -> None:
+        if boot_id != self._boot_id or not self._queue:
             return
         ticket, ops = self._queue[0]
         reason, self.fail_next = self.fail_next, None
@@ -164,14 +168,14 @@ class SimDisk:
         self._sync(ops)
         self.flushes += 1
         self._queue.pop(0)
-        for tell in self.flush_listeners:
-            tell(ops)
+        for listener in self.flush_listeners:
+            listener(ops)
         self._done(ticket)
-        if self._queue and life == self._boot_id:
+        if self._queue and boot_id == self._boot_id:
             self._start()
 
     def _report_partial_batch(self, done: Sequence[DiskOp]) -> None:
-        """A batch that never finished is durable up to the last sync that left nothing of it in the cache."""
+        """Report an interrupted batch as durable up to the last sync that left no write unsynced."""
         cached: set[str] = set()
         durable = 0
         for count, op in enumerate(done, 1):
@@ -180,11 +184,11 @@ class SimDisk:
             elif isinstance(op, Sync):
                 cached.discard(op.name)
                 durable = durable if cached else count
-        for tell in self.flush_listeners:
-            tell(done[:durable])
+        for listener in self.flush_listeners:
+            listener(done[:durable])
 
     def _execute(self, op: DiskOp) -> None:
-        if type(op) is Write:  # most are
+        if type(op) is Write:  # Fast path for the most common operation.
             file = self.files.get(op.name)
             if file is None:
                 file = self.files[op.name] = SimFile()
@@ -207,10 +211,10 @@ class SimDisk:
             raise FileNotFoundError(name)
         return self.files[name]
 
-    # --- faults
+    # --- Faults
 
     def kill(self) -> None:
-        """The process dies: of the batch in execution, a prefix happened; later batches never did."""
+        """Simulate a process kill: execute a random prefix of the current batch and drop the rest."""
         self._boot_id += 1
         if self._queue:
             _, ops = self._queue[0]
@@ -221,7 +225,7 @@ class SimDisk:
         self._queue.clear()
 
     def lose_power(self) -> None:
-        """What was not synced is there or not, sector by sector: mostly there in one loss, hardly in another."""
+        """Simulate a power loss, which discards a random fraction of the unsynced sectors."""
         self.kill()
         keep = self._entropy.random()
         for name in sorted(self.files):
@@ -232,13 +236,13 @@ class SimDisk:
                 del self.files[name]
 
     def tear(self) -> None:
-        """Power fails in the middle of the last write."""
+        """Simulate a power loss in the middle of the last write."""
         self.kill()
         for name in sorted(self.files):
             self.files[name].tear(self._entropy)
 
     def flip_bits(self, entropy: SeededEntropy, bits: int) -> bool:
-        """Flip bits in one file, where something is written. False: there is nothing yet."""
+        """Flip random bits in the used part of one file. Returns False if the disk holds no data."""
         names = [name for name in sorted(self.files) if any(self.files[name].data)]
         if not names:
             return False
@@ -254,17 +258,17 @@ class SimDisk:
         self.files.clear()
         self.wipes += 1
         self.corrupted = False
-        for tell in self.wipe_listeners:
-            tell()
+        for listener in self.wipe_listeners:
+            listener()
 
 
 def _ignore_flush(ticket: int) -> None:
-    """Nobody is attached."""
+    """Ignore a flush while no process is attached."""
 
 
 def _ignore_failure(error: OSError) -> None:
-    """Nobody is attached."""
+    """Ignore an error while no process is attached."""
 
 
 def _ignore_op(op: DiskOp) -> None:
-    """Nobody looks."""
+    """Do nothing. This is the default `before_op` hook."""

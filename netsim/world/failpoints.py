@@ -1,8 +1,8 @@
-"""Fault points in a world: counted, and where a kill is armed, carried out.
+"""Count failpoint hits, and kill a process when it reaches an armed failpoint.
 
-Laws:
-- Every point of the code and every operation of a disk is counted by name; one that a soak never reaches is a failure.
-- A kill armed at a point strikes there once: `Killed` unwinds the peer, and nothing of its stack runs on.
+Invariants:
+- Every failpoint and disk operation is counted by name. A soak test fails if one is never reached.
+- An armed failpoint fires once. `Killed` unwinds the peer's stack, so none of its code continues.
 """
 
 from collections import Counter
@@ -19,17 +19,17 @@ DISK_FAILPOINTS: Mapping[type[DiskOp], str] = {
     Rename: "disk.rename",
     Remove: "disk.remove",
 }
-"""Reached before the operation happens: dying there, the operations before it have happened and it has not."""
+"""The failpoint that is hit just before each kind of disk operation."""
 
 ALL_FAILPOINTS = frozenset(FAILPOINTS) | frozenset(DISK_FAILPOINTS.values())
 
 
 ISLAND_FAILPOINTS = tuple(sorted(point for point in FAILPOINTS if point.startswith(("letter.", "deed.", "branch."))))
-"""Reached only where somebody gives work to a site."""
+"""Failpoints that only outbox workloads reach."""
 
 
 class Killed(BaseException):
-    """The process died at `point`. Only the world catches it: no `except Exception` of a peer may survive a kill."""
+    """Raised to kill a process at a failpoint. It is a `BaseException`, so `except Exception` cannot catch it."""
 
     def __init__(self, peer: str, point: str) -> None:
         super().__init__(f"{peer} was killed at {point}")
@@ -38,24 +38,24 @@ class Killed(BaseException):
 
 
 class FailpointHost(Protocol):
-    """A machine. `armed`: the point at which its process dies, once; None: at none."""
+    """A host. `armed` is the failpoint at which its process will be killed, or None."""
 
     id: str
     armed: str | None
 
 
 class FailpointCounter(Protocol):
-    """A world. `reached`: how often each point was, on all its machines."""
+    """Counts the hits of each failpoint across all hosts."""
 
     reached: Counter[str]
 
 
 class SimFailpoints:
-    """`ports.Points` of one running peer, and of its machine's disk."""
+    """Implements the failpoint port for one peer and its disk."""
 
-    def __init__(self, world: FailpointCounter, machine: FailpointHost) -> None:
+    def __init__(self, world: FailpointCounter, host: FailpointHost) -> None:
         self._reached = world.reached
-        self._host = machine
+        self._host = host
 
     def hit(self, point: str) -> None:
         self._reached[point] += 1
@@ -64,5 +64,4 @@ class SimFailpoints:
             raise Killed(self._host.id, point)
 
     def before_disk_op(self, op: DiskOp) -> None:
-        """For a disk, before it carries out `op`."""
         self.hit(DISK_FAILPOINTS[type(op)])

@@ -1,7 +1,6 @@
-"""The history port on the simulated machine: rows survive the process as far as they were flushed.
+"""An in-memory implementation of the history port.
 
-Declared not simulated: SQLite itself. What is simulated is its promise (ports.History): readable at once, durable
-after a delay, in order.
+SQLite is not simulated, only the port's contract: rows are readable at once and become durable in order after a delay.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,7 +9,7 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 class SimHistory:
-    """One per machine; `restart()` when its process dies."""
+    """The task history of one host. Call `restart` when its process restarts."""
 
     def __init__(self, schedule: Callable[[float, Callable[[], None]], None]) -> None:
         self._schedule = schedule
@@ -27,10 +26,10 @@ class SimHistory:
         self._flushing = False
         self._purged: set[int] = set()
         self._unflushed_purges: dict[int, Task] = {}
-        """Forgotten, and still on the disk."""
+        """Purged rows whose deletion has not been flushed yet."""
 
     def restart(self) -> None:
-        """Rows not yet flushed are gone with the process."""
+        """Discard all changes that were not flushed."""
         self._boot_id += 1
         self._flushing = False
         self._rows.update(self._unflushed_purges)
@@ -44,15 +43,15 @@ class SimHistory:
         self._reindex()
 
     def wipe(self) -> None:
-        self.__init__(self._schedule)  # type: ignore[misc]  # a wiped disk is a new one
+        self.__init__(self._schedule)  # type: ignore[misc]  # resets every attribute
 
     def _reindex(self) -> None:
         self._by_id = {row.id: row for _, row in sorted(self._rows.items())}
         self._by_key = {(row.namespace, row.key): row for _, row in sorted(self._rows.items()) if row.key}
 
-    # --- ports.History
+    # --- History port
 
-    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - progress comes with `advance`
+    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - `advance` records the index
         self.fill(rows)
         if rows and self._complete_to >= rows[0].end_seq - 1:
             self._complete_to = max(self._complete_to, rows[-1].end_seq)
@@ -61,11 +60,11 @@ class SimHistory:
         self._applied = max(self._applied, index)
         if not self._flushing:
             self._flushing = True
-            life = self._boot_id
-            self._schedule(self.flush_s, lambda: self._flush(life))
+            boot_id = self._boot_id
+            self._schedule(self.flush_s, lambda: self._flush(boot_id))
 
-    def _flush(self, life: int) -> None:
-        if life != self._boot_id:
+    def _flush(self, boot_id: int) -> None:
+        if boot_id != self._boot_id:
             return
         self._flushing = False
         self._durable_end = self._last_end

@@ -1,6 +1,6 @@
-"""One computer of a world: its disk, clock and history stay when the process dies.
+"""A simulated host, whose disk, clock and history outlive the peer process.
 
-Law: a machine holds what faults have done to it as counts, so that two that overlap end when both are over.
+Invariant: active faults are stored as counts or lists, so overlapping faults last until all of them have ended.
 """
 
 from collections.abc import Callable
@@ -24,15 +24,19 @@ if TYPE_CHECKING:
 
 NEVER = float("inf")
 PeerObservation = tuple[str, int, int, int, int]
-"""What is seen of a peer from outside: role, term, commit index, the last entry that its state has applied, the
-entry of its configuration."""
+"""A peer's role, term, commit index, applied index and configuration index."""
 NOT_OBSERVED: PeerObservation = ("", -1, 0, -1, 0)
 TRACED_FAILPOINTS = {"snapshot.taken": "snapshot", "install.done": "installed"}
-"""Fault points that are also events worth telling, by the kind of event."""
+"""Failpoints that also appear in the trace, with their trace event kind."""
 
 
 class SimHost:
-    """`peer` is the running process, or None. `life` counts its processes and their ends."""
+    """One simulated host.
+
+    Attributes:
+        peer: The running peer, or None.
+        boot_id: Increases whenever the process starts or stops. Callbacks use it to detect a restart.
+    """
 
     def __init__(self, world: "World", peer_id: PeerId) -> None:
         self.id = peer_id
@@ -40,41 +44,41 @@ class SimHost:
         self.history = SimHistory(world.after)
         self.clock = VirtualClock(world)
         self.zones: Zones = only_utc
-        """The table of time zones that its processes know."""
+        """The host's time zone database."""
         self.rates: list[float] = []
-        """What makes its clock run at another rate, multiplied."""
+        """Factors whose product is the clock rate."""
         self.newest_level = NEWEST
-        """That the version of the program knows which is installed here."""
+        """The highest feature level that the installed release supports."""
         self.peer: Peer | None = None
         self.work: WorkerPort | None = None
         self.boot_id = 0
         self.freezes = 0
         self.step_delays_s: list[float] = []
-        """By how much every turn of its process comes later."""
+        """Extra step latency from each active fault."""
         self.kept_down = 0
         self.armed = None
         self.restart_after_s = 0.0
-        """How long it stays down after that."""
+        """Downtime after a kill at a failpoint."""
         self.loses_power = False
-        """Whether what was not flushed then is lost as well."""
+        """Whether a kill at a failpoint also loses unsynced writes."""
         self.step_at = NEVER
-        """When its process takes its next turn."""
+        """The time of the peer's next step."""
         self.wakes_at = NEVER
-        """When it wants one at the latest, as it said last."""
+        """The latest wake-up time that the peer requested."""
         self.held_inputs: list[tuple[Callable[[Peer], None], int]] = []
         self.failure: str | None = None
         self.startup_error: str | None = None
-        """Why the last start did not trust the folder."""
+        """The reason why the peer rejected its data directory at the last start."""
         self.observed = NOT_OBSERVED
-        """As of its last turn."""
+        """The peer's status after its last step."""
         self.observed_hash = b""
-        """Of its state then."""
+        """The peer's state hash after its last step."""
         self.changed = False
-        """Whether that turn changed what is seen of it."""
+        """Whether the last step changed `observed`."""
 
     @property
     def armed(self) -> str | None:
-        """The fault point at which its process dies, once."""
+        """The failpoint at which the process will be killed, or None."""
         return self._armed
 
     @armed.setter
@@ -94,27 +98,25 @@ class SimHost:
 
 
 class SimProcess:
-    """What surrounds one life of a peer on its machine: everything that comes back to it passes here, and does not
-    reach a later life.
-    """
+    """The ports of one peer process. Callbacks pass through this object and never reach a later process."""
 
-    def __init__(self, world: "World", machine: SimHost) -> None:
+    def __init__(self, world: "World", host: SimHost) -> None:
         self._world = world
-        self._host = machine
-        self.work: WorkerPort = world.make_work(machine, self._work_done, self)
-        points = TracedFailpoints(world, machine)
-        machine.disk.before_op = points.before_disk_op
-        machine.disk.attach(self._flushed, self._disk_failed)
-        machine.history.restart()
+        self._host = host
+        self.work: WorkerPort = world.make_work(host, self._work_done, self)
+        points = TracedFailpoints(world, host)
+        host.disk.before_op = points.before_disk_op
+        host.disk.attach(self._flushed, self._disk_failed)
+        host.history.restart()
         self.ports = Ports(
-            clock=machine.clock,
-            entropy=world.stream(f"peer {machine.id} {machine.boot_id}"),
-            network=NetworkPort(world.network, machine.id),
-            disk=machine.disk,
+            clock=host.clock,
+            entropy=world.stream(f"peer {host.id} {host.boot_id}"),
+            network=NetworkPort(world.network, host.id),
+            disk=host.disk,
             work=self.work,
-            history=machine.history,
+            history=host.history,
             failpoints=points,
-            zones=machine.zones,
+            zones=host.zones,
         )
 
     def _flushed(self, ticket: int) -> None:
@@ -124,65 +126,67 @@ class SimProcess:
         self._host.failure = str(error)
         self._world.kill(self._host.id)
 
-    def _work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> None:
+    def _work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
         if self._host.work is self.work:
-            self._world.deliver_input(self._host, lambda peer: peer.on_work_done(task, fence, ending))
+            self._world.deliver_input(self._host, lambda peer: peer.on_work_done(task, fence, outcome))
 
-    # --- work.Watching
+    # --- WorkObserver
 
     def on_start(self, attempt: Attempt) -> None:
         world, peer = self._world, self._host.peer
-        trusted = peer is not None and peer.proctor.trusted(peer.now())
-        began = StartedAttempt(self._host.id, self._host.boot_id, attempt, trusted)
+        lease_valid = peer is not None and peer.proctor.trusted(peer.now())
+        start = StartedAttempt(self._host.id, self._host.boot_id, attempt, lease_valid)
         if attempt.fence:
-            world.started_attempts.append(began)
+            world.started_attempts.append(start)
         else:
-            world.offline_attempts.append((world.now, began))
+            world.offline_attempts.append((world.now, start))
         world.trace.record(
             world.now, "attempt", self._host.id, task=attempt.task, fence=attempt.fence, handler=attempt.handler
         )
 
-    def on_finish(self, attempt: Attempt, how: str) -> None:
-        world, me = self._world, self._host.id
+    def on_finish(self, attempt: Attempt, outcome: str) -> None:
+        world, peer_id = self._world, self._host.id
         if self._host.work is not self.work:
-            return  # its thread died with the process
+            return  # The worker died with its process.
         if not attempt.fence:
-            if how == "succeeded":
+            if outcome == "succeeded":
                 world.offline_successes.add(attempt.task)
             return
         world.finished_attempts.append(
-            FinishedAttempt(world.now, me, self._host.boot_id, attempt.task, attempt.attempt, attempt.fence, how)
+            FinishedAttempt(
+                world.now, peer_id, self._host.boot_id, attempt.task, attempt.attempt, attempt.fence, outcome
+            )
         )
-        world.trace.record(world.now, "attempt_over", me, task=attempt.task, fence=attempt.fence, how=how)
+        world.trace.record(world.now, "attempt_over", peer_id, task=attempt.task, fence=attempt.fence, how=outcome)
 
-    def call_peer(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+    def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         if self._host.work is not self.work:
             return
-        if isinstance(question, TakeItem) and question.done:
-            self._world.processed_items.append(ProcessedItem(question.task, question.fence, question.done))
-        self._world.deliver_input(self._host, lambda peer: peer.handler_rpc.handle(question, reply))
+        if isinstance(request, TakeItem) and request.done:
+            self._world.processed_items.append(ProcessedItem(request.task, request.fence, request.done))
+        self._world.deliver_input(self._host, lambda peer: peer.handler_rpc.handle(request, reply))
 
     def on_item_acknowledged(self, attempt: Attempt, item: int) -> None:
         self._world.acknowledged_items.append(ProcessedItem(attempt.task, attempt.fence, item))
 
 
 class TracedFailpoints(SimFailpoints):
-    """Counts, and tells the few points that are events of their own."""
+    """Counts failpoint hits and records those in `TRACED_FAILPOINTS` in the trace."""
 
-    def __init__(self, world: "World", machine: SimHost) -> None:
-        super().__init__(world, machine)
+    def __init__(self, world: "World", host: SimHost) -> None:
+        super().__init__(world, host)
         self._world = world
-        self._sim_host = machine
+        self._sim_host = host
 
     def hit(self, point: str) -> None:
-        # Reached thousands of times a second: at most points nothing but counting is to be done.
+        # Hot path: most failpoints only need to be counted.
         self._reached[point] += 1
         if point in self._sim_host.watched_points:
             self._on_watched(point)
 
     def _on_watched(self, point: str) -> None:
-        machine = self._sim_host
-        if machine.armed == point:
-            machine.armed = None
-            raise Killed(machine.id, point)
-        self._world.trace.record(self._world.now, TRACED_FAILPOINTS[point], machine.id)
+        host = self._sim_host
+        if host.armed == point:
+            host.armed = None
+            raise Killed(host.id, point)
+        self._world.trace.record(self._world.now, TRACED_FAILPOINTS[point], host.id)

@@ -1,8 +1,8 @@
-"""Lives of processes: how they begin, end, stand still and come back, and what becomes of the disk meanwhile.
+"""Start, kill, freeze and restart simulated peer processes.
 
-Laws:
-- A process that dies at a fault point dies alone: the world goes on.
-- A disk is replaced only when the others can spare what it knew.
+Invariants:
+- A kill at a failpoint stops only that process. The simulation continues.
+- A disk is replaced only when the cluster can tolerate the loss of its data.
 """
 
 from abc import abstractmethod
@@ -23,30 +23,30 @@ from quorate.netsim.world.timeline import Timeline
 
 OPERATOR_POLL_S = 0.5
 STARTUP_ERRORS = (CorruptWalError, ForeignWalError, MissingSnapshotError, InvalidSnapshotError, ForeignDataDirError)
-"""How a peer says that its folder cannot be trusted."""
+"""The errors that a peer raises when its data directory is unusable."""
 
 
 class ProcessLifecycle(Timeline):
-    """The part of a world that starts processes and ends them."""
+    """The base class that gives `World` its process control methods."""
 
     hosts: dict[PeerId, SimHost]
     network: SimNetwork
     trace: Trace
     injected: Counter[str]
-    """Faults, by kind."""
+    """The number of injected faults, by kind."""
 
     @abstractmethod
-    def _open(self, machine: SimHost, found: bool) -> None:
-        """A process begins. It may raise `Killed`, or one of `REFUSALS`."""
+    def _open(self, host: SimHost, bootstrap: bool) -> None:
+        """Start a process. May raise `Killed` or one of `STARTUP_ERRORS`."""
 
     @abstractmethod
     def wake(self, peer_id: PeerId) -> None:
-        """Something is given to this peer: it takes its turn."""
+        """Schedule a step for a peer that has received input."""
 
-    # --- beginning
+    # --- Start
 
     def start(self, peer_id: PeerId, *, bootstrap: bool = False) -> Peer:
-        """Raises `Violation` if it does not run then: for tests, where nothing stands in the way."""
+        """Start a peer and return it. Raises `Violation` if the peer fails to start."""
         self.try_start(peer_id, bootstrap=bootstrap)
         peer = self.hosts[peer_id].peer
         if peer is None:
@@ -54,120 +54,122 @@ class ProcessLifecycle(Timeline):
         return peer
 
     def try_start(self, peer_id: PeerId, *, bootstrap: bool = False) -> None:
-        """It may die while it starts, or refuse its folder: then an operator gives it an empty disk, as soon as the
-        others can spare what it knew.
+        """Start a peer that may crash at a failpoint or find its disk corrupted.
+
+        A simulated operator replaces a corrupted disk as soon as `may_lose_disk` allows it.
         """
-        machine = self.hosts[peer_id]
-        assert machine.peer is None, f"{peer_id} runs already"
-        machine.boot_id += 1
-        machine.failure = machine.startup_error = None
+        host = self.hosts[peer_id]
+        assert host.peer is None, f"{peer_id} runs already"
+        host.boot_id += 1
+        host.failure = host.startup_error = None
         try:
-            self._open(machine, bootstrap)
+            self._open(host, bootstrap)
         except Killed as killed:
             self._on_killed(killed)
-        except STARTUP_ERRORS as refusal:
-            if not machine.disk.corrupted:
+        except STARTUP_ERRORS as error:
+            if not host.disk.corrupted:
                 raise
-            machine.startup_error = str(refusal)
-            machine.boot_id += 1
+            host.startup_error = str(error)
+            host.boot_id += 1
             self.trace.record(self.now, "refused", peer_id)
-            self.after(OPERATOR_POLL_S, self._replace_disk, machine, machine.boot_id)
+            self.after(OPERATOR_POLL_S, self._replace_disk, host, host.boot_id)
 
-    def _replace_disk(self, machine: SimHost, life: int) -> None:
-        if machine.boot_id != life or machine.peer is not None:
+    def _replace_disk(self, host: SimHost, boot_id: int) -> None:
+        if host.boot_id != boot_id or host.peer is not None:
             return
-        if machine.kept_down or not self.may_lose_disk(machine.id):
-            self.after(OPERATOR_POLL_S, self._replace_disk, machine, life)
+        if host.kept_down or not self.may_lose_disk(host.id):
+            self.after(OPERATOR_POLL_S, self._replace_disk, host, boot_id)
             return
-        self.wipe(machine.id)
-        self.try_start(machine.id)
+        self.wipe(host.id)
+        self.try_start(host.id)
 
     def may_lose_disk(self, peer_id: PeerId) -> bool:
-        """What a disk held survives its loss only if all others run and vote: the promise speaks of a surviving
-        majority.
+        """Return whether at least two other peers exist and all of them are running voters.
+
+        The durability guarantee requires a majority of the disks to survive.
         """
-        others = [machine.peer for machine in self.hosts.values() if machine.id != peer_id]
+        others = [host.peer for host in self.hosts.values() if host.id != peer_id]
         return len(others) >= 2 and all(
             peer is not None and peer.raft.is_voter(peer.id) and peer.raft.applied_index > 1 for peer in others
         )
 
-    # --- ending
+    # --- Stop
 
     def _on_killed(self, killed: Killed) -> None:
-        machine = self.hosts[killed.peer]
+        host = self.hosts[killed.peer]
         self.trace.record(self.now, "killed_at", killed.peer, point=killed.point)
-        self.injected["power_at" if machine.loses_power else "kill_at"] += 1
-        (self.lose_power if machine.loses_power else self.kill)(killed.peer)
+        self.injected["power_at" if host.loses_power else "kill_at"] += 1
+        (self.lose_power if host.loses_power else self.kill)(killed.peer)
         self.keep_down(killed.peer)
-        self.after(machine.restart_after_s, self.allow_restart, killed.peer)
+        self.after(host.restart_after_s, self.allow_restart, killed.peer)
 
     def kill(self, peer_id: PeerId) -> None:
-        """kill -9."""
-        machine = self.hosts[peer_id]
-        self._end_process(machine, "kill")
-        machine.disk.kill()
+        """Kill a peer's process, like `kill -9`."""
+        host = self.hosts[peer_id]
+        self._end_process(host, "kill")
+        host.disk.kill()
 
     def lose_power(self, peer_id: PeerId) -> None:
         self._end_process(self.hosts[peer_id], "power")
         self.hosts[peer_id].disk.lose_power()
 
     def tear_write(self, peer_id: PeerId) -> None:
-        """Power fails in the middle of a write."""
+        """Cut a peer's power in the middle of a write."""
         self._end_process(self.hosts[peer_id], "power")
         self.hosts[peer_id].disk.tear()
 
     def wipe(self, peer_id: PeerId) -> None:
-        """The disk is replaced by an empty one."""
+        """Stop a peer and replace its disk with an empty one."""
         self._end_process(self.hosts[peer_id], "wipe")
         self.hosts[peer_id].disk.wipe()
         self.hosts[peer_id].history.wipe()
 
-    def _end_process(self, machine: SimHost, how: str) -> None:
-        if machine.peer is None:
+    def _end_process(self, host: SimHost, cause: str) -> None:
+        if host.peer is None:
             return
-        self.trace.record(self.now, how, machine.id)
-        machine.peer = machine.work = None
-        machine.boot_id += 1
-        machine.step_at = NEVER
-        machine.held_inputs.clear()
-        machine.freezes = 0
-        self.network.drop_all(machine.id)
+        self.trace.record(self.now, cause, host.id)
+        host.peer = host.work = None
+        host.boot_id += 1
+        host.step_at = NEVER
+        host.held_inputs.clear()
+        host.freezes = 0
+        self.network.drop_all(host.id)
 
     def install(self, peer_id: PeerId, newest_level: int) -> None:
-        """Another version of the program, for its next start; the one that runs is killed."""
+        """Kill a peer and install a release that supports feature levels up to `newest_level`."""
         self.trace.record(self.now, "install", peer_id, newest_level=newest_level)
         self.hosts[peer_id].newest_level = newest_level
         self.kill(peer_id)
 
     def freeze(self, peer_id: PeerId) -> None:
-        """SIGSTOP: connections stay, nothing is read."""
-        machine = self.hosts[peer_id]
+        """Suspend a peer, like SIGSTOP. Its connections stay open, but it reads nothing."""
+        host = self.hosts[peer_id]
         self.trace.record(self.now, "freeze", peer_id)
-        machine.freezes += 1
-        machine.step_at = NEVER
+        host.freezes += 1
+        host.step_at = NEVER
 
     def thaw(self, peer_id: PeerId) -> None:
-        machine = self.hosts[peer_id]
-        if not machine.freezes:
+        host = self.hosts[peer_id]
+        if not host.freezes:
             return
-        machine.freezes -= 1
-        if machine.freezes:
+        host.freezes -= 1
+        if host.freezes:
             return
         self.trace.record(self.now, "thaw", peer_id)
-        held, machine.held_inputs = machine.held_inputs, []
-        for call, life in held:
-            if machine.peer is not None and machine.boot_id == life:
-                self.call_catching_kill(call, machine.peer)
-        if machine.peer is not None:
+        held, host.held_inputs = host.held_inputs, []
+        for call, boot_id in held:
+            if host.peer is not None and host.boot_id == boot_id:
+                self.call_catching_kill(call, host.peer)
+        if host.peer is not None:
             self.network.on_thaw(peer_id)
             self.wake(peer_id)
 
     def keep_down(self, peer_id: PeerId) -> None:
-        """It does not come back before everything that keeps it down is over."""
+        """Prevent a restart until a matching call of `allow_restart`. Calls can be nested."""
         self.hosts[peer_id].kept_down += 1
 
     def allow_restart(self, peer_id: PeerId) -> None:
-        machine = self.hosts[peer_id]
-        machine.kept_down = max(0, machine.kept_down - 1)
-        if not machine.kept_down and machine.peer is None and machine.startup_error is None:
+        host = self.hosts[peer_id]
+        host.kept_down = max(0, host.kept_down - 1)
+        if not host.kept_down and host.peer is None and host.startup_error is None:
             self.try_start(peer_id)

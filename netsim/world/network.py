@@ -1,11 +1,11 @@
-"""A network shaped like TCP.
+"""A simulated network with TCP semantics.
 
-Laws:
-- Frames of one connection arrive in order, each once; loss happens only as a dropped connection, which loses a
-  suffix of what was on its way.
-- A blocked direction holds frames back until it heals or the connection is dropped by its timeout; a stalled one holds
-  them without a timeout.
-- Every direction draws from a stream of its own: what one link does changes no other. Faults on a link add up.
+Invariants:
+- A connection delivers each frame once and in order. Frames are lost only when the connection drops, which loses a
+  suffix.
+- A blocked link buffers frames until it heals or the connection times out. A stalled link buffers them without a
+  timeout.
+- Each link has its own random stream, so its traffic does not affect other links. Faults on a link accumulate.
 """
 
 from collections.abc import Container, Mapping
@@ -18,14 +18,14 @@ from quorate.netsim.world.clock import SeededEntropy
 
 QUEUE_BYTES = 64 * 1024 * 1024
 DROP_AFTER_S = 2.0
-"""A connection whose direction is blocked for this long is dropped, as TCP_USER_TIMEOUT does."""
+"""A connection is dropped after its link has been blocked for this long, like TCP_USER_TIMEOUT."""
 RECONNECT_S = 0.05
 LOSS_RATE, DUPLICATION_RATE = 0.02, 0.02
-"""Shares of frames, where frames travel as datagrams."""
+"""The fractions of frames that are lost and duplicated in datagram mode."""
 
 
 class NetworkEndpoint(Protocol):
-    """A running peer as the network sees it."""
+    """The part of a running peer that the network uses."""
 
     @property
     def can_send_hello(self) -> bool: ...
@@ -40,8 +40,11 @@ class NetworkEndpoint(Protocol):
 
 
 class SimConnection:
-    """One life of a link: `source` dialled, only `source` sends. `forgotten`: its far end knows nothing of it.
-    `delivers`: what is on its way arrives; of one that was dropped, only if it leaves frames behind.
+    """A one-directional connection. Only the peer that dialed sends on it.
+
+    Attributes:
+        half_open: The receiver no longer knows about the connection.
+        delivers: Frames in flight still arrive. After a drop, this is true only if stale frames were requested.
     """
 
     __slots__ = ("arrives_at", "delivers", "half_open", "held", "held_bytes")
@@ -54,14 +57,11 @@ class SimConnection:
         self.half_open = False
 
     def make_half_open(self) -> None:
-        """By its far end."""
         self.half_open, self.delivers = True, False
 
 
 class SimLink:
-    """One direction between two peers, and what faults do to it now: how many block or stall it, what they add to
-    its delay.
-    """
+    """One direction between two peers, with the faults that currently block, stall or delay it."""
 
     __slots__ = (
         "added_s",
@@ -92,7 +92,7 @@ class SimLink:
 
 
 class NetworkEnvironment(Protocol):
-    """The world around the links."""
+    """The part of `World` that the network uses."""
 
     now: float
     ids: tuple[PeerId, ...]
@@ -109,18 +109,18 @@ class NetworkEnvironment(Protocol):
 
 
 class SimNetwork:
-    """All links of a world."""
+    """The links between all peers."""
 
-    def __init__(self, place: NetworkEnvironment) -> None:
-        self._world = place
+    def __init__(self, world: NetworkEnvironment) -> None:
+        self._world = world
         self.delay_s = (0.0001, 0.001)
         self.datagrams = False
         self.links = {
-            (a, b): SimLink(a, b, place.stream(f"link {a} {b}")) for a in place.ids for b in place.ids if a != b
+            (a, b): SimLink(a, b, world.stream(f"link {a} {b}")) for a in world.ids for b in world.ids if a != b
         }
         self.dropped_connections = 0
 
-    # --- sending
+    # --- Sending
 
     def send(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
         if len(frame) > MAX_FRAME_BYTES:
@@ -132,7 +132,7 @@ class SimNetwork:
         if self._world.trace.messages:
             self._world.trace_message(source, target, frame)
         if connection.half_open:
-            return True  # swallowed: nobody there resets the connection
+            return True  # The frame is silently lost, and the sender gets no reset.
         if link.blocked or link.stalled:
             if connection.held_bytes > QUEUE_BYTES:
                 return False
@@ -148,19 +148,19 @@ class SimNetwork:
             self._start_block_timer(link)
 
     def _deliver_later(self, link: SimLink, connection: SimConnection, frame: bytes) -> None:
-        place = self._world
+        world = self._world
         low, high = self.delay_s
-        at = place.now + low + (high - low) * link.entropy.random() + link.distance_s
+        at = world.now + low + (high - low) * link.entropy.random() + link.distance_s
         if link.added_s:
             at += sum(link.added_s)
         if self.datagrams:
             self._send_datagram(link, connection, frame, at)
             return
         at = connection.arrives_at = max(at, connection.arrives_at)
-        place.at(at, self._deliver, link, connection, frame)
+        world.at(at, self._deliver, link, connection, frame)
 
     def _send_datagram(self, link: SimLink, connection: SimConnection, frame: bytes, at: float) -> None:
-        """As a datagram: lost, doubled, overtaken."""
+        """Send a frame that may be lost, duplicated or reordered."""
         if link.entropy.with_probability(LOSS_RATE):
             return
         self._world.at(at, self._deliver, link, connection, frame)
@@ -171,9 +171,9 @@ class SimNetwork:
         if not connection.delivers:
             return
         if link.blocked or link.stalled or not self._world.deliver(link.source, link.target, frame):
-            self._hold(link, connection, frame)  # its kernel takes what comes, as long as its buffers last
+            self._hold(link, connection, frame)  # The kernel buffers the frame.
 
-    # --- what faults do to a link
+    # --- Link faults
 
     def block(self, source: PeerId, target: PeerId) -> None:
         link = self.links[source, target]
@@ -199,14 +199,14 @@ class SimNetwork:
         self.release(link)
 
     def on_thaw(self, peer: PeerId) -> None:
-        """What its kernel took while it was frozen is read now."""
+        """Deliver the frames that were buffered while a peer was frozen."""
         for source in self._world.ids:
             if source != peer:
                 self.release(self.links[source, peer])
         self.dial_all(peer)
 
     def release(self, link: SimLink) -> None:
-        """What was held back goes on, unless something else still holds it."""
+        """Deliver buffered frames, unless the link is still blocked or stalled."""
         connection = link.connection
         if connection is None or link.blocked or link.stalled:
             return
@@ -225,10 +225,10 @@ class SimNetwork:
             if link.connection is connection:
                 self.drop(link.source, link.target)
 
-    # --- connecting
+    # --- Connections
 
     def dial_all(self, peer: PeerId) -> None:
-        """`peer` has come up or is to be reached again."""
+        """Schedule connection attempts between a peer and all other peers."""
         for other in self._world.ids:
             if other != peer:
                 self.dial_soon(peer, other)
@@ -247,14 +247,14 @@ class SimNetwork:
             self.dial_soon(link.source, link.target)
 
     def _may_dial(self, link: SimLink) -> bool:
-        """If not, what stands in the way dials again when it goes away."""
-        place, back = self._world, self.links[link.target, link.source]
-        if link.blocked or back.blocked or place.is_frozen(link.source) or place.is_frozen(link.target):
+        """Return whether a connection is possible. If not, the end of the blocking fault triggers a new attempt."""
+        world, back = self._world, self.links[link.target, link.source]
+        if link.blocked or back.blocked or world.is_frozen(link.source) or world.is_frozen(link.target):
             return False
-        return place.endpoint(link.source) is not None and place.endpoint(link.target) is not None
+        return world.endpoint(link.source) is not None and world.endpoint(link.target) is not None
 
     def dial(self, source: PeerId, target: PeerId) -> None:
-        """Try now."""
+        """Try to connect immediately."""
         link = self.links[source, target]
         if link.connection is not None:
             return
@@ -270,8 +270,10 @@ class SimNetwork:
         dialler.on_connected(target)
 
     def drop(self, source: PeerId, target: PeerId, *, deliver_after_s: float = 0.0) -> None:
-        """`leaving_frames`: so many seconds later what was on its way arrives all the same, as from a socket that the
-        other side still reads while a new connection is up.
+        """Drop a connection.
+
+        If `deliver_after_s` is positive, its buffered frames still arrive after that delay, as if the receiver were
+        reading the old socket alongside a new one.
         """
         link = self.links[source, target]
         connection, link.connection = link.connection, None
@@ -291,28 +293,31 @@ class SimNetwork:
             dialler.on_disconnected(target)
 
     def disconnect_others(self, me: PeerId, peers: Container[PeerId]) -> None:
-        """`me` hangs up on all others. They dial again, and are told why not."""
+        """Drop the connections between `me` and every peer not in `peers`.
+
+        The handshake rejects them when they redial.
+        """
         for other in self._world.ids:
             if other != me and other not in peers:
                 self.drop(me, other)
                 self.drop(other, me)
 
     def drop_all(self, peer: PeerId) -> None:
-        """The process of `peer` died: all its connections drop."""
+        """Drop all connections of a peer whose process has stopped."""
         for other in self._world.ids:
             if other != peer:
                 for source, target in ((peer, other), (other, peer)):
                     self.drop(source, target)
-                    leftovers, self.links[source, target].stale_connections = (
+                    stale, self.links[source, target].stale_connections = (
                         self.links[source, target].stale_connections,
                         [],
                     )
-                    for connection in leftovers:
+                    for connection in stale:
                         connection.delivers = False
 
 
 class NetworkPort:
-    """`ports.Network` of one peer."""
+    """Implements the network port for one peer."""
 
     def __init__(self, network: SimNetwork, me: PeerId) -> None:
         self._network = network

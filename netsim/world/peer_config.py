@@ -1,6 +1,6 @@
-"""What the conditions of a world make of a peer: its settings, and what it says of itself.
+"""Derive a peer's settings and session info from the scenario's conditions.
 
-Law: from the conditions alone, so that every life of a machine is told the same.
+Invariant: the functions are pure, so a peer gets the same configuration after every restart.
 """
 
 from typing import Final
@@ -18,34 +18,36 @@ from quorate.scheduling.model.declaration import Declaration
 
 HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
 NEWEST_LEVEL_DECLARATION: Final = Declaration(HANDLER, idempotent=True)
-"""What the newest version can say of a handler, and others do not understand."""
+"""A handler declaration that only the newest feature level supports."""
 DEFAULT_SESSION_INFO: Final = PeerDescriptor(http="", slots=SLOTS, handlers=HANDLERS)
-"""What peers say of themselves where they do not differ."""
+"""The session info that a peer advertises unless the scenario overrides it."""
 
 
-def build_settings(given: Conditions, peer: PeerId, founders: tuple[PeerId, ...], newest_level: int) -> PeerSettings:
+def build_settings(
+    conditions: Conditions, peer: PeerId, initial_voters: tuple[PeerId, ...], newest_level: int
+) -> PeerSettings:
     return PeerSettings(
         me=peer,
-        voters=founders,
+        voters=initial_voters,
         cluster="sim",
         levels=(OLDEST, newest_level),
         clock_rate_bound=RATE_BOUND,
-        snapshot_entries=given.snapshot_entries,
-        keep_entries=given.keep_entries,
-        pending_ops=given.pending_ops,
-        segment_bytes=given.segment_bytes,
-        events_kept=given.events_kept,
-        leadership=LeadershipSettings(regions=given.leader_regions, min_tenure_s=given.leader_rest_s),
-        limits=Limits(handler_breaker=given.breaker) if given.breaker is not None else Limits(),
+        snapshot_entries=conditions.snapshot_entries,
+        keep_entries=conditions.keep_entries,
+        pending_ops=conditions.pending_ops,
+        segment_bytes=conditions.segment_bytes,
+        events_kept=conditions.events_kept,
+        leadership=LeadershipSettings(regions=conditions.leader_regions, min_tenure_s=conditions.leader_rest_s),
+        limits=Limits(handler_breaker=conditions.breaker) if conditions.breaker is not None else Limits(),
     )
 
 
-def build_session_info(given: Conditions, peer: PeerId, alike: PeerDescriptor, newest_level: int) -> PeerDescriptor:
-    """`alike`: what all of them say."""
-    if given.first_level < NEWEST <= newest_level:
-        alike = replace(alike, declared=(NEWEST_LEVEL_DECLARATION,))
-    if peer in given.versions:
-        alike = replace(alike, versions={HANDLER: given.versions[peer]})
-    region = next((name for name, peers in given.regions.items() if peer in peers), "")
-    resources = given.resources.get(peer, {})
-    return replace(alike, region=region, resources=resources) if region or resources else alike
+def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescriptor, newest_level: int) -> PeerDescriptor:
+    """Add a peer's region, resources and handler versions to the `base` info that all peers share."""
+    if conditions.first_level < NEWEST <= newest_level:
+        base = replace(base, declared=(NEWEST_LEVEL_DECLARATION,))
+    if peer in conditions.versions:
+        base = replace(base, versions={HANDLER: conditions.versions[peer]})
+    region = next((name for name, peers in conditions.regions.items() if peer in peers), "")
+    resources = conditions.resources.get(peer, {})
+    return replace(base, region=region, resources=resources) if region or resources else base

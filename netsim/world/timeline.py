@@ -1,6 +1,6 @@
-"""Virtual time: it goes on from one planned call to the next.
+"""The discrete-event loop. Virtual time jumps from one scheduled callback to the next.
 
-Law: calls happen in the order of (time, number), one at a time.
+Invariant: callbacks run one at a time, ordered by time and then by the order in which they were scheduled.
 """
 
 from abc import abstractmethod
@@ -13,35 +13,35 @@ from quorate.netsim.world.clock import TimeSource
 from quorate.netsim.world.failpoints import Killed
 
 LAST_SEQUENCE = float("inf")
-"""The number of the last call of a moment."""
+"""A sequence number that sorts after all callbacks scheduled for the same time."""
 
 
 class Timeline(TimeSource):
-    """The part of a world that lets time pass."""
+    """The base class that gives `World` its event loop."""
 
     def __init__(self) -> None:
         self.now = 0.0
         self._calls: list[tuple[float, float, Callable[..., None] | None, tuple[Any, ...]]] = []
-        """None: here somebody wanted to stop."""
+        """A heap of (time, sequence number, callback, arguments). A callback of None marks the end of a `run` call."""
         self._numbers = count()
 
     @abstractmethod
     def _on_killed(self, killed: Killed) -> None:
-        """A process died at a fault point, within a call."""
+        """Handle a process that a failpoint killed during a callback."""
 
     def after(self, delay_s: float, call: Callable[..., None], *args: Any) -> None:
         at = self.now + delay_s if delay_s > 0.0 else self.now
         heappush(self._calls, (at, next(self._numbers), call, args))
 
     def at(self, time: float, call: Callable[..., None], *args: Any) -> None:
-        """`time`: not before now."""
+        """Schedule a callback for an absolute time, which must not be in the past."""
         heappush(self._calls, (time, next(self._numbers), call, args))
 
     def run(self, seconds: float) -> None:
         self._advance(None, seconds)
 
     def run_until(self, condition: Callable[[], bool], within_s: float) -> bool:
-        """Let the world go on until `condition()`; False if it did not come true within `within_s` virtual seconds."""
+        """Run until `condition()` is true. Returns False if that takes more than `within_s` virtual seconds."""
         return self._advance(condition, within_s)
 
     def _advance(self, condition: Callable[[], bool] | None, within_s: float) -> bool:
@@ -51,7 +51,7 @@ class Timeline(TimeSource):
             at, _, call, args = heappop(calls)
             if call is None:
                 if at < end:
-                    continue  # the end of another run, whose condition came true before
+                    continue  # This marker belongs to an earlier call that returned early.
                 self.now = end
                 return condition is not None and condition()
             self.now = at
@@ -62,7 +62,7 @@ class Timeline(TimeSource):
         return True
 
     def call_catching_kill(self, call: Callable[..., None], *args: Any) -> None:
-        """From outside the loop: a process that dies at a fault point meanwhile only dies."""
+        """Run a callback outside the loop, and handle a kill at a failpoint as the loop would."""
         try:
             call(*args)
         except Killed as killed:

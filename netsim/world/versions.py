@@ -1,7 +1,7 @@
-"""Peers of an older version of Quorate, in the same world as newer ones.
+"""Simulate older releases in a mixed-version cluster.
 
-Law: an older peer is the real one, kept to the feature level that its version knows: it says nothing newer, and what it
-does not know it takes for nonsense, as its own program would.
+An older peer is the current `Peer` restricted to a lower feature level. It sends nothing newer and treats newer
+commands as undecodable, as the real older release would.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ _plain = msgspec.msgpack.Decoder().decode
 
 
 def create_peer(settings: PeerSettings, ports: Ports, *, bootstrap: bool) -> Peer:
-    """Of the version that knows the settings' feature levels."""
+    """Create a peer that supports the feature levels in `settings`."""
     kind = Peer if settings.levels[1] >= levels.NEWEST else OlderPeer
     return kind(settings, ports, bootstrap=bootstrap)
 
@@ -31,14 +31,14 @@ class OlderPeer(Peer):
 
 
 def downgrade_entry(entry: bytes, newest: int) -> bytes:
-    """What a version that knows levels up to `newest` makes of an entry."""
-    read = read_entry(entry)
-    if read is None:
+    """Replace the commands that need a feature level above `newest` with undecodable bytes."""
+    decoded = read_entry(entry)
+    if decoded is None:
         return entry
-    told = [
-        op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in read.ops
+    ops = [
+        op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in decoded.ops
     ]
-    return _encode(LogEntry(read.elapsed, read.stamp, read.fresh, [msgspec.Raw(_encode(op)) for op in told]))
+    return _encode(LogEntry(decoded.elapsed, decoded.stamp, decoded.fresh, [msgspec.Raw(_encode(op)) for op in ops]))
 
 
 def _is_known(data: bytes, newest: int) -> bool:

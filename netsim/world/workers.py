@@ -1,7 +1,7 @@
-"""Simulated workers: how long a handler runs and how it ends stands in the arguments of its task, or is drawn.
+"""Simulated workers. A handler's run time and outcome come from its task's arguments or are random.
 
-Law: every started attempt ends exactly once, later, never from within `start`. What really happened (effects) is
-recorded with its fence.
+Invariant: every started attempt ends exactly once, and never synchronously inside `start`. Its outcome is recorded with
+its fence.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,29 +30,29 @@ from quorate.scheduling.model.task import (
 from quorate.scheduling.model.ulid import derive
 
 HANDLER = "sim.work"
-"""What simulated workers run; its result names its fence (`result_of`)."""
+"""The name of the simulated handler. Its result contains its fence (see `result_of`)."""
 MERGE_HANDLER = "sim.merge"
-"""Makes one result of two, which names all attempts that went into it."""
+"""The name of the handler that merges two results into one that lists the fences of both."""
 SLOTS = 8
-"""Attempts that a peer runs at once."""
+"""Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
 SNOOZE_MS = 150
 QUEUE_POLL_S = 0.1
-"""Until a worker asks an empty bag again."""
+"""Interval at which a worker polls an empty work queue."""
 
 
 class StartedAttempt(NamedTuple):
-    """One attempt that was handed to a worker. `life`: of the machine then."""
+    """An attempt that a peer passed to a worker."""
 
     peer: str
     boot_id: int
     attempt: Attempt
     lease_valid: bool
-    """Whether its peer trusted its session at that moment; by the end of the step it may no more."""
+    """Whether the peer's session was valid at the start. It may expire later in the same step."""
 
 
 class FinishedAttempt(NamedTuple):
-    """One attempt that ran to its end somewhere, in a process that lived to see it. `life`: of the machine then."""
+    """An attempt that ended while its process was still running."""
 
     at: float
     peer: str
@@ -64,9 +64,16 @@ class FinishedAttempt(NamedTuple):
 
 
 class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How the handler of one task behaves: the first `snoozes` attempts put themselves off, the `failures` after them
-    fail. The others are those of `demands.Acts`; `worker`: it takes items from the bag of its group until that is
-    empty.
+    """The task arguments that control the simulated handler.
+
+    Attributes:
+        run_s: Run time of each attempt.
+        failures: Number of attempts that fail after the snoozes.
+        snoozes: Number of initial attempts that snooze.
+        saves: Number of checkpoints that each attempt saves.
+        stages: Number of tasks to stage with the result.
+        invalid: Whether to also stage a task that the cluster will reject.
+        worker: Whether the handler consumes its group's work queue.
     """
 
     run_s: float
@@ -79,7 +86,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ProcessedItem(NamedTuple):
-    """A worker was told that an item is done: by task and fence."""
+    """A work queue item and the attempt that processed it."""
 
     task: TaskId
     fence: int
@@ -87,14 +94,14 @@ class ProcessedItem(NamedTuple):
 
 
 def result_of(fence: int) -> bytes:
-    """What an attempt that succeeds returns: it names itself, so that a checker sees whose result was committed."""
+    """Return the result of a successful attempt. It contains the fence, so checkers can identify the attempt."""
     return b'{"fence":%d}' % fence
 
 
 def fences_in(result: bytes) -> list[int]:
-    """The fences of those that a result is of, sorted; those of islands are 0."""
-    told = msgspec.json.decode(result)
-    return told["of"] if "of" in told else [told["fence"]]
+    """Return the sorted fences of the attempts that contributed to a result. Offline attempts have the fence 0."""
+    decoded = msgspec.json.decode(result)
+    return decoded["of"] if "of" in decoded else [decoded["fence"]]
 
 
 def merge_results(results: Iterable[bytes]) -> bytes:
@@ -102,68 +109,68 @@ def merge_results(results: Iterable[bytes]) -> bytes:
 
 
 def checkpoint_of(fence: int, nth: int) -> bytes:
-    """What an attempt saves on its way."""
+    """Return the content of an attempt's n-th checkpoint."""
     return b'{"fence":%d,"n":%d}' % (fence, nth)
 
 
 def value_key(task: TaskId) -> str:
-    """Under which an attempt that stages keeps its fence."""
+    """Return the key to which a task's staged key-value write goes."""
     return f"of {task}"
 
 
 CUSTOM_EVENT = "staged"
 
 
-def success_with_effects(attempt: Attempt, rule: HandlerBehavior) -> Succeeded:
-    """A success with all that is staged: tasks, which join the group of theirs, a kept value, an event."""
+def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
+    """Build a successful outcome that stages child tasks, a key-value write and a custom event."""
     tasks = [
         NewTask(child, HANDLER, _QUICK, namespace=attempt.namespace, options=_child_options(attempt, child))
-        for child in [derive(attempt.task, n) for n in range(rule.stages)]
+        for child in [derive(attempt.task, n) for n in range(behavior.stages)]
     ]
-    if rule.refused:
-        unknown = derive(attempt.task, rule.stages)
-        tasks.append(NewTask(derive(attempt.task, rule.stages + 1), HANDLER, _QUICK, after=(unknown,)))
+    if behavior.refused:
+        unknown = derive(attempt.task, behavior.stages)
+        tasks.append(NewTask(derive(attempt.task, behavior.stages + 1), HANDLER, _QUICK, after=(unknown,)))
     put = PutValue(attempt.namespace, value_key(attempt.task), result_of(attempt.fence))
     return Succeeded(result_of(attempt.fence), tuple(tasks), effects=(put, CustomEvent(CUSTOM_EVENT)))
 
 
 def _child_options(attempt: Attempt, child: TaskId) -> TaskOptions | None:
-    """In a saga it can be undone like any step."""
+    """Return options that add a child task to its parent's group, with a compensation if the group is a saga."""
     if not attempt.group:
         return None
-    undo = Compensation(HANDLER, _QUICK, (child,)) if attempt.mode == "saga" else None
-    return TaskOptions(group=attempt.group, stage="child", ref=child, compensate=undo)
+    compensation = Compensation(HANDLER, _QUICK, (child,)) if attempt.mode == "saga" else None
+    return TaskOptions(group=attempt.group, stage="child", ref=child, compensate=compensation)
 
 
 class WorkObserver(Protocol):
-    """Who is told what handlers do, and answers what they ask."""
+    """Observes simulated handlers and forwards their requests to the peer."""
 
     def on_start(self, attempt: Attempt) -> None: ...
 
-    def on_finish(self, attempt: Attempt, how: str) -> None: ...
+    def on_finish(self, attempt: Attempt, outcome: str) -> None: ...
 
-    def call_peer(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """What a running attempt asks of its peer."""
+    def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        """Send a request from a running attempt to its peer."""
 
     def on_item_acknowledged(self, attempt: Attempt, item: int) -> None: ...
 
 
 class SimWorkers:
-    """`ports.Work` of one running peer. `done(task, fence, ending)` goes to the peer in virtual time."""
+    """Implements the worker port for one peer. Outcomes are reported through `done(task, fence, outcome)`."""
 
     def __init__(
         self,
         schedule: CallLater,
         entropy: Entropy,
         done: Callable[[TaskId, int, AttemptOutcome], None],
-        watching: WorkObserver,
+        observer: WorkObserver,
     ) -> None:
         self._schedule = schedule
         self._entropy = entropy
         self._done = done
-        self._observer = watching
+        self._observer = observer
         self.running: dict[tuple[TaskId, int], Attempt] = {}
-        """Those that were not told to stop, by task and fence."""
+        """The running attempts that have not been cancelled, by task and fence."""
         self.lease_losses = 0
         self.run_s = (0.001, 0.2)
         self.failure_rate = 0.1
@@ -183,52 +190,52 @@ class SimWorkers:
         run_s = low + (high - low) * self._entropy.random()
         self._schedule(run_s, self._end, attempt, self._entropy.random() < self.failure_rate)
 
-    def _run_script(self, attempt: Attempt, rule: HandlerBehavior) -> None:
-        if rule.worker:
-            self._take(attempt, rule, 0)
+    def _run_script(self, attempt: Attempt, behavior: HandlerBehavior) -> None:
+        if behavior.worker:
+            self._take(attempt, behavior, 0)
             return
-        for n in range(rule.saves):
-            self._schedule(rule.run_s * (n + 1) / (rule.saves + 1), self._save, attempt, n)
-        if attempt.attempt <= rule.snoozes:
-            self._schedule(rule.run_s, self._finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
-        elif attempt.attempt > rule.snoozes + rule.failures and rule.stages:
-            self._schedule(rule.run_s, self._finish, attempt, "succeeded", success_with_effects(attempt, rule))
+        for n in range(behavior.saves):
+            self._schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
+        if attempt.attempt <= behavior.snoozes:
+            self._schedule(behavior.run_s, self._finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
+        elif attempt.attempt > behavior.snoozes + behavior.failures and behavior.stages:
+            self._schedule(behavior.run_s, self._finish, attempt, "succeeded", success_with_effects(attempt, behavior))
         else:
-            self._schedule(rule.run_s, self._end, attempt, attempt.attempt <= rule.snoozes + rule.failures)
+            self._schedule(behavior.run_s, self._end, attempt, attempt.attempt <= behavior.snoozes + behavior.failures)
 
     def _save(self, attempt: Attempt, nth: int) -> None:
         if (attempt.task, attempt.fence) in self.running:
             state = checkpoint_of(attempt.fence, nth)
-            question = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
-            self._observer.call_peer(question, _ignore_reply)
+            request = SaveCheckpoint(attempt.task, attempt.fence, Checkpoint(state, checksum_of(state)))
+            self._observer.call_peer(request, _ignore_reply)
 
-    def _take(self, attempt: Attempt, rule: HandlerBehavior, done: int) -> None:
-        """The next item; the one before is done."""
+    def _take(self, attempt: Attempt, behavior: HandlerBehavior, done: int) -> None:
+        """Acknowledge the item `done`, if any, and request the next item."""
         if (attempt.task, attempt.fence) not in self.running:
             return
 
-        def answered(answer: RpcResponse) -> None:
-            if not isinstance(answer, Done):
-                if isinstance(answer, Unknown) or (
-                    isinstance(answer, Refused) and answer.reason in TRANSIENT_REJECTIONS
+        def answered(response: RpcResponse) -> None:
+            if not isinstance(response, Done):
+                if isinstance(response, Unknown) or (
+                    isinstance(response, Refused) and response.reason in TRANSIENT_REJECTIONS
                 ):
-                    self._schedule(rule.run_s, self._take, attempt, rule, done)
-                return  # or the attempt is not the current one any more: its fence is stale
+                    self._schedule(behavior.run_s, self._take, attempt, behavior, done)
+                return  # Any other rejection means that the attempt's fence is stale.
             if done:
                 self._observer.on_item_acknowledged(attempt, done)
-            number, item = answer.value
+            number, item = response.value
             if number:
-                self._schedule(rule.run_s, self._take, attempt, rule, int(number))
+                self._schedule(behavior.run_s, self._take, attempt, behavior, int(number))
             elif item == "closed":
                 self._schedule(0.0, self._end, attempt, False)
             else:
-                self._schedule(QUEUE_POLL_S, self._take, attempt, rule, 0)
+                self._schedule(QUEUE_POLL_S, self._take, attempt, behavior, 0)
 
         self._observer.call_peer(TakeItem(attempt.task, attempt.fence, done), answered)
 
-    def _finish(self, attempt: Attempt, how: str, ending: AttemptOutcome) -> None:
+    def _finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is not None:
-            self._report(attempt, how, ending)
+            self._report(attempt, label, outcome)
 
     def _end(self, attempt: Attempt, failed: bool) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is None:
@@ -238,9 +245,9 @@ class SimWorkers:
         else:
             self._report(attempt, "succeeded", Succeeded(result_of(attempt.fence)))
 
-    def _report(self, attempt: Attempt, how: str, ending: AttemptOutcome) -> None:
-        self._observer.on_finish(attempt, how)
-        self._done(attempt.task, attempt.fence, ending)
+    def _report(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
+        self._observer.on_finish(attempt, label)
+        self._done(attempt.task, attempt.fence, outcome)
 
     def cancel(self, task: TaskId, fence: int) -> None:
         attempt = self.running.pop((task, fence), None)
@@ -248,16 +255,16 @@ class SimWorkers:
             self._schedule(0.0, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def slots_for(self, _handler: str) -> int:
-        """Nothing is held ahead: every attempt runs at once."""
+        """Return the number of slots. Simulated workers do not prefetch."""
         return SLOTS
 
     def notify_lease_lost(self) -> None:
-        """Handlers may ignore this; the simulated ones do, so that fences are what protects."""
+        """Count a lost lease. Simulated handlers keep running, so that only fencing protects the result."""
         self.lease_losses += 1
 
 
-def _ignore_reply(_answer: RpcResponse) -> None:
-    """Whether it was saved is seen by the attempt that comes after."""
+def _ignore_reply(_response: RpcResponse) -> None:
+    """Ignore the reply. The checkpoint is verified when the next attempt starts."""
 
 
 _BEHAVIOR_DECODER = msgspec.json.Decoder(HandlerBehavior)

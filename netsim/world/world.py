@@ -1,10 +1,9 @@
-"""One virtual world: machines, their peers, the links between them, and everything that goes wrong.
+"""The simulated world: hosts, their peers, the network and the injected faults.
 
-Laws:
-- A run is a function of its seed: one thread, one heap of calls ordered by (time, number), every draw from a named
-  stream of the seed.
-- Peers are the real ones. The world only moves bytes, time and power.
-- A process that dies at a fault point dies alone: the world goes on.
+Invariants:
+- A run is deterministic. It uses one thread, one ordered event queue, and named random streams derived from the seed.
+- The peers run production code. The world only simulates their environment.
+- A kill at a failpoint stops only that process. The simulation continues.
 """
 
 from collections import Counter
@@ -31,21 +30,26 @@ from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, SimWork
 from quorate.scheduling.model.task import AttemptOutcome, TaskId
 
 MIN_STEP_INTERVAL_S = 1e-6
-"""Between two turns of one peer that nothing is given to."""
+"""Minimum time between two steps of a peer that receives no input."""
 
 AttemptCallback = Callable[[TaskId, int, AttemptOutcome], None]
 WorkerFactory = Callable[[SimHost, AttemptCallback, WorkObserver], WorkerPort]
 
 
 class BurstClient(Protocol):
-    """The clients of a world, as a fault sees them."""
+    """The client interface that the `overload` fault uses."""
 
     def burst(self, peer: PeerId, operations: int) -> None: ...
 
 
 class World(ProcessLifecycle, FaultInjector):
-    """All machines are off at first. Without `conditions`: `peers` peers whose logs are not compacted. `trace`: who is
-    told what happens.
+    """A simulated cluster. All hosts are initially stopped.
+
+    Args:
+        seed: The seed of all random streams.
+        peers: Number of peers. Used only if `conditions` is omitted.
+        conditions: The environment. By default, logs are rarely compacted.
+        trace: The trace that records events.
     """
 
     def __init__(
@@ -61,27 +65,27 @@ class World(ProcessLifecycle, FaultInjector):
         self.started_attempts: list[StartedAttempt] = []
         self.finished_attempts: list[FinishedAttempt] = []
         self.offline_attempts: list[tuple[float, StartedAttempt]] = []
-        """Those that were begun on islands, without the log, and when; they stand in neither of the two before."""
+        """Attempts started in a minority partition, with their start times. The two lists above exclude them."""
         self.offline_successes: set[TaskId] = set()
-        """What succeeded among them."""
+        """Tasks whose offline attempt succeeded."""
         self.processed_items: list[ProcessedItem] = []
-        """Items of bags that an attempt has worked on to their end, and says so ..."""
+        """Work queue items that a handler reported as processed."""
         self.acknowledged_items: list[ProcessedItem] = []
-        """... and of which it was told that they are done."""
+        """Work queue items whose completion the cluster acknowledged."""
         self.reached: Counter[str] = Counter()
-        """Fault points, by name."""
+        """The number of hits, by failpoint."""
         self.injected: Counter[str] = Counter()
-        """Faults, by kind."""
+        """The number of injected faults, by kind."""
         self.healed_at = NEVER
-        """When all faults were over."""
+        """The time at which `heal_everything` was called."""
         self.clients: BurstClient | None = None
         self.run_s = self.conditions.run_s
-        """How long handlers run whose task does not say it."""
+        """The range of run times for tasks that do not specify one."""
         self.settings_of: Callable[[PeerId], PeerSettings] = self._settings
         self.info = peer_config.DEFAULT_SESSION_INFO
-        """What every peer says of itself."""
+        """The session info that all peers share."""
         self.make_work: WorkerFactory = self._simulated_work
-        """The workers of one life of a machine."""
+        """Creates the workers for each new process."""
         self.watchers: list[Callable[[SimHost], None]] = []
         self.hosts = {peer: SimHost(self, peer) for peer in self.ids}
         self.network = SimNetwork(self)
@@ -95,37 +99,37 @@ class World(ProcessLifecycle, FaultInjector):
         return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.hosts[peer].newest_level)
 
     def info_of(self, peer: PeerId) -> PeerDescriptor:
-        """What this one says of itself."""
+        """Return the session info that a peer advertises."""
         return peer_config.build_session_info(self.conditions, peer, self.info, self.hosts[peer].newest_level)
 
-    def _simulated_work(self, machine: SimHost, done: AttemptCallback, watching: WorkObserver) -> WorkerPort:
-        work = SimWorkers(self.after, self.stream(f"work {machine.id} {machine.boot_id}"), done, watching)
+    def _simulated_work(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
+        work = SimWorkers(self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer)
         work.run_s = self.run_s
         return work
 
     def _apply_conditions(self) -> None:
-        given = self.conditions
-        self._step_delay_s = given.turn_s
-        self.network.delay_s = given.delay_s
-        self.network.datagrams = given.datagrams
-        region = {peer: name for name, peers in sorted(given.regions.items()) for peer in peers}
+        conditions = self.conditions
+        self._step_delay_s = conditions.turn_s
+        self.network.delay_s = conditions.delay_s
+        self.network.datagrams = conditions.datagrams
+        region = {peer: name for name, peers in sorted(conditions.regions.items()) for peer in peers}
         for (source, target), link in self.network.links.items():
             between = "-".join(sorted((region.get(source, ""), region.get(target, ""))))
-            link.distance_s = given.region_delay_s.get(between, 0.0)
-        for machine in self.hosts.values():
-            machine.newest_level = given.first_level
-            machine.disk.flush_s = given.flush_s
-            machine.history.flush_s = given.history_flush_s
-            if given.drift:
-                machine.rates.append(1.0 + given.drift * (2.0 * self.stream(f"drift {machine.id}").random() - 1.0))
-                machine.update_clock_rate()
+            link.distance_s = conditions.region_delay_s.get(between, 0.0)
+        for host in self.hosts.values():
+            host.newest_level = conditions.first_level
+            host.disk.flush_s = conditions.flush_s
+            host.history.flush_s = conditions.history_flush_s
+            if conditions.drift:
+                host.rates.append(1.0 + conditions.drift * (2.0 * self.stream(f"drift {host.id}").random() - 1.0))
+                host.update_clock_rate()
 
     @property
     def digest(self) -> str:
-        """Same seed, same digest."""
+        """The trace digest, which is equal for identical runs."""
         return self.trace.digest
 
-    # --- peers
+    # --- Peers
 
     def running(self, peer: PeerId) -> Peer | None:
         return self.hosts[peer].peer
@@ -136,124 +140,123 @@ class World(ProcessLifecycle, FaultInjector):
         return self.hosts[peer].freezes > 0
 
     def live(self) -> list[SimHost]:
-        return [machine for machine in self.hosts.values() if machine.peer is not None and not machine.freezes]
+        return [host for host in self.hosts.values() if host.peer is not None and not host.freezes]
 
-    def _open(self, machine: SimHost, found: bool) -> None:
-        process = SimProcess(self, machine)
-        machine.work = process.work
-        peer = create_peer(self.settings_of(machine.id), process.ports, bootstrap=found)
+    def _open(self, host: SimHost, bootstrap: bool) -> None:
+        process = SimProcess(self, host)
+        host.work = process.work
+        peer = create_peer(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
         recovery = peer.open()
-        machine.peer = peer
-        machine.observed = NOT_OBSERVED
-        peer.describe(self.info_of(machine.id))
+        host.peer = peer
+        host.observed = NOT_OBSERVED
+        peer.describe(self.info_of(host.id))
         peer.set_slots(self.info.slots)
-        self.trace.record(self.now, "start", machine.id, recovery=recovery.kind)
-        self.network.dial_all(machine.id)
-        self.wake(machine.id)
+        self.trace.record(self.now, "start", host.id, recovery=recovery.kind)
+        self.network.dial_all(host.id)
+        self.wake(host.id)
 
-    # --- turns
+    # --- Steps
 
-    def deliver_input(self, machine: SimHost, call: Callable[[Peer], None]) -> None:
-        """An input for the process that runs now; a frozen one gets it when it thaws."""
-        if machine.peer is None:
+    def deliver_input(self, host: SimHost, call: Callable[[Peer], None]) -> None:
+        """Pass input to the host's current process. A frozen process receives it when it resumes."""
+        if host.peer is None:
             return
-        if machine.freezes:
-            machine.held_inputs.append((call, machine.boot_id))
+        if host.freezes:
+            host.held_inputs.append((call, host.boot_id))
             return
-        self._wake(machine)
-        call(machine.peer)
+        self._wake(host)
+        call(host.peer)
 
     def deliver(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
-        """False: it is frozen, and reads nothing. Who does not run has lost the frame."""
-        machine = self.hosts[target]
-        if machine.freezes:
+        """Deliver a frame, or return False if the target is frozen. A frame for a stopped peer is dropped."""
+        host = self.hosts[target]
+        if host.freezes:
             return False
-        if machine.peer is not None:
-            self._wake(machine)
-            machine.peer.on_frame(source, frame)
+        if host.peer is not None:
+            self._wake(host)
+            host.peer.on_frame(source, frame)
         return True
 
     def wake(self, peer_id: PeerId) -> None:
-        """Something is given to this peer: it takes its turn, once for all that is given until then."""
+        """Schedule one step that processes all input that the peer receives until then."""
         self._wake(self.hosts[peer_id])
 
-    def _wake(self, machine: SimHost) -> None:
-        turn_s = self._step_delay_s + sum(machine.step_delays_s) if machine.step_delays_s else self._step_delay_s
-        at = self.now + turn_s
-        if at < machine.step_at and machine.peer is not None and not machine.freezes:
-            machine.step_at = at
-            self.at(at, self._step, machine)
+    def _wake(self, host: SimHost) -> None:
+        delay_s = self._step_delay_s + sum(host.step_delays_s) if host.step_delays_s else self._step_delay_s
+        at = self.now + delay_s
+        if at < host.step_at and host.peer is not None and not host.freezes:
+            host.step_at = at
+            self.at(at, self._step, host)
 
-    def _step(self, machine: SimHost) -> None:
-        now, peer = self.now, machine.peer
-        if machine.step_at != now or peer is None:
-            return  # it had its turn before, or has died
-        machine.step_at = NEVER
+    def _step(self, host: SimHost) -> None:
+        now, peer = self.now, host.peer
+        if host.step_at != now or peer is None:
+            return  # The step was rescheduled, or the process has stopped.
+        host.step_at = NEVER
         self.steps += 1
         peer.step()
         raft = peer.raft
-        seen = (raft.role, raft.term, raft.commit_index, peer.machine.index, raft.config.index)
-        machine.changed = seen != machine.observed
-        if machine.changed:
-            self._trace_changes(machine, peer, seen)
-        for watch in self.watchers:
-            watch(machine)
-        wait_s = max(machine.clock.world_time(peer.wake_at()) - now, MIN_STEP_INTERVAL_S)
-        if machine.step_delays_s:
-            wait_s += sum(machine.step_delays_s)
+        observed = (raft.role, raft.term, raft.commit_index, peer.machine.index, raft.config.index)
+        host.changed = observed != host.observed
+        if host.changed:
+            self._trace_changes(host, peer, observed)
+        for watcher in self.watchers:
+            watcher(host)
+        wait_s = max(host.clock.world_time(peer.wake_at()) - now, MIN_STEP_INTERVAL_S)
+        if host.step_delays_s:
+            wait_s += sum(host.step_delays_s)
         at = now + wait_s
-        if at < machine.step_at:
-            machine.step_at = at
-            if at != machine.wakes_at:  # which it mostly is: planned before, and put off by what was given to it
-                machine.wakes_at = at
-                self.at(at, self._step, machine)
+        if at < host.step_at:
+            host.step_at = at
+            if at != host.wakes_at:  # Usually this wake-up is already in the queue.
+                host.wakes_at = at
+                self.at(at, self._step, host)
 
-    def _trace_changes(self, machine: SimHost, peer: Peer, seen: PeerObservation) -> None:
-        """What has changed goes into the trace."""
-        before, machine.observed = machine.observed, seen
-        role, term, commit, applied, _ = seen
+    def _trace_changes(self, host: SimHost, peer: Peer, observed: PeerObservation) -> None:
+        before, host.observed = host.observed, observed
+        role, term, commit, applied, _ = observed
         if (role, term) != before[:2]:
-            self.trace.record(self.now, "role", machine.id, role=role, term=term)
+            self.trace.record(self.now, "role", host.id, role=role, term=term)
         if commit != before[2]:
-            self.trace.record(self.now, "commit", machine.id, index=commit)
+            self.trace.record(self.now, "commit", host.id, index=commit)
         if applied != before[3]:
-            machine.observed_hash = peer.machine.state_hash
-            self.trace.update_digest(f"{machine.id} {applied} {machine.observed_hash.hex()}")
+            host.observed_hash = peer.machine.state_hash
+            self.trace.update_digest(f"{host.id} {applied} {host.observed_hash.hex()}")
 
     def trace_message(self, source: PeerId, target: PeerId, frame: bytes) -> None:
-        """A frame leaves, and messages are kept; never part of the digest."""
+        """Store a network message in the trace. Messages never affect the digest."""
         message = codec.decode_message(frame)
-        facts: dict[str, str | int | float] = {"to": target, "what": type(message).__name__, "bytes": len(frame)}
-        self.trace.events.append(TraceEvent(self.now, "message", source, facts))
+        fields: dict[str, str | int | float] = {"to": target, "what": type(message).__name__, "bytes": len(frame)}
+        self.trace.events.append(TraceEvent(self.now, "message", source, fields))
 
-    # --- healing
+    # --- Healing
 
     def heal_everything(self) -> None:
-        """No fault is left, every machine runs, or is given a new disk when the others run."""
+        """End all faults and start all peers. Corrupted disks are replaced once the other peers are running."""
         self.trace.record(self.now, "heal")
         self.healed_at = self.now
         self.end_faults()
         for peer_id in self.ids:
-            machine = self.hosts[peer_id]
-            machine.armed, machine.kept_down, machine.disk.fail_next = None, 0, None
-            machine.freezes = min(machine.freezes, 1)
+            host = self.hosts[peer_id]
+            host.armed, host.kept_down, host.disk.fail_next = None, 0, None
+            host.freezes = min(host.freezes, 1)
             self.thaw(peer_id)
-            machine.clock.wall_offset_ms = 0
+            host.clock.wall_offset_ms = 0
         for source, target in self.network.links:
             link = self.network.links[source, target]
             link.blocked = min(link.blocked, 1)
             self.network.unblock(source, target)
         for peer_id in self.ids:
-            machine = self.hosts[peer_id]
-            if machine.newest_level < NEWEST:
+            host = self.hosts[peer_id]
+            if host.newest_level < NEWEST:
                 self.install(peer_id, NEWEST)
-            if machine.peer is None and machine.startup_error is None:
+            if host.peer is None and host.startup_error is None:
                 self.try_start(peer_id)
         if self.conditions.spares:
             self._add_missing_members()
 
     def _add_missing_members(self) -> None:
-        """An operator who wants all machines to be members, one after the other."""
+        """Add all hosts that are not members as voters, one at a time."""
         leader = self.leader()
         outside = [peer for peer in self.ids if leader is None or peer not in leader.raft.config.members]
         if leader is not None and outside:
@@ -262,14 +265,14 @@ class World(ProcessLifecycle, FaultInjector):
         if outside:
             self.after(OPERATOR_POLL_S, self._add_missing_members)
 
-    # --- looking
+    # --- Queries
 
     def leader(self) -> Peer | None:
-        """The peer that leads in the highest term, if any."""
+        """Return the running leader with the highest term, or None."""
         leader: Peer | None = None
-        for machine in self.hosts.values():
-            peer = machine.peer
-            if peer is None or machine.freezes or peer.raft.role != "leader":
+        for host in self.hosts.values():
+            peer = host.peer
+            if peer is None or host.freezes or peer.raft.role != "leader":
                 continue
             if leader is None or peer.raft.term > leader.raft.term:
                 leader = peer

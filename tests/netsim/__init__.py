@@ -1,1 +1,1 @@
-"""Tests of quorate.netsim, and of whole clusters inside it."""
+"""Tests of the simulator, and tests of whole clusters that run in it."""

@@ -1,4 +1,4 @@
-"""A whole cluster in a virtual world, for tests: start it, ask it, look at it."""
+"""Helpers that start a simulated cluster, send requests to it and inspect it."""
 
 from collections.abc import Callable
 
@@ -10,13 +10,13 @@ from quorate.scheduling.model.task import NewTask, State, TaskId
 
 
 class ReplyRecorder:
-    """A request and what was answered."""
+    """A reply callback that records the outcome of a request."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | None = None
         self.reply_count = 0
         self.index = 0
-        """Of the log, which the answer reflects."""
+        """The log index that the reply reflects."""
 
     def __call__(self, outcome: Outcome, index: int) -> None:
         self.outcome, self.index = outcome, index
@@ -27,7 +27,7 @@ class ReplyRecorder:
         return self.outcome is not None
 
     def is_answered(self) -> bool:
-        """For waiting in a loop, where a lambda would look at the loop's last turn."""
+        """Return `answered`. Pass this method to `run_until` in loops, where a lambda would bind late."""
         return self.answered
 
     @property
@@ -62,16 +62,16 @@ def submit(
 ) -> ReplyRecorder:
     peer = world.running(peer_id)
     assert peer is not None
-    asked = ReplyRecorder()
+    reply = ReplyRecorder()
     task = NewTask(id=peer.new_id(), handler=handler, args=args, key=key, digest=digest, held=held)
-    peer.submit([task], peer.now() + deadline_s, asked)
+    peer.submit([task], peer.now() + deadline_s, reply)
     world.wake(peer_id)
-    return asked
+    return reply
 
 
-def wait_for_reply(world: World, asked: ReplyRecorder, within_s: float = 10.0) -> bool:
-    """The request is answered within so many virtual seconds."""
-    return world.run_until(lambda: asked.answered, within_s)
+def wait_for_reply(world: World, reply: ReplyRecorder, within_s: float = 10.0) -> bool:
+    """Run the simulation until the reply arrives. Returns False after `within_s` virtual seconds."""
+    return world.run_until(lambda: reply.answered, within_s)
 
 
 def leader_id(world: World) -> str:
@@ -86,9 +86,9 @@ def others(world: World, peer_id: str) -> list[str]:
 
 def ended_everywhere(world: World, task: TaskId) -> Callable[[], bool]:
     def condition() -> bool:
-        for machine in world.live():
-            assert machine.peer is not None
-            found = machine.peer.find(task)
+        for host in world.live():
+            assert host.peer is not None
+            found = host.peer.find(task)
             if found is None or (found.state is not State.SUCCEEDED and found.state is not State.FAILED):
                 return False
         return True
@@ -97,7 +97,7 @@ def ended_everywhere(world: World, task: TaskId) -> Callable[[], bool]:
 
 
 def running(world: World, peer_id: str) -> Peer:
-    """The peer, which must run."""
+    """Return a peer, asserting that it is running."""
     peer = world.running(peer_id)
     assert peer is not None, f"{peer_id} does not run"
     return peer

@@ -1,4 +1,4 @@
-"""A run that costs nothing: it breaks a promise exactly where somebody is killed while a task is asked for."""
+"""A fast stand-in for `play` that fails if a scenario has both a kill and a submission."""
 
 from quorate.netsim.runner.play import RunOutcome, RunReport
 from quorate.netsim.scenario.scenario import Scenario
@@ -7,20 +7,19 @@ from quorate.netsim.scenario.violation import Violation
 
 
 def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
-    """As `quorate.netsim.runner.play.play`."""
-    told = trace or Trace()
-    told.record(0.0, "start", "a")
+    recorder = trace or Trace()
+    recorder.record(0.0, "start", "a")
     for fault in scenario.faults:
-        told.record(fault.at, "fault", n=1, do=fault.do, on=", ".join(fault.on))
+        recorder.record(fault.at, "fault", n=1, do=fault.do, on=", ".join(fault.on))
     violation = None
     killed = any(fault.do == "kill" for fault in scenario.faults)
     if killed and any(operation.do == "submit" for operation in scenario.operations):
         violation = Violation("kept", "somebody was killed", 1.0)
-        told.record(1.0, "violation", check="kept", text="somebody was killed")
+        recorder.record(1.0, "violation", check="kept", text="somebody was killed")
     report = RunReport(
         name=scenario.name,
         seed=scenario.seed,
-        digest=told.digest,
+        digest=recorder.digest,
         virtual_s=20.0,
         operations=1,
         accepted=1,

@@ -1,7 +1,7 @@
-"""What holds of locks, permits, offices, barriers, latches, votes, rates and counters: one file per promise.
+"""Checkers for locks, semaphores, elections, barriers, latches, votes, rate limiters and the key-value store.
 
-Law: judged by what programs believed, did and were told, beside the story of the cluster. No line, no session and no
-round of any peer is looked at.
+They compare what clients observed with the cluster's events. They never inspect a peer's wait queues, sessions or
+barrier state.
 """
 
 from quorate.netsim.checkers.coordination.barriers import AtomicBarriers
@@ -22,22 +22,24 @@ from quorate.netsim.checkers.core.ledger import Ledger
 from quorate.netsim.world.world import World
 
 
-def coordination_checkers(world: World, record: ClientRecord, story: MergedEventLog, ledger: Ledger) -> list[Checker]:
-    parties = record.coordination
+def coordination_checkers(
+    world: World, record: ClientRecord, event_log: MergedEventLog, ledger: Ledger
+) -> list[Checker]:
+    coordination = record.coordination
     return [
-        FencedWrites(story, parties),
-        AtomicAcquire(parties),
-        OneElected(story),
-        MutualExclusion(story, parties),
-        WaitQueueOrder(story, parties),
-        TokenRotation(story, parties),
-        AtomicBarriers(story, parties),
-        VoteOutcome(ledger, parties),
-        RateLimitsEnforced(parties),
-        IdempotentIncrements(parties),
-        LossReportedOnce(story),
+        FencedWrites(event_log, coordination),
+        AtomicAcquire(coordination),
+        OneElected(event_log),
+        MutualExclusion(event_log, coordination),
+        WaitQueueOrder(event_log, coordination),
+        TokenRotation(event_log, coordination),
+        AtomicBarriers(event_log, coordination),
+        VoteOutcome(ledger, coordination),
+        RateLimitsEnforced(coordination),
+        IdempotentIncrements(coordination),
+        LossReportedOnce(event_log),
         SessionsSurviveOutage(ledger),
-        WaitersServed(world, parties),
+        WaitersServed(world, coordination),
     ]
 
 

@@ -1,10 +1,10 @@
-"""At a barrier all pass or none does.
+"""Check that either all parties pass a barrier or none does.
 
-Laws:
-- A round passes only when so many parties have come as it is for, each counted once however often it said so.
-- All who are told of a round are told the same, and it is what the story tells.
-- Each arrival belongs to one round, and the next one of the same party to another.
-- Through the second door of two nobody goes while one who came in with him believes to be inside.
+Invariants:
+- A generation passes only when enough distinct parties have arrived.
+- All parties of a generation receive the same outcome, which matches the event log.
+- Each arrival belongs to one generation, and the same party's next arrival belongs to another.
+- No party leaves a double barrier while another party of its generation still considers itself inside.
 """
 
 from quorate.consensus.protocol.events import BarrierEvent
@@ -19,41 +19,47 @@ class AtomicBarriers:
     name = "all_pass_or_none"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
-        self._event_log = story
-        self._arrivals = parties.arrivals
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._arrivals = record.arrivals
         self._ended: dict[int, str] = {}
-        """How each round did."""
+        """The outcome of each generation."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if not isinstance(event, BarrierEvent):
                 continue
             self._ended[event.number] = event.kind
             if event.kind == "passed":
-                here = [one for one in self._arrivals if one.name == event.name and one.party]
-                there = [one for one in here if one.generation in (0, event.number)]
-                self._check(at, event, here, there)
+                arrivals = [arrival for arrival in self._arrivals if arrival.name == event.name and arrival.party]
+                candidates = [arrival for arrival in arrivals if arrival.generation in (0, event.number)]
+                self._check(index, event, arrivals, candidates)
 
-    def _check(self, at: int, event: BarrierEvent, here: list[ObservedArrival], there: list[ObservedArrival]) -> None:
-        """`there`: all that may be heard of in this round. The dead need not say that they leave."""
-        left = {one.leaves for one in there if one.leaves}
-        parties, needed = {one.party for one in there}, event.present if left else event.parties
+    def _check(
+        self, index: int, event: BarrierEvent, arrivals: list[ObservedArrival], candidates: list[ObservedArrival]
+    ) -> None:
+        """Check a passed generation against the arrivals that may belong to it. Crashed parties need not depart."""
+        left = {arrival.leaves for arrival in candidates if arrival.leaves}
+        parties, needed = {arrival.party for arrival in candidates}, event.present if left else event.parties
         if parties and len(parties) < needed:
-            raise Violation(self.name, f"entry {at} lets {event.name!r} pass with {len(parties)} of {needed} parties")
-        inside = [one.party for one in here if one.generation in left and one.is_inside()]
+            raise Violation(
+                self.name, f"entry {index} lets {event.name!r} pass with {len(parties)} of {needed} parties"
+            )
+        inside = [arrival.party for arrival in arrivals if arrival.generation in left and arrival.is_inside()]
         if inside:
-            raise Violation(self.name, f"entry {at} lets others leave {event.name!r} while {inside[0]} is inside")
+            raise Violation(self.name, f"entry {index} lets others leave {event.name!r} while {inside[0]} is inside")
 
     def end(self) -> None:
-        """What each party was told."""
-        rounds: set[tuple[str, str, int]] = set()
-        for one in self._arrivals:
-            if not one.outcome:
+        """Check the outcome that each party received."""
+        seen: set[tuple[str, str, int]] = set()
+        for arrival in self._arrivals:
+            if not arrival.outcome:
                 continue
-            ended = self._ended.get(one.generation, one.outcome)
-            if one.outcome != ended:
-                raise Violation(self.name, f"{one} was told {one.outcome} of round {one.generation}, which has {ended}")
-            if one.party and (one.name, one.party, one.generation) in rounds:
-                raise Violation(self.name, f"{one} was told of round {one.generation} for two arrivals")
-            rounds.add((one.name, one.party, one.generation))
+            ended = self._ended.get(arrival.generation, arrival.outcome)
+            if arrival.outcome != ended:
+                raise Violation(
+                    self.name, f"{arrival} was told {arrival.outcome} of round {arrival.generation}, which has {ended}"
+                )
+            if arrival.party and (arrival.name, arrival.party, arrival.generation) in seen:
+                raise Violation(self.name, f"{arrival} was told of round {arrival.generation} for two arrivals")
+            seen.add((arrival.name, arrival.party, arrival.generation))

@@ -1,6 +1,6 @@
-"""A wish that was made under a key counts once, however often and to whomever it was said.
+"""Check that an increment with an idempotency key is applied once, however often it is sent.
 
-Law: of n wishes to count one more, all of one counter, each was told another number, and they are those from 1 to n.
+Invariant: n distinct increments of a counter return exactly the values 1 to n.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -13,20 +13,20 @@ class IdempotentIncrements:
     name = "counted_once"
     trigger = CheckTrigger.END
 
-    def __init__(self, parties: CoordinationRecord) -> None:
-        self._increments = parties.increments
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._increments = record.increments
 
-    def step(self, machine: SimHost) -> None:
-        """What was counted shows in the sum."""
+    def step(self, host: SimHost) -> None:
+        """Do nothing. This checker runs only at the end."""
 
     def end(self) -> None:
-        told: dict[str, list[int]] = {}
-        for wish in self._increments:
-            numbers = sorted(set(wish.numbers))
+        returned: dict[str, list[int]] = {}
+        for increment in self._increments:
+            numbers = sorted(set(increment.numbers))
             if len(numbers) > 1:
-                raise Violation(self.name, f"wish {wish.key} to count {wish.counter} was told {numbers}")
-            told.setdefault(wish.counter, []).extend(numbers)
-        for counter, numbers in told.items():
+                raise Violation(self.name, f"wish {increment.key} to count {increment.counter} was told {numbers}")
+            returned.setdefault(increment.counter, []).extend(numbers)
+        for counter, numbers in returned.items():
             if sorted(numbers) != list(range(1, len(numbers) + 1)):
                 text = f"{len(numbers)} wishes to count {counter} were told numbers up to {max(numbers)}"
                 raise Violation(self.name, text)

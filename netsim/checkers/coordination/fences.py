@@ -1,10 +1,10 @@
-"""Mutual exclusion, judged where it counts: at the thing that a lock guards.
+"""Check mutual exclusion at the resource that a lock protects.
 
-Laws:
-- When somebody who was given the lock later has written, nobody who was given it before writes any more, however late
-he wakes up.
-- Whoever was given it last is not refused.
-Both follow from fences that rise with every grant, and only from them: the guard knows nothing else.
+Invariants:
+- After a holder has written, the resource rejects writes from all earlier holders.
+- The resource never rejects the latest holder.
+
+The resource only compares fencing tokens, so both invariants depend on the token increasing with every grant.
 """
 
 from collections import Counter
@@ -21,17 +21,17 @@ class FencedWrites:
     name = "guard_kept"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
-        self._event_log = story
-        self._writes = parties.writes
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._writes = record.writes
         self._checked = 0
         self._grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
-        """By what and to which request: the how manyth grant it was."""
+        """Maps (lock, request number) to the sequence number of its grant."""
         self._grants: Counter[PrimitiveKey] = Counter()
         self._last: dict[PrimitiveKey, int] = {}
-        """The latest grant under which somebody has written."""
+        """For each lock, the latest grant under which a write was accepted."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for _, _, event in self._event_log.new:
             if isinstance(event, LockEvent) and event.kind == "granted":
                 address = event.primitive, event.namespace, event.name

@@ -1,11 +1,11 @@
-"""Nobody believes to hold what another was given (promise 4), an election has one leader, a ring one token, and whoever
-asks for several things is given all or none.
+"""Check mutual exclusion as clients see it (guarantee 4).
 
-Laws:
-- At the moment of true time at which somebody is granted something, all who still believe that they hold a part of it
-  leave room for him, each by his own clock. A peer that catches up applies many entries in one step: whoever was
-  granted it by a later one may believe so already.
-- The story never shows two leaders of one election or two tokens of a ring, and each new holder has a higher fence.
+Invariants:
+- At the instant of a grant, the new holder and all clients that still consider themselves holders fit within the limit.
+  Each client judges by its own clock. A lagging peer applies many entries in one step, so holders granted by a later
+  entry of that step are ignored.
+- An election has at most one leader and a token ring at most one token holder. Each new holder has a higher fence.
+- A request for several locks acquires all of them or none.
 """
 
 from typing import TypeGuard
@@ -28,72 +28,76 @@ class MutualExclusion:
     name = "one_trusting_holder"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
-        self._event_log = story
-        self._record = parties
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._record = record
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        grants = [(at, event) for at, _, event in self._event_log.new if _is_grant(event)]
-        for n, (at, grant) in enumerate(grants, 1):
-            self._check(at, grant, {(later.lease, later.fence) for _, later in grants[n:]})
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        grants = [(index, event) for index, _, event in self._event_log.new if _is_grant(event)]
+        for n, (index, grant) in enumerate(grants, 1):
+            self._check(index, grant, {(later.lease, later.fence) for _, later in grants[n:]})
+        for index, _, event in self._event_log.new:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
-                trusted = self._record.sessions.get(event.session)
-                if trusted is not None and trusted():
-                    raise Violation(self.name, f"entry {at} ended session {event.session} while it was trusted")
+                is_valid = self._record.sessions.get(event.session)
+                if is_valid is not None and is_valid():
+                    raise Violation(self.name, f"entry {index} ended session {event.session} while it was trusted")
 
-    def _check(self, at: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
-        wishes = self._record.acquisitions
-        mine = wishes.get(event.lease)
-        if mine is None:
+    def _check(self, index: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
+        acquisitions = self._record.acquisitions
+        granted = acquisitions.get(event.lease)
+        if granted is None:
             return
         others = [
-            wish
-            for wish in wishes.values()
-            if wish is not mine
-            and wish.kind == mine.kind
-            and event.name in wish.names
-            and granted_since.isdisjoint((wish.session, fence) for fence in wish.fences)
-            and wish.assumes_held()
+            acquisition
+            for acquisition in acquisitions.values()
+            if acquisition is not granted
+            and acquisition.kind == granted.kind
+            and event.name in acquisition.names
+            and granted_since.isdisjoint((acquisition.session, fence) for fence in acquisition.fences)
+            and acquisition.assumes_held()
         ]
-        if sum(wish.weight for wish in others) + mine.weight > mine.limit:
-            still = ", ".join(wish.session for wish in others)
-            raise Violation(self.name, f"entry {at} gives {mine} to {event.lease}, and {still} still trust to hold it")
+        if sum(acquisition.weight for acquisition in others) + granted.weight > granted.limit:
+            holders = ", ".join(acquisition.session for acquisition in others)
+            raise Violation(
+                self.name, f"entry {index} gives {granted} to {event.lease}, and {holders} still trust to hold it"
+            )
 
     def end(self) -> None:
-        """Every grant has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class AtomicAcquire:
     name = "all_or_none"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, parties: CoordinationRecord) -> None:
-        self._grants = parties.grants
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._grants = record.grants
         self._checked = 0
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - it shows in what each was told
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         while self._checked < len(self._grants):
-            wish, fences = self._grants[self._checked]
+            acquisition, fences = self._grants[self._checked]
             self._checked += 1
-            if len(fences) != len(wish.names) or not all(fences):
-                raise Violation(self.name, f"{wish.session} was told that it holds {wish}, with fences {fences}")
+            if len(fences) != len(acquisition.names) or not all(fences):
+                raise Violation(
+                    self.name, f"{acquisition.session} was told that it holds {acquisition}, with fences {fences}"
+                )
 
     def end(self) -> None:
-        """Every grant has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class OneElected:
     name = "one_at_a_time"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
         self._leaders: dict[PrimitiveKey, LockEvent] = {}
         self._fences: dict[PrimitiveKey, int] = {}
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if not isinstance(event, LockEvent) or event.primitive not in EXCLUSIVE_KINDS or event.kind == "proclaimed":
                 continue
             address = event.primitive, event.namespace, event.name
@@ -104,12 +108,12 @@ class OneElected:
                 continue
             what = f"{event.primitive} {event.name!r}"
             if leader is not None:
-                raise Violation(self.name, f"entry {at} gives {what} to {event.lease} while {leader.lease} has it")
+                raise Violation(self.name, f"entry {index} gives {what} to {event.lease} while {leader.lease} has it")
             if event.fence <= self._fences.get(address, 0):
                 raise Violation(
-                    self.name, f"entry {at} gives {what} to {event.lease} under fence {event.fence}, an old one"
+                    self.name, f"entry {index} gives {what} to {event.lease} under fence {event.fence}, an old one"
                 )
             self._leaders[address], self._fences[address] = event, event.fence
 
     def end(self) -> None:
-        """Every election has been judged."""
+        """Do nothing. This checker needs no final check."""

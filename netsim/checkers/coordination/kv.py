@@ -1,7 +1,7 @@
-"""Kept values are linearizable registers with compare-and-set.
+"""Check that the key-value store behaves like a set of linearizable compare-and-set registers.
 
-Law: judged by the general checker over what clients asked of each key and were told, what was never answered included.
-A version stands for the content it was told with.
+The history includes requests that were never answered. A version number is modeled by the value that was returned with
+it.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -20,8 +20,8 @@ class KvLinearizable:
         self._record = record
         self._checked = 0
 
-    def step(self, machine: SimHost) -> None:
-        """A history is judged as a whole."""
+    def step(self, host: SimHost) -> None:
+        """Do nothing. This checker runs only at the end."""
 
     def end(self) -> None:
         entries = self._record.kv_history

@@ -1,7 +1,7 @@
-"""Nobody waits for ever: no wake-up is lost, and what somebody held who has died is free again.
+"""Check that no coordination client waits forever.
 
-Law: programs hold what they get for a moment, and none dies after the faults are over. So everybody who waits is served
-or told why not, before the time to settle is over.
+Simulated clients hold locks briefly, and none crashes after the faults end. Every waiter must therefore be served or
+rejected before the run ends. This detects lost wake-ups and locks that a crashed holder never releases.
 """
 
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
@@ -12,21 +12,21 @@ from quorate.netsim.world.world import World
 class WaitersServed(LivenessChecker):
     name = "turn_comes"
 
-    def __init__(self, world: World, parties: CoordinationRecord) -> None:
+    def __init__(self, world: World, record: CoordinationRecord) -> None:
         super().__init__(world)
-        self._record = parties
+        self._record = record
 
     def outstanding(self) -> str:
-        for wish in self._record.acquisitions.values():
-            if not wish.is_finished:
-                return f"{wish.session} still waits for {wish}, or holds it"
+        for acquisition in self._record.acquisitions.values():
+            if not acquisition.is_finished:
+                return f"{acquisition.session} still waits for {acquisition}, or holds it"
         for arrival in self._record.arrivals:
             if not arrival.is_finished:
                 return f"{arrival} still waits for the others"
-        for voted in self._record.ballots:
-            if not voted.is_finished:
-                return f"{voted} still waits for the decision"
-        for wanted in self._record.increments:
-            if wanted.open:
-                return f"{wanted.key} still waits to be told that it has counted {wanted.counter}"
+        for ballot in self._record.ballots:
+            if not ballot.is_finished:
+                return f"{ballot} still waits for the decision"
+        for increment in self._record.increments:
+            if increment.open:
+                return f"{increment.key} still waits to be told that it has counted {increment.counter}"
         return ""

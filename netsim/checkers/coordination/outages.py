@@ -1,6 +1,6 @@
-"""No session ends because nobody led: a new leader's first entry renews every one in full.
+"""Check that sessions do not expire because the cluster had no leader.
 
-Law: from that entry on a session has its whole time once more, counted by the life of the cluster.
+Invariant: a new leader's first entry renews every session for its full TTL, measured in cluster monotonic time.
 """
 
 from quorate.consensus.fsm.codec import read_command
@@ -17,16 +17,14 @@ class SessionsSurviveOutage(LedgerChecker):
         super().__init__(ledger)
         self._ttls: dict[str, int] = {}
 
-    def read(self, line: LedgerEntry) -> None:
-        for said in line.commands:
-            command = read_command(said.command) if isinstance(said, IdempotentCommand) else said
+    def read(self, entry: LedgerEntry) -> None:
+        for logged in entry.commands:
+            command = read_command(logged.command) if isinstance(logged, IdempotentCommand) else logged
             if isinstance(command, OpenClientSession):
                 self._ttls[command.id] = command.ttl_ms
-        for event in line.events:
+        for event in entry.events:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
-                lived_ms = line.elapsed - line.renewed
-                if lived_ms < self._ttls.get(event.session, 0):
-                    text = (
-                        f"entry {line.at} ends session {event.session} {lived_ms} ms after a new leader's first entry"
-                    )
+                age_ms = entry.elapsed - entry.renewed
+                if age_ms < self._ttls.get(event.session, 0):
+                    text = f"entry {entry.at} ends session {event.session} {age_ms} ms after a new leader's first entry"
                     raise Violation(self.name, text)

@@ -1,7 +1,6 @@
-"""A rate is kept by all together.
+"""Check that rate limits hold across all clients.
 
-Law: between any two moments of the cluster's life no more is let through than one burst, and what the rate gives for
-the time between them.
+Invariant: in any interval of cluster time, the permits granted do not exceed `burst + rate * interval`.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -14,20 +13,20 @@ class RateLimitsEnforced:
     name = "rate_kept"
     trigger = CheckTrigger.END
 
-    def __init__(self, parties: CoordinationRecord) -> None:
-        self._permits = parties.permits
+    def __init__(self, record: CoordinationRecord) -> None:
+        self._permits = record.permits
 
-    def step(self, machine: SimHost) -> None:
-        """It shows in what all were told."""
+    def step(self, host: SimHost) -> None:
+        """Do nothing. This checker runs only at the end."""
 
     def end(self) -> None:
         by_limiter: dict[str, list[ObservedPermit]] = {}
-        for one in sorted(self._permits, key=lambda paced: paced.at):
-            by_limiter.setdefault(one.limiter, []).append(one)
-        for through in by_limiter.values():
-            for n, first in enumerate(through):
-                for more, last in enumerate(through[n:], start=1):
-                    self._check(first, last, more)
+        for permit in sorted(self._permits, key=lambda permit: permit.at):
+            by_limiter.setdefault(permit.limiter, []).append(permit)
+        for permits in by_limiter.values():
+            for n, first in enumerate(permits):
+                for count, last in enumerate(permits[n:], start=1):
+                    self._check(first, last, count)
 
     def _check(self, first: ObservedPermit, last: ObservedPermit, count: int) -> None:
         allowed = first.burst + (last.at - first.at) * first.rate / 1000

@@ -1,7 +1,7 @@
-"""The token of a ring goes round.
+"""Check that the token of a token ring rotates in order.
 
-Law: it goes from the highest priority to the lowest of those who wait for it, and begins anew; of equals the first
-comer has it first. Who waited when it was given to somebody is known by numbers, which rise with arrival.
+Invariant: the token passes from the waiter with the highest priority to the one with the lowest, then starts over.
+Waiters of equal priority are served in arrival order, which their numbers reflect.
 """
 
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class _TokenGrant(NamedTuple):
-    """`after`: the priority of who had the token before."""
+    """One grant of the token. `after` is the priority of the previous holder."""
 
     at: int
     number: int
@@ -23,8 +23,8 @@ class _TokenGrant(NamedTuple):
     after: int
 
     def comes_after(self, number: int, priority: int) -> bool:
-        """Whether that one had to have it first."""
-        mine, other = ((one >= self.after, -one) for one in (self.priority, priority))
+        """Return whether the given waiter should have received the token before this grant."""
+        mine, other = ((value >= self.after, -value) for value in (self.priority, priority))
         return (*other, number) < (*mine, self.number)
 
 
@@ -32,32 +32,32 @@ class TokenRotation:
     name = "token_goes_round"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
-        self._event_log = story
-        self._acquisitions = parties.acquisitions
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._acquisitions = record.acquisitions
         self._grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
         self._known: set[int] = set()
-        """Places that were served, or have gone."""
+        """Waiters that have left the queue."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._known:
                 self._known.add(event.number)
-                self._on_first_event(at, event)
+                self._on_first_event(index, event)
 
-    def _on_first_event(self, at: int, event: LockEvent) -> None:
-        """Until now that place has waited."""
-        wish = self._acquisitions.get(event.lease)
-        if wish is None or (event.fence and event.kind != "granted"):
-            return  # it was served in an entry that nobody was left to tell of
-        given = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
-        for one in given:
-            if one.number > event.number and one.comes_after(event.number, wish.priority):
-                text = f"entry {one.at} passed over {event.lease}, which waited for {wish} until entry {at}"
+    def _on_first_event(self, index: int, event: LockEvent) -> None:
+        """Check that a waiter that is leaving the queue was not skipped."""
+        acquisition = self._acquisitions.get(event.lease)
+        if acquisition is None or (event.fence and event.kind != "granted"):
+            return  # The peer that applied the grant crashed before it emitted the event.
+        grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
+        for grant in grants:
+            if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
+                text = f"entry {grant.at} passed over {event.lease}, which waited for {acquisition} until entry {index}"
                 raise Violation(self.name, text)
         if event.kind == "granted":
-            after = given[-1].priority if given else 0
-            given.append(_TokenGrant(at, event.number, wish.priority, after))
+            after = grants[-1].priority if grants else 0
+            grants.append(_TokenGrant(index, event.number, acquisition.priority, after))
 
     def end(self) -> None:
-        """Every place has been judged when it was served, or given up."""
+        """Do nothing. This checker needs no final check."""

@@ -1,7 +1,6 @@
-"""When a session ends, each thing that hung on it is told to be gone, once.
+"""Check that the end of a session reports the loss of each lock that it owned exactly once.
 
-Law: a place ends once, and nothing is granted on a session that has ended. When all is settled, none that was granted
-on such a session is left.
+Invariant: after the cluster has settled, no session that has ended still holds a lock.
 """
 
 from quorate.consensus.protocol.events import ClientSessionEvent, LockEvent
@@ -15,33 +14,33 @@ class LossReportedOnce:
     name = "loss_told_once"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
         self._held: dict[int, LockEvent] = {}
         self._released: set[int] = set()
         self._ended: set[str] = set()
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if isinstance(event, ClientSessionEvent):
-                self._on_session_event(at, event)
+                self._on_session_event(index, event)
             elif isinstance(event, LockEvent) and event.kind != "proclaimed":
-                self._on_holder_event(at, event)
+                self._on_holder_event(index, event)
 
-    def _on_session_event(self, at: int, event: ClientSessionEvent) -> None:
+    def _on_session_event(self, index: int, event: ClientSessionEvent) -> None:
         if event.kind == "opened":
             self._ended.discard(event.session)
         elif event.session in self._ended:
-            raise Violation(self.name, f"entry {at} tells the end of session {event.session} again")
+            raise Violation(self.name, f"entry {index} tells the end of session {event.session} again")
         else:
             self._ended.add(event.session)
 
-    def _on_holder_event(self, at: int, event: LockEvent) -> None:
+    def _on_holder_event(self, index: int, event: LockEvent) -> None:
         what = f"{event.primitive} {event.name!r} of {event.lease}"
         if event.kind == "granted":
             self._held[event.number] = event
         elif event.number in self._released:
-            raise Violation(self.name, f"entry {at} tells again that {what} is gone: {event.kind}")
+            raise Violation(self.name, f"entry {index} tells again that {what} is gone: {event.kind}")
         else:
             self._released.add(event.number)
             self._held.pop(event.number, None)

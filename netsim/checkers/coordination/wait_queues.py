@@ -1,7 +1,7 @@
-"""Lines are fair: nobody is served before one who came earlier and is at least as urgent.
+"""Check that no waiter is served before an earlier waiter of equal or higher priority.
 
-Law: who asks for several things may be hurried on for the sake of those that wait for him (priority inheritance), so he
-counts as the most urgent there is. Nobody else is lent anything, because he holds nothing while he waits.
+A client that requests several locks may inherit priority from the clients that wait for it, so the checker gives it the
+maximum priority. Other clients hold nothing while they wait and cannot inherit priority.
 """
 
 from quorate.consensus.protocol.events import LockEvent
@@ -18,36 +18,38 @@ class WaitQueueOrder:
     name = "nobody_overtakes"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
-    def __init__(self, story: MergedEventLog, parties: CoordinationRecord) -> None:
-        self._event_log = story
-        self._acquisitions = parties.acquisitions
+    def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
+        self._event_log = event_log
+        self._acquisitions = record.acquisitions
         self._served: dict[PrimitiveKey, dict[int, int]] = {}
-        """By urgency, the latest comer who has been served: numbers rise with arrival."""
+        """For each lock and priority, the highest waiter number served. Numbers increase in arrival order."""
         self._known: set[int] = set()
-        """Places that were served."""
+        """Waiters that have left the queue."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if isinstance(event, LockEvent) and event.number not in self._known:
-                wish = self._acquisitions.get(event.lease)
-                if wish is not None:
-                    self._on_first_event(at, event, wish)
+                acquisition = self._acquisitions.get(event.lease)
+                if acquisition is not None:
+                    self._on_first_event(index, event, acquisition)
 
-    def _on_first_event(self, at: int, event: LockEvent, wish: ObservedAcquisition) -> None:
-        """Until now that place has waited."""
+    def _on_first_event(self, index: int, event: LockEvent, acquisition: ObservedAcquisition) -> None:
+        """Check that a waiter that is leaving the queue was not overtaken."""
         self._known.add(event.number)
         if event.primitive == "ring":
-            return  # there turns go round
+            return  # Token rings rotate instead of serving in order.
         if event.fence and event.kind != "granted":
-            return  # it was served in an entry that nobody was left to tell of
+            return  # The peer that applied the grant crashed before it emitted the event.
         served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
-        for urgency, number in served.items():
-            if urgency <= wish.priority and number > event.number:
-                text = f"{event.lease} waited for {wish} until entry {at}; one that came later was served before"
+        for priority, number in served.items():
+            if priority <= acquisition.priority and number > event.number:
+                text = (
+                    f"{event.lease} waited for {acquisition} until entry {index}; one that came later was served before"
+                )
                 raise Violation(self.name, text)
         if event.kind == "granted":
-            urgency = wish.priority if len(wish.names) == 1 else MAX_PRIORITY
-            served[urgency] = max(served.get(urgency, 0), event.number)
+            priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY
+            served[priority] = max(served.get(priority, 0), event.number)
 
     def end(self) -> None:
-        """Every place has been judged when it was served, or given up."""
+        """Do nothing. This checker needs no final check."""

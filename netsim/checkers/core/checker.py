@@ -1,7 +1,4 @@
-"""What a checker is.
-
-Law: a checker knows nothing of how peers work. It looks at what they did, said and flushed, and compares.
-"""
+"""The interface that every checker implements."""
 
 from enum import Enum
 from typing import Protocol
@@ -10,7 +7,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class CheckTrigger(Enum):
-    """Which steps a checker has to see: those after nothing it looks at has changed are spared."""
+    """Selects the peer steps after which a checker runs. Skipping irrelevant steps keeps simulations fast."""
 
     PERIODIC = "a few times a virtual second"
     ROLE_CHANGE = "role or term of the peer changed"
@@ -21,12 +18,14 @@ class CheckTrigger(Enum):
 
 
 class Checker(Protocol):
+    """Verifies an invariant from the observable behavior of peers."""
+
     name: str
-    """As in tables, reports and `Violation.check`."""
+    """The name used in reports and in `Violation.check`."""
     trigger: CheckTrigger
 
-    def step(self, machine: SimHost) -> None:
-        """After a step of a peer. Raises Violation."""
+    def step(self, host: SimHost) -> None:
+        """Check the cluster after the peer on `host` has run a step. Raises `Violation` on failure."""
 
     def end(self) -> None:
-        """When all has settled. Raises Violation."""
+        """Check the cluster after it has settled. Raises `Violation` on failure."""

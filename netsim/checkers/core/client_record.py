@@ -1,7 +1,7 @@
-"""What clients asked and were told, in order.
+"""An append-only record of the simulated clients' requests and responses.
 
-Law: append-only. A request that is answered again is told again, so that it can be seen. Deadlines are in the clock of
-the peer that was asked.
+Duplicate responses are recorded too, so that checkers can detect them. Deadlines use the clock of the peer that
+received the request.
 """
 
 from typing import Literal, NamedTuple
@@ -14,11 +14,15 @@ HistoryValue = str | int | None | tuple[str | int, ...]
 
 
 class ClientHistoryEntry(NamedTuple):
-    """A line of the history. `process`: one request each. `type`: invoke, ok (told so), fail (surely not done), info
-    (not known). `f`: submit, cancel, retry, read, look, list. `key`: of the submission spoken of.
+    """One entry of a Jepsen-style client history.
 
-    `value`: of a submission the id of its first task (when asked: the id it would get); of a look `(id, state, fence)`,
-    the state "" where there is no such task; of a read the log index; of a list the ids found.
+    Attributes:
+        process: Number of the request.
+        type: `invoke`, `ok`, `fail` (definitely not applied) or `info` (unknown outcome).
+        f: The operation: `submit`, `cancel`, `retry`, `read`, `get` or `list`.
+        key: Idempotency key of the submission that the operation refers to.
+        value: For `submit`, the ID of the first task (the proposed ID on `invoke`). For `get`, `(id, state, fence)`,
+            with an empty state if the task does not exist. For `read`, the log index. For `list`, the task IDs.
     """
 
     process: int
@@ -30,15 +34,19 @@ class ClientHistoryEntry(NamedTuple):
 
 
 class ObservedRequest:
-    """One thing asked of one peer. `life`: of the machine then. `ids`: minted for the tasks of a submission. `outcome`:
-    of reads None.
+    """One request to one peer.
+
+    Attributes:
+        boot_id: Identifies the process that received the request.
+        ids: The task IDs generated for a submission.
+        outcome: The latest response. Always None for reads.
     """
 
     __slots__ = ("boot_id", "deadline", "do", "ids", "index", "key", "outcome", "peer", "response_count")
 
-    def __init__(self, peer: str, life: int, do: str, key: str, deadline: float) -> None:
+    def __init__(self, peer: str, boot_id: int, do: str, key: str, deadline: float) -> None:
         self.peer = peer
-        self.boot_id = life
+        self.boot_id = boot_id
         self.do = do
         self.key = key
         self.deadline = deadline
@@ -52,19 +60,23 @@ class ObservedRequest:
 
 
 class ObservedRead:
-    """One linearizable read at one peer. `told_before`: how many answers anybody had been given when it began."""
+    """One linearizable read. `responses_before` counts the responses that all clients had received when it began."""
 
     __slots__ = ("applied", "index", "peer", "responses_before")
 
-    def __init__(self, peer: str, told_before: int) -> None:
+    def __init__(self, peer: str, responses_before: int) -> None:
         self.peer = peer
-        self.responses_before = told_before
+        self.responses_before = responses_before
         self.index = self.applied = -1
 
 
 class ObservedPurge(NamedTuple):
-    """A task that was told to be forgotten. `entry`: that did it. `asked`, `said`: requests made, and lines of the
-    history, by the time it was told.
+    """An acknowledged purge.
+
+    Attributes:
+        entry: Log index of the purge.
+        requests_before: Number of requests sent before the acknowledgement.
+        history_length: Length of the client history at the acknowledgement.
     """
 
     entry: int
@@ -73,31 +85,31 @@ class ObservedPurge(NamedTuple):
 
 
 EventSummary = tuple[str, str, int, str]
-"""Of an event: kind, whom it is about, fence or incarnation, peer or what else there is to say."""
+"""An event's kind, its subject, its fence or incarnation, and its peer or another detail."""
 GAP = None
-"""Stands among what a follower was told where it was told that events are missing."""
+"""Marks the point in a stream at which the peer reported missing events."""
 
 
 class ObservedStream:
-    """What one follower of the event stream read, in its order: (log index, n-th of the entry, gist), or GAP."""
+    """The events that one subscriber read. Each is (log index, position in the entry, summary) or `GAP`."""
 
     __slots__ = ("events", "position")
 
     def __init__(self) -> None:
         self.events: list[tuple[int, int, EventSummary] | None] = []
         self.position = (0, 0)
-        """Address of the last event read."""
+        """The position of the last event read."""
 
-    def add_event(self, at: int, n: int, gist: EventSummary) -> None:
-        self.events.append((at, n, gist))
-        self.position = (at, n)
+    def add_event(self, index: int, n: int, summary: EventSummary) -> None:
+        self.events.append((index, n, summary))
+        self.position = (index, n)
 
     def add_gap(self) -> None:
         self.events.append(GAP)
 
 
 class ObservedWait:
-    """One waiting for the end of a task. `record`: what was told at the end, the last time."""
+    """One wait for a task to finish. `record` is the task record from the latest notification."""
 
     __slots__ = ("calls", "peer", "record", "task")
 
@@ -113,7 +125,7 @@ class ObservedWait:
 
 
 class OutboxReceipt(NamedTuple):
-    """What a site was told to be kept by its peer, as its letter of that number. `disk`: how many the peer had lost."""
+    """The acknowledgement of an outbox entry. `disk` is the number of times the peer's disk had been wiped."""
 
     peer: str
     disk: int
@@ -127,48 +139,47 @@ class ClientRecord:
         self.waits: list[ObservedWait] = []
         self.requests: list[ObservedRequest] = []
         self.responses: list[ObservedRequest] = []
-        """In the order of answers."""
+        """Answered requests, in response order."""
         self.reads: list[ObservedRead] = []
-        """In the order of answers; those without one are not here."""
+        """Completed reads, in response order."""
         self.kv_history: list[ClientHistoryEntry] = []
-        """The history of kept values, each a register: `read`, `write`, `cas`."""
+        """The history of key-value operations: `read`, `write` and `cas`."""
         self.purge_requested: set[TaskId] = set()
-        """Tasks that somebody has asked to be forgotten, done or not ..."""
+        """Tasks that a client tried to purge, whether or not it succeeded."""
         self.purged_keys: set[str] = set()
-        """... and their keys, which belong to another task afterwards."""
+        """The idempotency keys of the tasks in `purge_requested`. New tasks may reuse them."""
         self.self_cancelling_keys: set[str] = set()
-        """Keys of tasks that their deadlines cancel, which no client has asked for."""
+        """Idempotency keys of tasks that a deadline may cancel without a client request."""
         self.purged: dict[TaskId, ObservedPurge] = {}
-        """Those that were forgotten, as was told."""
+        """Tasks whose purge was acknowledged."""
         self.coordination = CoordinationRecord()
-        """What programs did with locks, barriers and counters."""
         self.outbox_receipts: list[OutboxReceipt] = []
         self.outbox_keys: dict[TaskId, str] = {}
-        """By the ids that sites gave them, the keys of what they asked for."""
+        """The idempotency key of each task submitted to an outbox, by local task ID."""
         self.history: list[ClientHistoryEntry] = []
-        """All of it as clients saw it, in order."""
+        """All task operations, in the order in which clients observed them."""
 
     def add_wait(self, peer: str, task: TaskId) -> ObservedWait:
-        waited = ObservedWait(peer, task)
-        self.waits.append(waited)
-        return waited
+        wait = ObservedWait(peer, task)
+        self.waits.append(wait)
+        return wait
 
-    def add_request(self, peer: str, life: int, do: str, key: str, deadline: float) -> ObservedRequest:
-        """`deadline`: monotonic second of the peer's clock."""
-        asked = ObservedRequest(peer, life, do, key, deadline)
-        self.requests.append(asked)
-        return asked
+    def add_request(self, peer: str, boot_id: int, do: str, key: str, deadline: float) -> ObservedRequest:
+        """Record a request. `deadline` is in seconds on the peer's monotonic clock."""
+        request = ObservedRequest(peer, boot_id, do, key, deadline)
+        self.requests.append(request)
+        return request
 
-    def add_response(self, asked: ObservedRequest, outcome: Outcome | None, index: int) -> None:
-        """`index`: of the entry that answered it (0: none, or what it asks for was there before)."""
-        asked.response_count += 1
-        asked.outcome, asked.index = outcome, index
-        self.responses.append(asked)
+    def add_response(self, request: ObservedRequest, outcome: Outcome | None, index: int) -> None:
+        """Record a response. `index` is the log entry that produced it, or 0 if there is none."""
+        request.response_count += 1
+        request.outcome, request.index = outcome, index
+        self.responses.append(request)
 
     def begin_read(self, peer: str) -> ObservedRead:
         return ObservedRead(peer, len(self.responses))
 
     def end_read(self, read: ObservedRead, index: int, applied: int) -> None:
-        """`index`: the point given; `applied`: the last entry its state had applied then."""
+        """Record a completed read with its read index and the replica's applied index."""
         read.index, read.applied = index, applied
         self.reads.append(read)

@@ -1,8 +1,7 @@
-"""What is committed: flushed on a majority of disks, and never another entry at that index.
+"""Check that committed entries are flushed on a majority of disks and never replaced.
 
-Laws:
-- State Machine Safety and Leader Completeness (Raft, figure 3) as far as disks can show them.
-- Whether an entry is flushed is read from the disk, not asked of the peer.
+These are State Machine Safety and Leader Completeness (Raft, figure 3), as far as disks can show them. Whether an entry
+is flushed is read from the simulated disk, not from the peer.
 """
 
 from functools import partial
@@ -17,7 +16,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class CommittedEntry(NamedTuple):
-    """`in_term`: of the peer that first said so."""
+    """A committed entry. `in_term` is the term of the peer that first reported the commit."""
 
     term: int
     fingerprint: int
@@ -25,7 +24,7 @@ class CommittedEntry(NamedTuple):
 
 
 class CommitTracker:
-    """Keeps what each index was committed as; says nothing about disks of others."""
+    """Records the entry committed at each index and checks that it never changes."""
 
     name = "committed_for_good"
     trigger = CheckTrigger.STATE_CHANGE
@@ -36,15 +35,15 @@ class CommitTracker:
         self.committed: dict[int, CommittedEntry] = {}
         self.highest = FIRST_INDEX
         self._checked_to = dict.fromkeys(logs.by_host, FIRST_INDEX)
-        """By machine; with its disk that is forgotten."""
+        """The last index checked on each host. Wiping the host's disk resets it."""
         for peer, log in logs.by_host.items():
             log.machine.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
 
-    def step(self, machine: SimHost) -> None:
-        now, me = self._progress.current, machine.id
+    def step(self, host: SimHost) -> None:
+        now, me = self._progress.current, host.id
         log, commit = self._logs.by_host[me], now.commit
         if log.changed_from < UNCHANGED:
-            self._check_overwrite(machine, log)
+            self._check_overwrite(host, log)
         if commit == now.commit_before:
             return
         checked_to = self._checked_to[me]
@@ -56,27 +55,27 @@ class CommitTracker:
         for index in range(checked_to + 1, commit + 1):
             entry = entries.get(index)
             if entry is None or index <= covered:
-                continue  # whether a snapshot covers what is not there is asked by `FlushedMajority`
+                continue  # `FlushedMajority` checks that a snapshot covers missing entries.
             first = committed.get(index)
             if first is None:
                 committed[index] = CommittedEntry(entry[0], entry[1], now.term)
             elif first[0] != entry[0] or first[1] != entry[1]:
                 raise Violation(
                     self.name,
-                    f"{machine.id} has committed another entry {index}, of term {entry[0]}, than was committed before, "
+                    f"{host.id} has committed another entry {index}, of term {entry[0]}, than was committed before, "
                     f"of term {first.term}",
                 )
 
-    def _check_overwrite(self, machine: SimHost, log: DurableLog) -> None:
-        """What this peer knew to be committed is still what it was."""
+    def _check_overwrite(self, host: SimHost, log: DurableLog) -> None:
+        """Check that a truncation removed no entry that this peer knew to be committed."""
         lowest, log.changed_from = log.changed_from, UNCHANGED
-        for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[machine.id] + 1):
+        for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[host.id] + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):
-                raise Violation(self.name, f"{machine.id} has cut entry {index}, which it knew to be committed")
+                raise Violation(self.name, f"{host.id} has cut entry {index}, which it knew to be committed")
 
     def end(self) -> None:
-        """Every commit has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class FlushedMajority:
@@ -88,30 +87,30 @@ class FlushedMajority:
         self._logs = logs.by_host
         self._highest = FIRST_INDEX
         self._configs: dict[str, RaftConfig] = {}
-        """As each peer had it when it said so last."""
+        """The membership configuration of each peer at its previous check."""
 
-    def step(self, machine: SimHost) -> None:
-        assert machine.peer is not None
-        index, config = self._progress.current.commit, machine.peer.raft.config
-        before = self._configs.get(machine.id, config)
-        self._configs[machine.id] = config
+    def step(self, host: SimHost) -> None:
+        assert host.peer is not None
+        index, config = self._progress.current.commit, host.peer.raft.config
+        before = self._configs.get(host.id, config)
+        self._configs[host.id] = config
         if index <= self._highest:
             return
         self._highest = index
-        own = self._logs[machine.id]
+        own = self._logs[host.id]
         term = own.term_at(index)
         if term is None:
-            raise Violation(self.name, f"{machine.id} says entry {index} is committed and has not flushed it itself")
+            raise Violation(self.name, f"{host.id} says entry {index} is committed and has not flushed it itself")
         holders = {
             peer for peer, log in self._logs.items() if log.holds(index, term) or log.held_before_wipe(index, term)
         }
-        # What a leader commits and what it changes next may fall into one step.
+        # A leader may commit an entry and change the configuration in the same step.
         if not any(len(voters & holders) > len(voters) / 2 for voters in (config.voters.keys(), before.voters.keys())):
             raise Violation(
                 self.name,
-                f"{machine.id} says entry {index} of term {term} is committed; it is flushed on "
+                f"{host.id} says entry {index} of term {term} is committed; it is flushed on "
                 f"{', '.join(sorted(holders)) or 'no disk'}, and {', '.join(config.voters)} vote",
             )
 
     def end(self) -> None:
-        """Every commit has been judged."""
+        """Do nothing. This checker needs no final check."""

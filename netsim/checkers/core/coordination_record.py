@@ -1,6 +1,6 @@
-"""What programs outside the cluster wanted, believed, did and were told, in order.
+"""Records of what the simulated coordination clients requested and observed.
 
-Law: append-only but for what is still under way. Nothing here says what the cluster thinks.
+The records describe only the clients' view. They are append-only, except for operations still in progress.
 """
 
 from collections.abc import Callable
@@ -9,11 +9,11 @@ from typing import NamedTuple
 from quorate.consensus.protocol.commands.coordination import PrimitiveKind
 
 PrimitiveKey = tuple[str, str, str]
-"""(kind, namespace, name) of a lock, a semaphore, an election."""
+"""The (kind, namespace, name) of a lock, semaphore or election."""
 
 
 class FencedWrite(NamedTuple):
-    """To what `address` guards. `request`: the number under which the writer was given it."""
+    """A write to the resource that the lock `address` protects. `request` is the writer's acquire request number."""
 
     address: PrimitiveKey
     request: int
@@ -22,7 +22,7 @@ class FencedWrite(NamedTuple):
 
 
 class ObservedAcquisition:
-    """To hold something, once or several times one after the other. `share` of `limit`, as `Acquire` has them."""
+    """One client's use of a lock, which it may acquire repeatedly. `share` and `limit` are as in `Acquire`."""
 
     __slots__ = (
         "assumes_held",
@@ -56,13 +56,13 @@ class ObservedAcquisition:
         self.session = session
         self.is_finished = False
         self.fences: list[int] = []
-        """Of the last grant that the program has heard of."""
+        """The fences of the latest grant that the client received."""
         self.assumes_held: Callable[[], bool] = _always_false
-        """Whether the program believes, at this moment of true time, that it holds all of it."""
+        """Returns whether the client currently considers itself the holder of all requested locks."""
 
     @property
     def weight(self) -> int:
-        """Of the limit, how much it takes."""
+        """The part of the limit that this acquisition uses."""
         return self.share or self.limit
 
     def __str__(self) -> str:
@@ -70,8 +70,14 @@ class ObservedAcquisition:
 
 
 class ObservedArrival:
-    """Of one party, for the `nth` time. `round`: the number it was told; 0: none yet. `told`: how that has ended.
-    `leaves`: the round that it has passed and now wants to leave; 0: it comes. Without a party it only waits.
+    """One arrival at a barrier or latch.
+
+    Attributes:
+        party: Name of the arriving party. Empty if the client only waits.
+        nth: How many times this party has arrived, including this time.
+        generation: The generation that the cluster assigned, or 0 before the response.
+        outcome: The reported outcome of that generation.
+        leaves: For a departure from a double barrier, the generation that the party entered. Otherwise 0.
     """
 
     __slots__ = ("generation", "is_finished", "is_inside", "leaves", "name", "nth", "outcome", "party")
@@ -85,14 +91,14 @@ class ObservedArrival:
         self.outcome = ""
         self.is_finished = False
         self.is_inside: Callable[[], bool] = _always_false
-        """Whether the program believes, at this moment of true time, to be behind the first door of two."""
+        """Returns whether the client currently considers itself inside a double barrier."""
 
     def __str__(self) -> str:
         return f"{self.party} at {self.name}"
 
 
 class ObservedBallot:
-    """One voter. `vote`: the number it was told; 0: none yet. `told`: what was decided."""
+    """One voter's view of a vote. `vote` is the vote's number, or 0 before the response."""
 
     __slots__ = ("is_finished", "name", "outcome", "vote", "voter")
 
@@ -108,7 +114,7 @@ class ObservedBallot:
 
 
 class ObservedPermit(NamedTuple):
-    """Something that was let through. `at`: from when on, in ms of the cluster's life."""
+    """A rate-limit permit. `at` is the cluster monotonic time (ms) from which it may be used."""
 
     limiter: str
     rate: int
@@ -117,7 +123,7 @@ class ObservedPermit(NamedTuple):
 
 
 class ObservedIncrement:
-    """One wish to count. `open`: askers without an answer. `numbers`: what the others were told."""
+    """One counter increment. `open` counts its unanswered requests, and `numbers` holds the values returned."""
 
     __slots__ = ("counter", "key", "numbers", "open")
 
@@ -131,21 +137,21 @@ class ObservedIncrement:
 class CoordinationRecord:
     def __init__(self) -> None:
         self.acquisitions: dict[str, ObservedAcquisition] = {}
-        """By the session they hang on."""
+        """Acquisitions by session name."""
         self.grants: list[tuple[ObservedAcquisition, list[int]]] = []
-        """Each time one was told that it holds what it wants, with the fences it was told."""
+        """Every grant that a client received, with its fences."""
         self.sessions: dict[str, Callable[[], bool]] = {}
-        """Whether each is trusted, at this moment of true time, by the program that opened it."""
+        """For each session, a function that returns whether its client currently considers it valid."""
         self.writes: list[FencedWrite] = []
         self.arrivals: list[ObservedArrival] = []
         self.ballots: list[ObservedBallot] = []
         self.permits: list[ObservedPermit] = []
         self.increments: list[ObservedIncrement] = []
         self.stale_writes = 0
-        """Tried by those who held a lock no more, and refused."""
+        """Number of rejected writes by former lock holders."""
 
-    def add_acquisition(self, wish: ObservedAcquisition) -> None:
-        self.acquisitions[wish.session] = wish
+    def add_acquisition(self, acquisition: ObservedAcquisition) -> None:
+        self.acquisitions[acquisition.session] = acquisition
 
     def add_write(self, write: FencedWrite) -> None:
         self.writes.append(write)

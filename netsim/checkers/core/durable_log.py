@@ -1,8 +1,7 @@
-"""What stands durable on each machine's disk, by its own reading of every batch that was flushed.
+"""Reconstruct each host's durable Raft log by parsing the batches that its disk has flushed.
 
-Laws:
-- Only bytes that were synced count: what a peer believes, or holds in memory, is not asked.
-- An entry is known by its index, its term and a fingerprint of its bytes.
+Only synced bytes count; the peer's memory is never consulted. An entry is identified by its index, its term and a
+fingerprint of its bytes.
 """
 
 import struct
@@ -28,48 +27,49 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 FIRST_INDEX = 1
-"""The log of every peer begins with an entry of this index that is nowhere written."""
+"""Index of the implicit first entry of every log, which is never written to disk."""
 UNCHANGED = 1 << 62
-"""Beyond every log."""
+"""A sentinel that is greater than every log index."""
 SNAPSHOT_HEAD_BYTES = 4096
 _LENGTH_KIND = struct.Struct("<I4xBB")
-"""Of a record: length, kind, mask."""
+"""The length, kind and mask fields of a WAL record header."""
 
 EntryDigest = tuple[int, int]
-"""(term, fingerprint)."""
+"""The term and fingerprint of an entry."""
 AppendListener = Callable[["DurableLog", int, int, int], None]
-"""Told (log, index, term, fingerprint) of every entry."""
+"""Called with (log, index, term, fingerprint) for every flushed entry."""
 
 
 class DurableLog:
-    """Of one machine."""
+    """The durable log of one host."""
 
-    def __init__(
-        self, machine: SimHost, appended: list[AppendListener], commands: dict[tuple[int, int], bytes]
-    ) -> None:
-        self.machine = machine
+    def __init__(self, host: SimHost, listeners: list[AppendListener], commands: dict[tuple[int, int], bytes]) -> None:
+        self.machine = host
         self._commands = commands
         self.entries: dict[int, EntryDigest] = {}
         self.last = FIRST_INDEX
         self.base: tuple[int, int] = (FIRST_INDEX, 0)
         self.snapshots: dict[int, int] = {}
-        """Term by index of the whole snapshots."""
+        """Maps the index of each complete snapshot to its term."""
         self.covered = FIRST_INDEX
-        """Up to here a whole snapshot stands for the log. What the journal still has there counts no more: a log that
-        ended otherwise is given up with the next flush."""
-        self.wiped_logs: list[dict[int, EntryDigest]] = []
-        """Of earlier disks, which were wiped."""
-        self.changed_from = UNCHANGED
-        """The lowest index that the last batches cut or wrote again; whoever looks resets it."""
-        self._listeners = appended
-        self._segment_bases: dict[int, int] = {}
-        machine.disk.flush_listeners.append(self.on_flush)
-        machine.disk.wipe_listeners.append(self.on_wipe)
+        """The last index covered by a complete snapshot.
 
-    # --- asked by checkers
+        WAL entries up to this index are ignored, because the next flush discards a log that conflicts with the
+        snapshot.
+        """
+        self.wiped_logs: list[dict[int, EntryDigest]] = []
+        """The entries that were on this host's earlier disks."""
+        self.changed_from = UNCHANGED
+        """The lowest index truncated or overwritten since `CommitTracker` last reset this value."""
+        self._listeners = listeners
+        self._segment_bases: dict[int, int] = {}
+        host.disk.flush_listeners.append(self.on_flush)
+        host.disk.wipe_listeners.append(self.on_wipe)
+
+    # --- Queries
 
     def term_at(self, index: int) -> int | None:
-        """None: not known from the log itself."""
+        """Return the term of the entry at `index`, or None if the disk does not record it."""
         if index in self.snapshots:
             return self.snapshots[index]
         entry = self.entries.get(index)
@@ -78,18 +78,16 @@ class DurableLog:
         return self.base[1] if self.base[0] == index else None
 
     def holds(self, index: int, term: int) -> bool:
-        """That entry, or a whole snapshot that covers it."""
+        """Return whether the disk holds the entry or a complete snapshot that covers it."""
         entry = self.entries.get(index)
         return (entry is not None and entry[0] == term) or index <= self.covered
 
     def held_before_wipe(self, index: int, term: int) -> bool:
-        """On a disk that was wiped since."""
         return any(index in lost and lost[index][0] == term for lost in self.wiped_logs)
 
-    # --- following the disk
+    # --- Disk listeners
 
     def on_wipe(self) -> None:
-        """What was there is lost."""
         self.wiped_logs.append(self.entries)
         self.entries, self.snapshots, self._segment_bases = {}, {}, {}
         self.last, self.base, self.covered = FIRST_INDEX, (FIRST_INDEX, 0), FIRST_INDEX
@@ -110,32 +108,32 @@ class DurableLog:
                 self._on_remove(op.name)
 
     def _on_write(self, segment: int, write: Write) -> None:
-        data, at = write.data, 0
+        data, offset = write.data, 0
         if write.offset == 0:
             header = read_header(data, segment)
             if isinstance(header, SegmentHeader):
                 self._on_header(segment, header)
-            at = SECTOR
+            offset = SECTOR
         last_head = len(data) - HEADER_BYTES
-        while at <= last_head:
-            length, kind, mask = _LENGTH_KIND.unpack_from(data, at)
+        while offset <= last_head:
+            length, kind, mask = _LENGTH_KIND.unpack_from(data, offset)
             if kind in (ENTRY, TRUNCATE, RESET):
-                payload_at = at + HEADER_BYTES
-                payload = data[payload_at : payload_at + length] if not mask else _unmask(write, segment, at)
+                payload_at = offset + HEADER_BYTES
+                payload = data[payload_at : payload_at + length] if not mask else _unmask(write, segment, offset)
                 index, term = INDEX_TERM.unpack_from(payload)
                 if kind == ENTRY:
                     self._append(index, term, payload[INDEX_TERM.size :])
                 else:
                     self._truncate_or_reset(kind, index, term)
-            at += record_bytes(length)
+            offset += record_bytes(length)
 
     def _append(self, index: int, term: int, command: bytes) -> None:
         if index <= self.last:
             self._truncate(index)
         fingerprint = hash(command)
         self._commands.setdefault((index, term), command)
-        for tell in self._listeners:
-            tell(self, index, term, fingerprint)
+        for listener in self._listeners:
+            listener(self, index, term, fingerprint)
         self.entries[index] = (term, fingerprint)
         self.last = index
 
@@ -150,12 +148,12 @@ class DurableLog:
 
     def _truncate(self, index: int) -> None:
         self.changed_from = min(self.changed_from, index)
-        for void in [i for i in self.entries if i >= index] if index == 0 else range(index, self.last + 1):
-            self.entries.pop(void, None)
+        for dropped in [i for i in self.entries if i >= index] if index == 0 else range(index, self.last + 1):
+            self.entries.pop(dropped, None)
         self.last = min(self.last, index - 1)
 
     def _rescan_files(self) -> None:
-        """What a process had done of a batch before it died: renamed snapshots, removed segments."""
+        """Detect snapshots that were renamed and segments that were removed by a batch that a crash interrupted."""
         names = self.machine.disk.files
         for name in names:
             index = snapshot_index(name)
@@ -165,7 +163,7 @@ class DurableLog:
             self._on_remove(segment_name(segment))
 
     def _on_header(self, segment: int, header: SegmentHeader) -> None:
-        """A new segment says where the log stands: what is beyond was a torn tail."""
+        """Apply a segment header. It records the end of the log, so any later entries were a torn tail."""
         if segment not in self._segment_bases:
             self._rescan_files()
             if header.last_index < self.last:
@@ -200,19 +198,19 @@ class DurableLog:
                 del self.entries[gone]
 
 
-def _unmask(write: Write, segment: int, at: int) -> bytes:
-    """A record that was written under a mask, read at its place."""
-    found = read_record(bytes(write.offset) + write.data, segment, write.offset + at)
+def _unmask(write: Write, segment: int, offset: int) -> bytes:
+    """Return the payload of a masked WAL record."""
+    found = read_record(bytes(write.offset) + write.data, segment, write.offset + offset)
     return found.payload if isinstance(found, WalRecord) else bytes(INDEX_TERM.size)
 
 
 class DurableLogs:
-    """Of all machines. `appended` is told of every entry before it counts as there."""
+    """The durable logs of all hosts. `append_listeners` are called before an entry is added."""
 
     def __init__(self, world: World) -> None:
         self.append_listeners: list[AppendListener] = []
         self.commands: dict[tuple[int, int], bytes] = {}
-        """What was flushed anywhere, by index and term; whoever reads it takes it away."""
+        """The payload of each flushed entry, by index and term. `Ledger` removes the entries that it has read."""
         self.by_host = {
-            machine.id: DurableLog(machine, self.append_listeners, self.commands) for machine in world.hosts.values()
+            host.id: DurableLog(host, self.append_listeners, self.commands) for host in world.hosts.values()
         }

@@ -1,7 +1,8 @@
-"""The story of the cluster: every event once, in the order of the log, and the same on every peer.
+"""Merge the events of all peers into one sequence in log order.
 
-Law: an event stands in the story when the first peer tells it. It is told again by the others: then it must be the
-same. What came to a peer inside a snapshot it does not tell.
+An event is added when the first peer emits it. Peers emit no events for entries that they receive in a snapshot.
+
+Invariant: all peers emit the same events for the same entry.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,7 +31,7 @@ from quorate.scheduling.model.task import TaskId
 
 COORDINATION_EVENT_TYPES = ClientSessionEvent | BarrierEvent | LockEvent
 MAX_ENTRIES = 50_000
-"""Entries whose events are compared when they are told again."""
+"""Number of entries whose events are retained for comparison."""
 
 
 def summarize_event(event: Event) -> EventSummary:
@@ -66,41 +67,41 @@ class MergedEventLog:
     def __init__(self, progress: ProgressTracker) -> None:
         self._progress = progress
         self.pending: list[tuple[str, Sequence[IndexedEvent]]] = []
-        """What peers have told since the last look."""
+        """Events that peers have emitted since the last check."""
         self._summaries: dict[int, list[EventSummary]] = {}
         self.last_index = 0
-        """The last entry that was told."""
+        """Index of the last entry that produced events."""
         self.new: list[IndexedEvent] = []
-        """What this step has added, in the order of the log."""
+        """The events added by the current step, in log order."""
         self.tasks: list[tuple[int, TaskEvent]] = []
-        """Of that, what is told of tasks, each with its entry."""
+        """The task events in `new`, each with its log index."""
         self.has_coordination_events = False
-        """Whether anything of that is about programs outside, and what they hold or wait for."""
+        """Whether `new` contains events about client sessions, locks or barriers."""
         self.accepted: dict[TaskId, int] = {}
-        """The entry that accepted each task."""
+        """The log index at which each task was accepted."""
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        if now.restarted and now.peer is not None:
-            # From its start on: a new life may have applied what is in its log within its first step.
-            now.peer.subscribe((0, 0), self._sink_of(machine.id))
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.restarted and current.peer is not None:
+            # Subscribe from the beginning, because a restarted peer may replay its log in its first step.
+            current.peer.subscribe((0, 0), self._sink_of(host.id))
         if self.new:
             self.new, self.tasks, self.has_coordination_events = [], [], False
         if self.pending:
-            told, self.pending = self.pending, []
-            for peer, events in told:
-                if events and events[0].at == events[-1].at:  # as they mostly are, entry by entry
+            pending, self.pending = self.pending, []
+            for peer, events in pending:
+                if events and events[0].at == events[-1].at:  # Fast path: all events belong to one entry.
                     self._merge(peer, events)
                     continue
                 for _, entry in groupby(events, key=_index):
                     self._merge(peer, list(entry))
 
     def events_at(self, index: int) -> Sequence[EventSummary] | None:
-        """The events of an entry, if they are still compared."""
+        """Return the event summaries of an entry, or None if they are not retained."""
         return self._summaries.get(index)
 
     def _sink_of(self, peer: str) -> Callable[[Sequence[IndexedEvent]], None]:
-        """What a peer tells is judged after its step: nothing is raised through its own code."""
+        """Return a sink that buffers events, so that a violation is never raised inside the peer's code."""
         return lambda events: self.pending.append((peer, events))
 
     def _merge(self, peer: str, events: Sequence[IndexedEvent]) -> None:
@@ -124,4 +125,4 @@ class MergedEventLog:
             raise Violation(self.name, f"{peer} tells other events of entry {index} than the first peer that told them")
 
     def end(self) -> None:
-        """Every event has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,11 +1,14 @@
-"""The log as it took effect: the operations of each entry beside the events it brought about.
+"""Pair the commands of each committed log entry with the events that the entry produced.
 
-Laws:
-- Operations are read from the bytes that disks have flushed, and which of them count is reckoned here again: each once,
-  none of a life that is superseded, none that its sender has given up. No state is asked.
-- An entry is told once, in the order of the log, when some peer has applied it, and with all its events.
-- The times of the entries, by the life of the cluster and by the wall, never go back, whoever leads.
-- What an operation meets within its own entry is not known: who judges by operations of the same entry is lenient.
+Commands are decoded from the bytes that disks have flushed, without consulting a state machine. The ledger repeats
+proposal deduplication itself: it drops duplicates, proposals from superseded incarnations, and proposals that their
+sender abandoned.
+
+Invariants:
+- Each entry is published once, in log order, with all its events, after some peer has applied it.
+- Neither the monotonic time nor the HLC timestamp of entries ever decreases, even across leaders.
+
+Intermediate states within an entry are not visible, so checkers must accept any order within one entry.
 """
 
 from abc import ABC, abstractmethod
@@ -28,9 +31,9 @@ TAGS = frozenset(
     b"finish schedule_set schedule_drop schedule_pause schedule_resume fire trigger namespace pause resume "
     b"value save reject restore forget configure again begin reconcile propose cast rollout open once".split()
 )
-"""Operations that somebody judges by; reading all of them would take as long as the peers take."""
+"""Tags of the commands that checkers use. Decoding all commands would double the run time."""
 MAX_UNAPPLIED = 4_000
-"""Entries that were flushed and not applied by anybody yet, at most: those of terms that came to nothing go."""
+"""When more flushed payloads than this are buffered, those that were never committed are discarded."""
 REGULAR = b"\x00"
 
 
@@ -42,8 +45,14 @@ class _RawEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LedgerEntry(NamedTuple):
-    """One entry, by its index `at`. `elapsed`, `wall_ms`: the times of the cluster after it. `renewed`: the first when
-    the last new leader began."""
+    """One applied log entry.
+
+    Attributes:
+        at: Log index.
+        elapsed: Cluster monotonic time after the entry, in milliseconds.
+        renewed: The value of `elapsed` at the current leader's first entry.
+        wall_ms: Cluster wall-clock time after the entry.
+    """
 
     at: int
     elapsed: int
@@ -52,11 +61,11 @@ class LedgerEntry(NamedTuple):
     commands: list[Command]
     events: list[Event]
     tasks: list[TaskEvent]
-    """Of the events, those that are told of tasks."""
+    """The task events among `events`."""
 
 
 class LedgerChecker(ABC):
-    """A checker that judges what the ledger tells; nothing more is asked of a step."""
+    """Base class for checkers that consume ledger entries instead of peer steps."""
 
     name: str
     trigger = CheckTrigger.END
@@ -65,14 +74,14 @@ class LedgerChecker(ABC):
         ledger.readers.append(self.read)
 
     @abstractmethod
-    def read(self, line: LedgerEntry) -> None:
-        """Raises Violation."""
+    def read(self, entry: LedgerEntry) -> None:
+        """Check one entry. Raises `Violation` on failure."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: B027 - a step is judged as the ledger tells it
-        """Nothing is asked of it."""
+    def step(self, host: SimHost) -> None:  # noqa: B027 - optional hook
+        """Do nothing. The ledger calls `read` instead."""
 
-    def end(self) -> None:  # noqa: B027 - most have judged everything by then
-        """Every entry has been judged."""
+    def end(self) -> None:  # noqa: B027 - optional hook
+        """Do nothing. This checker needs no final check."""
 
 
 class _ProposerState:
@@ -93,10 +102,10 @@ class Ledger:
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(
-        self, progress: ProgressTracker, story: MergedEventLog, logs: DurableLogs, commits: CommitTracker
+        self, progress: ProgressTracker, event_log: MergedEventLog, logs: DurableLogs, commits: CommitTracker
     ) -> None:
         self._progress = progress
-        self._event_log = story
+        self._event_log = event_log
         self._flushed = logs.commands
         self._commits = commits
         self._clients: dict[str, _ProposerState] = {}
@@ -104,9 +113,9 @@ class Ledger:
         self._upto = FIRST_INDEX
         self._elapsed = self._stamp = self._renewed = 0
         self.readers: list[Callable[[LedgerEntry], None]] = []
-        """Told of every entry that has operations of `TAGS` or events."""
+        """Called for every entry that has events or a command listed in `TAGS`."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - what anybody has applied
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for at, _, event in self._event_log.new:
             self._events.setdefault(at, []).append(event)
         applied = self._progress.current.applied
@@ -130,15 +139,15 @@ class Ledger:
                     _read_command(op.command) for op in entry.ops if self._takes_effect(op) and _tag(op) in TAGS
                 ]
             except (msgspec.MsgspecError, ValueError):
-                entry = None  # bytes that are no entry: then nothing of it took effect
+                entry = None  # A malformed entry has no effect.
             if entry is not None:
                 self._advance_time(index, entry)
         events = self._events.pop(index, [])
         if commands or events:
             tasks = [event for event in events if isinstance(event, TaskEvent)]
-            line = LedgerEntry(index, self._elapsed, self._renewed, self._stamp >> 16, commands, events, tasks)
+            applied = LedgerEntry(index, self._elapsed, self._renewed, self._stamp >> 16, commands, events, tasks)
             for read in self.readers:
-                read(line)
+                read(applied)
 
     def _advance_time(self, index: int, entry: _RawEntry) -> None:
         if entry.elapsed < self._elapsed or entry.stamp < self._stamp:
@@ -149,23 +158,23 @@ class Ledger:
             self._renewed = entry.elapsed
 
     def _takes_effect(self, op: Op) -> bool:
-        client = self._clients.get(op.peer)
-        if client is None or client.incarnation < op.incarnation:
-            client = self._clients[op.peer] = _ProposerState(op.incarnation)
-        if op.incarnation < client.incarnation:
+        proposer = self._clients.get(op.peer)
+        if proposer is None or proposer.incarnation < op.incarnation:
+            proposer = self._clients[op.peer] = _ProposerState(op.incarnation)
+        if op.incarnation < proposer.incarnation:
             return False
-        if op.floor > client.floor:
-            client.floor = op.floor
-            client.seen = {number for number in client.seen if number >= op.floor}
-        if op.number < client.floor or op.number in client.seen:
+        if op.floor > proposer.floor:
+            proposer.floor = op.floor
+            proposer.seen = {number for number in proposer.seen if number >= op.floor}
+        if op.number < proposer.floor or op.number in proposer.seen:
             return False
-        client.seen.add(op.number)
+        proposer.seen.add(op.number)
         return True
 
     def end(self) -> None:
-        """Every entry has been told."""
+        """Do nothing. This checker needs no final check."""
 
 
 def _tag(op: Op) -> bytes:
-    """Of a command, which is a msgpack array whose first element is a short text."""
+    """Return a command's tag, which is the short string at the start of its MessagePack array."""
     return op.command[2 : 2 + (op.command[1] & 0x1F)]

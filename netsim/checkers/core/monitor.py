@@ -1,7 +1,6 @@
-"""All checkers of a run, each shown the steps it has to see.
+"""Run each checker after the peer steps that its trigger selects.
 
-Law: a step is spared only if it has changed nothing and told nothing; the verdict is the same as if each were shown
-every step.
+Invariant: a step is skipped only if it changed nothing and emitted no events, so skipping never changes the result.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,18 +13,18 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 PERIOD_S = 0.1
-"""Virtual seconds between two looks of who looks now and then, at each machine."""
+"""Virtual seconds between two periodic checks of a host."""
 
 
 class InvariantMonitor:
-    """Give it to `world.watchers` as `watch.step`, before anything starts."""
+    """Dispatches peer steps to checkers. Append its `step` method to `world.watchers` before any peer starts."""
 
     def __init__(self, world: World, checkers: Sequence[Checker]) -> None:
-        progress, story = checkers[:2]
+        progress, event_log = checkers[:2]
         assert isinstance(progress, ProgressTracker)
-        assert isinstance(story, MergedEventLog)
+        assert isinstance(event_log, MergedEventLog)
         self._world = world
-        self._progress, self._event_log = progress, story
+        self._progress, self._event_log = progress, event_log
         self.checkers = checkers
         self._on_change = self._steps(CheckTrigger.STATE_CHANGE)
         self._on_role_change = self._steps(CheckTrigger.STATE_CHANGE, CheckTrigger.ROLE_CHANGE)
@@ -36,54 +35,54 @@ class InvariantMonitor:
         self._changes = self._role_changes = self._event_steps = self._coordination_steps = self._periodic_steps = (
             self._ends
         ) = 0
-        """How often each kind of checker has looked."""
+        """The number of times each trigger has fired."""
 
-    def _steps(self, *looks: CheckTrigger) -> list[Callable[[SimHost], None]]:
-        """In the order of the checkers, without the first two."""
-        return [checker.step for checker in self.checkers[2:] if checker.trigger in looks]
+    def _steps(self, *triggers: CheckTrigger) -> list[Callable[[SimHost], None]]:
+        """Return the `step` methods for these triggers, except those of the first two checkers, which always run."""
+        return [checker.step for checker in self.checkers[2:] if checker.trigger in triggers]
 
-    def step(self, machine: SimHost) -> None:
-        if machine.changed or self._event_log.pending:
-            self._run_on_change(machine)
-        if self._world.now >= self._next_periodic_at[machine.id]:
-            self._run_periodic(machine)
+    def step(self, host: SimHost) -> None:
+        if host.changed or self._event_log.pending:
+            self._run_on_change(host)
+        if self._world.now >= self._next_periodic_at[host.id]:
+            self._run_periodic(host)
 
-    def _run_periodic(self, machine: SimHost) -> None:
-        self._next_periodic_at[machine.id] = self._world.now + PERIOD_S
+    def _run_periodic(self, host: SimHost) -> None:
+        self._next_periodic_at[host.id] = self._world.now + PERIOD_S
         self._periodic_steps += 1
         for step in self._periodic:
-            step(machine)
+            step(host)
 
-    def _run_on_change(self, machine: SimHost) -> None:
-        progress, story = self._progress, self._event_log
-        progress.step(machine)
-        story.step(machine)
-        if story.new:
+    def _run_on_change(self, host: SimHost) -> None:
+        progress, event_log = self._progress, self._event_log
+        progress.step(host)
+        event_log.step(host)
+        if event_log.new:
             self._event_steps += 1
-            self._coordination_steps += story.has_coordination_events
-            for step in self._on_coordination_events if story.has_coordination_events else self._on_events:
-                step(machine)
+            self._coordination_steps += event_log.has_coordination_events
+            for step in self._on_coordination_events if event_log.has_coordination_events else self._on_events:
+                step(host)
         self._changes += 1
         self._role_changes += progress.current.role_changed
         for step in self._on_role_change if progress.current.role_changed else self._on_change:
-            step(machine)
+            step(host)
 
     def outstanding(self) -> str:
-        """What has not settled yet; "": everything has."""
+        """Describe what has not settled yet, or return an empty string."""
         for checker in self.checkers:
-            if isinstance(checker, LivenessChecker) and (said := checker.outstanding()):
-                return said
+            if isinstance(checker, LivenessChecker) and (outstanding := checker.outstanding()):
+                return outstanding
         return ""
 
     def end(self) -> None:
-        """When nothing is missing, or the time to settle is over. Raises Violation."""
+        """Run the final checks. Raises `Violation` on failure."""
         self._ends += 1
         for checker in self.checkers:
             checker.end()
 
     def check_counts(self) -> dict[str, int]:
-        """How often each checker has looked, by name."""
-        made = {
+        """Return the number of times each checker has run, by name."""
+        counts = {
             CheckTrigger.PERIODIC: self._periodic_steps,
             CheckTrigger.ROLE_CHANGE: self._role_changes,
             CheckTrigger.STATE_CHANGE: self._changes,
@@ -91,4 +90,4 @@ class InvariantMonitor:
             CheckTrigger.COORDINATION_EVENTS: self._coordination_steps,
             CheckTrigger.END: self._ends,
         }
-        return {checker.name: made[checker.trigger] for checker in self.checkers}
+        return {checker.name: counts[checker.trigger] for checker in self.checkers}

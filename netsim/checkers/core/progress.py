@@ -1,6 +1,6 @@
-"""Nothing goes back: not the term, not the commit index, not the state of a peer.
+"""Check that a peer's term, commit index and applied index never decrease.
 
-Law: each change of a peer is looked at once, here; other checkers ask what this one saw. So it stands first among them.
+This checker runs first, because the others read what it recorded about the current step.
 """
 
 from collections import defaultdict
@@ -13,8 +13,13 @@ from quorate.netsim.world.host import SimHost
 
 
 class HostProgress:
-    """A machine as it was last seen. `*_before`: in the step before, of the same life. `restored`: its state came from
-    a snapshot in this step, or from a restart. `stands_anew`: its role or term changed.
+    """The last observed progress of a host.
+
+    Attributes:
+        commit_before: Commit index at the previous step of the same process.
+        applied_before: Applied index at the previous step of the same process.
+        restored: Whether a restart or a snapshot replaced the state machine in this step.
+        role_changed: Whether the role or the term changed in this step.
     """
 
     __slots__ = (
@@ -48,40 +53,40 @@ class ProgressTracker:
     def __init__(self) -> None:
         self._hosts: defaultdict[str, HostProgress] = defaultdict(HostProgress)
         self.current = HostProgress()
-        """Of the machine whose step is looked at."""
+        """The progress of the host whose step is being checked."""
 
-    def step(self, machine: SimHost) -> None:
-        seen = self.current = self._hosts[machine.id]
-        seen.restarted = seen.boot_id != machine.boot_id
+    def step(self, host: SimHost) -> None:
+        seen = self.current = self._hosts[host.id]
+        seen.restarted = seen.boot_id != host.boot_id
         if seen.restarted:
-            self._reset(seen, machine)
-        if machine.changed:
-            self._update(seen, machine)
+            self._reset(seen, host)
+        if host.changed:
+            self._update(seen, host)
         else:
             seen.role_changed = seen.restored = False
             seen.commit_before, seen.applied_before = seen.commit, seen.applied
 
     @staticmethod
-    def _reset(seen: HostProgress, machine: SimHost) -> None:
-        """A new process remembers what was durable, and no more."""
-        seen.boot_id, seen.peer, seen.role = machine.boot_id, machine.peer, ""
+    def _reset(seen: HostProgress, host: SimHost) -> None:
+        """Reset the counters for a new process, which recovers only durable state."""
+        seen.boot_id, seen.peer, seen.role = host.boot_id, host.peer, ""
         seen.term = seen.commit = seen.applied = 0
 
-    def _update(self, seen: HostProgress, machine: SimHost) -> None:
-        assert machine.peer is not None
-        role, term, commit, applied, _ = machine.observed
+    def _update(self, seen: HostProgress, host: SimHost) -> None:
+        assert host.peer is not None
+        role, term, commit, applied, _ = host.observed
         if term < seen.term:
-            raise Violation(self.name, f"{machine.id} went back from term {seen.term} to {term}")
+            raise Violation(self.name, f"{host.id} went back from term {seen.term} to {term}")
         if commit < seen.commit:
-            raise Violation(self.name, f"{machine.id} went back from commit index {seen.commit} to {commit}")
+            raise Violation(self.name, f"{host.id} went back from commit index {seen.commit} to {commit}")
         if applied < seen.applied:
-            raise Violation(self.name, f"{machine.id} went back from the state at {seen.applied} to that at {applied}")
+            raise Violation(self.name, f"{host.id} went back from the state at {seen.applied} to that at {applied}")
         seen.role_changed = (role, term) != (seen.role, seen.term)
         seen.role, seen.term = role, term
         seen.commit_before, seen.commit = seen.commit, commit
         seen.applied_before, seen.applied = seen.applied, applied
-        state = machine.peer.machine
+        state = host.peer.machine
         seen.restored, seen.state = state is not seen.state, state
 
     def end(self) -> None:
-        """Every step has been judged."""
+        """Do nothing. This checker needs no final check."""

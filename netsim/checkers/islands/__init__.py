@@ -1,0 +1,1 @@
+"""Checkers for work done in minority partitions (islands) and for its reconciliation."""

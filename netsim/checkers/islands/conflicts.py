@@ -1,8 +1,8 @@
-"""Whose result stands when islands have come back.
+"""Check which result wins when minority partitions (islands) rejoin the cluster.
 
-Law: the order in which they come back does not show. Of all that succeeded the rule of the task picks the same
-(`keep_first`, `keep_latest`), or each went once into what stands (`merge`). By `keep_majority` it is the cluster's own
-end, and the first of the islands' where it had none.
+Invariant: the outcome does not depend on the order in which the islands rejoin. `keep_first` and `keep_latest` choose
+among all successful results. `merge` includes each result exactly once. `keep_majority` chooses the majority's outcome,
+or the earliest offline result if the majority has none.
 """
 
 from typing import NamedTuple
@@ -16,7 +16,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 
 class CompetingResult(NamedTuple):
-    """When it ended, by the clock that counts for it, and where. `result`: None if it did not succeed."""
+    """When and where an attempt ended. `result` is None if it did not succeed."""
 
     stamp: int
     peer: str
@@ -30,26 +30,26 @@ class ConflictResolutionChecker(LedgerChecker):
         super().__init__(ledger)
         self._world = world
         self._task_by_key: dict[tuple[str, str], TaskId] = {}
-        """By namespace and key."""
+        """Maps (namespace, idempotency key) to a task."""
         self._majority_results: dict[TaskId, CompetingResult] = {}
-        """What the cluster itself has come to."""
+        """Outcomes committed by the majority."""
         self._fences: set[int] = set()
-        """Under which that was."""
+        """The fences of the outcomes committed by the majority."""
         self._offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
-        """Successes of islands: the task as it was called there, its namespace and key, and the fence it began with."""
+        """Maps each offline success to its local task ID, its (namespace, key), and the fence that it started with."""
 
-    def read(self, line: LedgerEntry) -> None:
-        for command in line.commands:
-            for deed in command.results if isinstance(command, Reconcile) else ():
-                result = next((op.result for op in deed.ops if isinstance(op, SetResult)), None)
+    def read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            for offline in command.results if isinstance(command, Reconcile) else ():
+                result = next((op.result for op in offline.ops if isinstance(op, SetResult)), None)
                 if result is not None:
-                    name = ("", "") if deed.new is None else (deed.new.namespace, deed.new.key)
-                    self._offline_results[CompetingResult(max(1, deed.ended_stamp), deed.peer, result)] = (
-                        deed.task,
+                    name = ("", "") if offline.new is None else (offline.new.namespace, offline.new.key)
+                    self._offline_results[CompetingResult(max(1, offline.ended_stamp), offline.peer, result)] = (
+                        offline.task,
                         name,
-                        deed.fence,
+                        offline.fence,
                     )
-        for event in line.tasks:
+        for event in entry.tasks:
             if event.kind == "submitted" and event.record.key:
                 self._task_by_key[event.record.namespace, event.record.key] = event.task
             elif event.state in TERMINAL_STATES and _island_stamp(event.record) == 0:
@@ -59,32 +59,32 @@ class ConflictResolutionChecker(LedgerChecker):
                 self._fences.add(event.fence)
 
     def end(self) -> None:
-        peer = next(machine.peer for machine in self._world.live() if machine.peer is not None)
-        overruled = {one.task for one in peer.machine.reconciliation.conflicts() if one.detail}
+        peer = next(host.peer for host in self._world.live() if host.peer is not None)
+        overruled = {conflict.task for conflict in peer.machine.reconciliation.conflicts() if conflict.detail}
         ends: dict[TaskId, list[CompetingResult]] = {}
         for end, (task, name, fence) in self._offline_results.items():
             if not fence or fence not in self._fences:
                 ends.setdefault(self._task_by_key.get(name, task), []).append(end)
-        for task, of_islands in ends.items():
+        for task, offline in ends.items():
             found = peer.find(task)
             if found is not None and task not in overruled:
-                self._check(found, of_islands, self._majority_results.get(task))
+                self._check(found, offline, self._majority_results.get(task))
 
-    def _check(self, task: Task, of_islands: list[CompetingResult], own: CompetingResult | None) -> None:
+    def _check(self, task: Task, offline: list[CompetingResult], majority: CompetingResult | None) -> None:
         island = None if task.options is None else task.options.island
         rule = "keep_majority" if island is None else island.on_conflict
-        ends = [*of_islands, own] if own is not None and own.result is not None else of_islands
+        ends = [*offline, majority] if majority is not None and majority.result is not None else offline
         if rule == "merge" and task.state is State.SUCCEEDED:
-            went_in = sorted([fence for end in ends for fence in fences_in(end.result or b"")])
-            if fences_in(task.result or b"") != went_in:
-                raise Violation(self.name, f"{task.id} was to be made of {went_in}, and is {task.result!r}")
+            expected_fences = sorted([fence for end in ends for fence in fences_in(end.result or b"")])
+            if fences_in(task.result or b"") != expected_fences:
+                raise Violation(self.name, f"{task.id} was to be made of {expected_fences}, and is {task.result!r}")
         elif rule.startswith("keep"):
             expected = max(ends) if rule == "keep_latest" else min(ends)
-            if own is not None and rule == "keep_majority":
-                expected = own
-            stands = _island_stamp(task) or task.ended_stamp, task.peer
-            if stands != expected[:2]:
-                raise Violation(self.name, f"{task.id} ended as {stands}; {rule} is {expected}, of {sorted(ends)}")
+            if majority is not None and rule == "keep_majority":
+                expected = majority
+            actual = _island_stamp(task) or task.ended_stamp, task.peer
+            if actual != expected[:2]:
+                raise Violation(self.name, f"{task.id} ended as {actual}; {rule} is {expected}, of {sorted(ends)}")
 
 
 def _island_stamp(task: Task) -> int:

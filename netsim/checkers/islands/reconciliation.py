@@ -1,9 +1,9 @@
-"""What islands did, as the log has heard it.
+"""Check that results uploaded after a partition are reconciled correctly.
 
-Laws:
-- Nothing that was done is dropped in silence: each success stands, or is in a conflict on record, once.
-- What was done against the cluster's word is undone if its task says how, and its record says so.
-- When all has healed no conflict waits but for a person.
+Invariants:
+- Every successful offline result is accepted or recorded as a conflict, exactly once.
+- A conflict with the `compensate` policy is compensated and recorded as such.
+- After healing, only conflicts that need intervention remain open.
 """
 
 from collections import Counter
@@ -17,7 +17,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State
 
 ResultKey = tuple[str, int]
-"""By whom, and when it ended by that clock: no two deeds have the same."""
+"""The peer and end timestamp, which together identify an offline result."""
 
 
 class OfflineResultsAccounted(LivenessChecker):
@@ -28,24 +28,24 @@ class OfflineResultsAccounted(LivenessChecker):
         ledger.readers.append(self._read)
         self._uploaded: dict[ResultKey, OfflineResult] = {}
         self._accepted: Counter[ResultKey] = Counter()
-        """How often each became the end of a task."""
+        """How many times each offline result became the outcome of a task."""
         self._fences: set[int] = set()
-        """Under which tasks succeeded."""
+        """The fences of successful attempts."""
 
-    def _read(self, line: LedgerEntry) -> None:
-        for command in line.commands:
+    def _read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
             if isinstance(command, Reconcile):
-                done = [deed for deed in command.results if any(isinstance(op, SetResult) for op in deed.ops)]
-                self._uploaded.update({(deed.peer, deed.ended_stamp): deed for deed in done})
-        for event in line.tasks:
+                done = [offline for offline in command.results if any(isinstance(op, SetResult) for op in offline.ops)]
+                self._uploaded.update({(offline.peer, offline.ended_stamp): offline for offline in done})
+        for event in entry.tasks:
             if event.kind == "succeeded":
                 self._fences.add(event.fence)
-                course = event.record.runtime
-                if course is not None and course.island_stamp:
-                    self._accepted[event.record.peer, course.island_stamp] += 1
+                runtime = event.record.runtime
+                if runtime is not None and runtime.island_stamp:
+                    self._accepted[event.record.peer, runtime.island_stamp] += 1
 
     def _conflicts(self) -> list[ConflictRecord]:
-        peer = next((machine.peer for machine in self._world.live() if machine.peer is not None), None)
+        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
         return [] if peer is None else peer.machine.reconciliation.conflicts()
 
     def outstanding(self) -> str:
@@ -60,14 +60,16 @@ class OfflineResultsAccounted(LivenessChecker):
         for conflict in self._conflicts():
             if conflict.island.state is State.SUCCEEDED:
                 conflicts.setdefault((conflict.island.peer, conflict.island.ended_stamp), []).append(conflict)
-        for done, deed in self._uploaded.items():
-            on_record = conflicts.get(done, [])
-            overruled = [one for one in on_record if one.outcome in ("cluster", "undone")]
-            if self._accepted[done] > 1 or len(on_record) > 1 or (self._accepted[done] and overruled):
-                raise Violation(self.name, f"what {deed.peer} did for {deed.task} counted more than once")
-            if not self._accepted[done] and not on_record and deed.fence not in self._fences:
-                raise Violation(self.name, f"what {deed.peer} did for {deed.task} was told, and dropped in silence")
-            for conflict in on_record:
+        for key, offline in self._uploaded.items():
+            recorded = conflicts.get(key, [])
+            overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "undone")]
+            if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
+                raise Violation(self.name, f"what {offline.peer} did for {offline.task} counted more than once")
+            if not self._accepted[key] and not recorded and offline.fence not in self._fences:
+                raise Violation(
+                    self.name, f"what {offline.peer} did for {offline.task} was told, and dropped in silence"
+                )
+            for conflict in recorded:
                 self._check(conflict)
 
     def _check(self, conflict: ConflictRecord) -> None:

@@ -1,0 +1,1 @@
+"""Checkers for Raft's safety properties, membership changes, reads and log timestamps."""

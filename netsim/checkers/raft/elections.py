@@ -1,7 +1,6 @@
-"""Leaders: one in a term, and none without what is committed.
+"""Check Election Safety and Leader Completeness (Raft, figure 3).
 
-Laws (Raft, figure 3): Election Safety and Leader Completeness. A leader of an old term that has not heard of a newer
-one is legal and need not have what was committed in later terms.
+A stale leader that has not yet seen a newer term is legal. It need not have the entries committed in later terms.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -20,16 +19,16 @@ class OneLeader:
         self._progress = progress
         self._leaders: dict[int, str] = {}
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        if now.role != "leader":
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.role != "leader":
             return
-        first = self._leaders.setdefault(now.term, machine.id)
-        if first != machine.id:
-            raise Violation(self.name, f"{first} and {machine.id} both lead in term {now.term}")
+        first = self._leaders.setdefault(current.term, host.id)
+        if first != host.id:
+            raise Violation(self.name, f"{first} and {host.id} both lead in term {current.term}")
 
     def end(self) -> None:
-        """Every step has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class LeaderCompleteness:
@@ -42,20 +41,20 @@ class LeaderCompleteness:
         self._commits = commits
         self._checked: set[tuple[int, str]] = set()
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        if now.role != "leader" or (now.term, machine.id) in self._checked:
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.role != "leader" or (current.term, host.id) in self._checked:
             return
-        self._checked.add((now.term, machine.id))
-        assert now.peer is not None
-        log, reaches = self._logs.by_host[machine.id], now.peer.raft.last_index
+        self._checked.add((current.term, host.id))
+        assert current.peer is not None
+        log, last_index = self._logs.by_host[host.id], current.peer.raft.last_index
         for index, committed in self._commits.committed.items():
-            if committed.in_term <= now.term and not (index <= reaches and log.holds(index, committed.term)):
+            if committed.in_term <= current.term and not (index <= last_index and log.holds(index, committed.term)):
                 raise Violation(
                     self.name,
-                    f"{machine.id} leads in term {now.term} without entry {index} of term {committed.term}, which was "
+                    f"{host.id} leads in term {current.term} without entry {index} of term {committed.term}, which was "
                     f"committed in term {committed.in_term}",
                 )
 
     def end(self) -> None:
-        """Every new leader has been judged."""
+        """Do nothing. This checker needs no final check."""

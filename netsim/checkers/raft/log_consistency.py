@@ -1,6 +1,7 @@
-"""Log Matching (Raft, figure 3): same index and term, same entry and same entry before it.
+"""Check Log Matching (Raft, figure 3).
 
-Law: over everything that was ever flushed anywhere, also what was cut later.
+Invariant: entries with the same index and term have the same content and the same predecessor. This applies to every
+entry ever flushed, including entries that were later truncated.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -15,7 +16,7 @@ class LogMatching:
 
     def __init__(self, logs: DurableLogs) -> None:
         self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
-        """(fingerprint, term of the entry before, machine) by index and term."""
+        """Maps (index, term) to the fingerprint, the previous entry's term and the host."""
         logs.append_listeners.append(self.on_append)
 
     def on_append(self, log: DurableLog, index: int, term: int, fingerprint: int) -> None:
@@ -36,8 +37,8 @@ class LogMatching:
                 f"on {log.machine.id}",
             )
 
-    def step(self, machine: SimHost) -> None:
-        """Judged as it is flushed."""
+    def step(self, host: SimHost) -> None:
+        """Do nothing. `on_append` checks entries as they are flushed."""
 
     def end(self) -> None:
-        """Every entry has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,7 +1,7 @@
-"""Reads are linearizable (promise 5).
+"""Check that reads are linearizable (guarantee 5).
 
-Law: a read shows everything that had been acknowledged to anybody when it began: neither the point it was given nor the
-state that answers it is before the entry of any such acknowledgement.
+Invariant: a read sees every write that was acknowledged before the read began. Both the read index and the applied
+index of the serving replica are at least the index of that write.
 """
 
 from quorate.consensus.protocol.commands import Done
@@ -17,21 +17,21 @@ class ReadsSeeAcknowledged:
     name = "reads_see_acknowledged"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._event_log = event_log
         self._record = record
         self._read = 0
         self._acknowledged_to = [0]
-        """After so many answers: the greatest entry that accepted anything acknowledged."""
+        """Item n is the highest log index acknowledged by the first n responses."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the record is of all
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         self.end()
 
     def end(self) -> None:
-        """Every read answered since the last look."""
-        told, reached = self._record.responses, self._acknowledged_to
-        while len(reached) <= len(told):
-            outcome = told[len(reached) - 1].outcome
+        """Check the reads that completed since the last call."""
+        responses, reached = self._record.responses, self._acknowledged_to
+        while len(reached) <= len(responses):
+            outcome = responses[len(reached) - 1].outcome
             done = outcome.value if isinstance(outcome, Done) else ()
             reached.append(max([reached[-1], *(self._event_log.accepted.get(TaskId(task), 0) for task in done)]))
         reads = self._record.reads

@@ -1,9 +1,8 @@
-"""State Machine Safety (Raft, figure 3): equal states at equal indexes, byte for byte.
+"""Check State Machine Safety (Raft, figure 3): replicas at the same index have identical state.
 
-Laws:
-- The hash a peer keeps is compared at every index it is seen at.
-- That hash is kept incrementally and could be wrong everywhere alike: so every so often, right after a restart or an
-  installed snapshot, and at the end, it is reckoned anew from the records, and the canonical dumps are compared.
+`EqualStates` compares state hashes at every observed index. Those hashes are incremental and could be equally wrong on
+all peers. `FullStates` therefore recomputes the hash and compares full dumps periodically, after each restart or
+snapshot install, and at the end.
 """
 
 from hashlib import blake2b
@@ -18,15 +17,15 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 DUMP_EVERY = 500
-"""Entries between two full comparisons."""
+"""Number of entries between two full comparisons."""
 MAX_HASHES = 200_000
-"""Indexes whose hash is remembered."""
+"""Number of indexes whose hash is retained."""
 HASH_BYTES = 16
 _tables = msgspec.msgpack.Decoder(list[tuple[str, list[msgspec.Raw]]])
 
 
 def hash_of_records(dump: bytes) -> bytes:
-    """What the hash of a state with that dump has to be: the sum of the hashes of its records modulo 2**128."""
+    """Compute the state hash of a dump: the sum of its record hashes modulo 2**128."""
     total = 0
     for name, records in _tables.decode(dump):
         for record in records:
@@ -43,25 +42,25 @@ class EqualStates:
         self._progress = progress
         self._hashes: dict[int, tuple[bytes, str]] = {}
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        index = now.applied
-        if index == now.applied_before or now.peer is None:
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        index = current.applied
+        if index == current.applied_before or current.peer is None:
             return
-        digest = machine.observed_hash
+        digest = host.observed_hash
         first = self._hashes.get(index)
         if first is None:
-            self._hashes[index] = (digest, machine.id)
+            self._hashes[index] = (digest, host.id)
             if len(self._hashes) > MAX_HASHES:
                 del self._hashes[next(iter(self._hashes))]
         elif first[0] != digest:
             raise Violation(
                 self.name,
-                f"at index {index} {first[1]} has state {first[0].hex()} and {machine.id} has {digest.hex()}",
+                f"at index {index} {first[1]} has state {first[0].hex()} and {host.id} has {digest.hex()}",
             )
 
     def end(self) -> None:
-        """Every index has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class FullStates:
@@ -74,14 +73,14 @@ class FullStates:
         self._dumps: dict[int, tuple[bytes, str]] = {}
         self._next: dict[str, int] = {}
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        if now.applied == now.applied_before or now.peer is None:
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.applied == current.applied_before or current.peer is None:
             return
-        if now.applied < self._next.get(machine.id, 0) and not now.restored:
+        if current.applied < self._next.get(host.id, 0) and not current.restored:
             return
-        self._next[machine.id] = now.applied - now.applied % DUMP_EVERY + DUMP_EVERY
-        self._check(machine.id, now.peer.machine)
+        self._next[host.id] = current.applied - current.applied % DUMP_EVERY + DUMP_EVERY
+        self._check(host.id, current.peer.machine)
 
     def _check(self, peer: str, state: State) -> None:
         dump = state.dump()
@@ -89,15 +88,15 @@ class FullStates:
         first = self._dumps.setdefault(state.index, (digest, peer))
         if first[0] != digest:
             raise Violation(self.name, f"at index {state.index} the states of {first[1]} and {peer} differ in a record")
-        reckoned = hash_of_records(dump)
-        if reckoned != state.state_hash:
+        computed = hash_of_records(dump)
+        if computed != state.state_hash:
             raise Violation(
                 self.name,
                 f"{peer} keeps the hash {state.state_hash.hex()} at index {state.index}; its records have "
-                f"{reckoned.hex()}",
+                f"{computed.hex()}",
             )
 
     def end(self) -> None:
-        for machine in self._world.live():
-            assert machine.peer is not None
-            self._check(machine.id, machine.peer.machine)
+        for host in self._world.live():
+            assert host.peer is not None
+            self._check(host.id, host.peer.machine)

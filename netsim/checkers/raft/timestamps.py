@@ -1,7 +1,8 @@
-"""The time of day of the log never goes back, so it must not run ahead.
+"""Check that a single wrong wall clock cannot push log timestamps into the future.
 
-Law: one wall clock alone cannot take it along. Where several vote, no stamp is further ahead than two clocks have been,
-but for the skew that a leader may have.
+Log timestamps never decrease, so such a jump would be permanent.
+
+Invariant: with several voters, no timestamp is ahead of the second-fastest clock by more than the allowed skew.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -11,7 +12,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.hlc import wall_ms_of
 
 DRIFT_MS = 500
-"""By so much the clock of another may have fallen behind since it was heard."""
+"""Allowance for how far another peer's clock may have drifted since it was last reported."""
 
 
 class BoundedTimestamps:
@@ -19,14 +20,14 @@ class BoundedTimestamps:
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World) -> None:
-        self._clocks = [machine.clock for machine in world.hosts.values()]
+        self._clocks = [host.clock for host in world.hosts.values()]
         self._had_single_voter = False
-        """One voter had nobody to ask what time it is."""
+        """A single voter has no other clock to compare with, so the check does not apply."""
         self._allowed_ms = 0
-        """As last reckoned; it only rises."""
+        """The cached upper bound for timestamps. It never decreases."""
 
-    def step(self, machine: SimHost) -> None:
-        peer = machine.peer
+    def step(self, host: SimHost) -> None:
+        peer = host.peer
         assert peer is not None
         self._had_single_voter = self._had_single_voter or len(peer.raft.voters) == 1
         stamped_ms = wall_ms_of(peer.machine.stamp)
@@ -39,4 +40,4 @@ class BoundedTimestamps:
             raise Violation(self.name, f"entry {peer.machine.index} is {ahead_s:.1f} s ahead of all clocks but one")
 
     def end(self) -> None:
-        """Every stamp has been judged."""
+        """Do nothing. This checker needs no final check."""

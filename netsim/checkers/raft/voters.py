@@ -1,9 +1,9 @@
-"""Who votes: never two sets that could both decide, and nobody who has not learned first.
+"""Check the safety of membership changes. A voter is identified by its peer ID and its disk ID.
 
-Laws:
-- Whoever runs could be elected with the votes of those whose disks hold no more than it does. Two that could be so
-  without a common voter could lead in one term, each with its own truth (Raft, figure 10; Ongaro's thesis, 4.1).
-- A voter is a peer with a disk, here as there.
+Invariants:
+- No two running peers could be elected by disjoint sets of voters. Otherwise both could lead in the same term (Raft,
+  figure 10; Ongaro's thesis, section 4.1).
+- A peer catches up with the log before it becomes a voter.
 """
 
 from typing import NamedTuple
@@ -17,14 +17,14 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 MAX_LAG_S = 3.0
-"""A new voter holds what was committed so long ago."""
+"""A new voter must have every entry that was committed at least this long ago."""
 
 VoterDisk = tuple[str, str]
-"""(peer, disk)."""
+"""A peer ID and a disk ID."""
 
 
 class Electorate(NamedTuple):
-    """Those by whose votes one peer could be elected, and how many of them it needs."""
+    """The voters that would vote for a peer, and the number of votes that it needs."""
 
     peer: str
     supporters: frozenset[VoterDisk]
@@ -32,19 +32,19 @@ class Electorate(NamedTuple):
 
 
 class DiskTracker:
-    """Which disk is in each machine, as `VotersOverlap` has last seen it."""
+    """Tracks the ID of the disk in each host."""
 
     def __init__(self) -> None:
         self._seen: dict[str, tuple[int, str]] = {}
-        """By peer: how often its disk was wiped, and the id of the last one."""
+        """The wipe count and the last observed disk ID of each host."""
 
-    def observe(self, machine: SimHost) -> None:
-        assert machine.peer is not None
-        self._seen[machine.id] = (machine.disk.wipes, machine.peer.raft.disk_id)
+    def observe(self, host: SimHost) -> None:
+        assert host.peer is not None
+        self._seen[host.id] = (host.disk.wipes, host.peer.raft.disk_id)
 
-    def has(self, machine: SimHost, disk: str) -> bool:
-        """False also if nobody has looked since it was wiped."""
-        return self._seen.get(machine.id) == (machine.disk.wipes, disk)
+    def has(self, host: SimHost, disk: str) -> bool:
+        """Return whether the host has this disk. Returns False if the host has not been observed since a wipe."""
+        return self._seen.get(host.id) == (host.disk.wipes, disk)
 
 
 class VotersOverlap:
@@ -56,31 +56,31 @@ class VotersOverlap:
         self._logs = logs
         self._disks = disks
 
-    def step(self, machine: SimHost) -> None:
-        assert machine.peer is not None
-        self._disks.observe(machine)
-        if not machine.peer.raft.config.index:
-            return  # who knows the founding only is compared when one with another configuration steps
-        camp = self._electorate(machine)
+    def step(self, host: SimHost) -> None:
+        assert host.peer is not None
+        self._disks.observe(host)
+        if not host.peer.raft.config.index:
+            return  # A peer with the initial configuration is compared when a peer with a newer one runs a step.
+        electorate = self._electorate(host)
         for other in self._world.hosts.values():
-            if other is not machine and other.peer is not None and camp is not None and _same_cluster(machine, other):
-                against = self._electorate(other)
-                if against is not None and _could_both_win(camp, against):
+            if other is not host and other.peer is not None and electorate is not None and _same_cluster(host, other):
+                rival = self._electorate(other)
+                if rival is not None and _could_both_win(electorate, rival):
                     raise Violation(
                         self.name,
-                        f"{camp.peer} could be elected by {camp.needed} of {_format_voters(camp)}, and {against.peer} by "
-                        f"{against.needed} of {_format_voters(against)}, without a common voter",
+                        f"{electorate.peer} could be elected by {electorate.needed} of {_format_voters(electorate)}, and {rival.peer} by "
+                        f"{rival.needed} of {_format_voters(rival)}, without a common voter",
                     )
 
-    def _electorate(self, machine: SimHost) -> Electorate | None:
-        """None: it cannot be elected as things stand."""
-        assert machine.peer is not None
-        raft = machine.peer.raft
+    def _electorate(self, host: SimHost) -> Electorate | None:
+        """Return the peer's supporters, or None if it cannot currently win an election."""
+        assert host.peer is not None
+        raft = host.peer.raft
         voters = raft.config.voters.items()
         last = (raft.last_term, raft.last_index)
-        willing = frozenset(voter for voter in voters if voter[0] == machine.id or self._would_grant_vote(voter, last))
+        supporters = frozenset(voter for voter in voters if voter[0] == host.id or self._would_grant_vote(voter, last))
         needed = len(voters) // 2 + 1
-        return Electorate(machine.id, willing, needed) if voters and len(willing) >= needed else None
+        return Electorate(host.id, supporters, needed) if voters and len(supporters) >= needed else None
 
     def _would_grant_vote(self, voter: VoterDisk, last: tuple[int, int]) -> bool:
         peer, disk = voter
@@ -92,23 +92,23 @@ class VotersOverlap:
         return term is not None and (term, index) <= last
 
     def end(self) -> None:
-        """Every configuration has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
-def _same_cluster(machine: SimHost, other: SimHost) -> bool:
-    """Cluster: after a recovery there may be two, which never talk to each other."""
-    one, another = machine.peer, other.peer
-    return one is not None and another is not None and one.raft.bootstrap_id == another.raft.bootstrap_id
+def _same_cluster(host: SimHost, other: SimHost) -> bool:
+    """Return whether both peers are in the same cluster. Forcing a new cluster can leave two separate ones."""
+    first, second = host.peer, other.peer
+    return first is not None and second is not None and first.raft.bootstrap_id == second.raft.bootstrap_id
 
 
-def _could_both_win(one: Electorate, other: Electorate) -> bool:
-    common = len(one.supporters & other.supporters)
-    lacks = [max(0, camp.needed - len(camp.supporters) + common) for camp in (one, other)]
-    return sum(lacks) <= common
+def _could_both_win(first: Electorate, other: Electorate) -> bool:
+    common = len(first.supporters & other.supporters)
+    shortfalls = [max(0, electorate.needed - len(electorate.supporters) + common) for electorate in (first, other)]
+    return sum(shortfalls) <= common
 
 
-def _format_voters(camp: Electorate) -> str:
-    return ", ".join(sorted(peer for peer, _ in camp.supporters))
+def _format_voters(electorate: Electorate) -> str:
+    return ", ".join(sorted(peer for peer, _ in electorate.supporters))
 
 
 class VotersCaughtUp:
@@ -120,35 +120,35 @@ class VotersCaughtUp:
         self._logs = logs
         self._commits = commits
         self._committed: list[tuple[float, int]] = [(0.0, FIRST_INDEX)]
-        """Since when so much was committed, as looked at."""
+        """Samples of (time, highest commit index)."""
         self._known: set[VoterDisk] = set()
         self._configs: dict[str, RaftConfig] = {}
-        """Of each peer, when last looked at."""
+        """The last observed membership configuration of each peer."""
         self._disks = disks
 
-    def step(self, machine: SimHost) -> None:
-        assert machine.peer is not None
+    def step(self, host: SimHost) -> None:
+        assert host.peer is not None
         now, highest = self._world.now, self._commits.highest
         if highest > self._committed[-1][1]:
             self._committed.append((now, highest))
-        config = machine.peer.raft.config
-        if config is self._configs.get(machine.id):
+        config = host.peer.raft.config
+        if config is self._configs.get(host.id):
             return
-        self._configs[machine.id] = config
+        self._configs[host.id] = config
         new = set(config.voters.items()) - self._known
         self._known |= new
         if not new or not config.index:
             return
-        least = max(index for at, index in self._committed if at <= max(0.0, now - MAX_LAG_S))
+        min_index = max(index for committed_at, index in self._committed if committed_at <= max(0.0, now - MAX_LAG_S))
         for peer, disk in sorted(new):
             log = self._logs.by_host[peer]
-            # A disk that has been lost since can no longer be asked what it held.
-            if self._disks.has(log.machine, disk) and max(log.last, log.covered) < least:
+            # A disk that has since been wiped cannot be checked.
+            if self._disks.has(log.machine, disk) and max(log.last, log.covered) < min_index:
                 raise Violation(
                     self.name,
-                    f"{peer} was made a voter with a log up to entry {log.last}, {least} were committed "
+                    f"{peer} was made a voter with a log up to entry {log.last}, {min_index} were committed "
                     f"{MAX_LAG_S:g} s before",
                 )
 
     def end(self) -> None:
-        """Every new voter has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,0 +1,1 @@
+"""Checkers for fairness, placement, quotas, deadlines, pauses, schedules, rollouts and circuit breakers."""

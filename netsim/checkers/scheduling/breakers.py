@@ -1,7 +1,9 @@
-"""Circuit breakers: nothing is granted while one is open, probes only while it is half-open, and it does half-open.
+"""Check circuit breakers against the breaker and grant events in the log.
 
-Law: by the events of breakers and grants in the order of the log. While half-open, no more attempts granted since are
-under way than may probe.
+Invariants:
+- Nothing is granted while a breaker is open.
+- An open breaker becomes half-open on time.
+- While a breaker is half-open, newly granted attempts do not exceed its limit of concurrent probes.
 """
 
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
@@ -21,37 +23,39 @@ class BreakersEnforced(LedgerChecker):
         super().__init__(ledger)
         self._rule = world.conditions.breaker
         self._open: dict[BreakerKey, int] = {}
-        """Those that are open, with the elapsed ms at which they half-open."""
+        """Maps each open breaker to the cluster time (ms) at which it must become half-open."""
         self._probing: dict[BreakerKey, set[TaskId]] = {}
-        """Of those that are half-open, what was granted since and runs."""
+        """The running probe attempts of each half-open breaker."""
         self._failing: dict[TaskId, str] = {}
 
-    def read(self, line: LedgerEntry) -> None:
-        for event in line.events:
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.events:
             if isinstance(event, BreakerEvent):
-                self._on_breaker_event(line, event)
+                self._on_breaker_event(entry, event)
             elif isinstance(event, TaskEvent):
-                self._on_task_event(line.at, event)
+                self._on_task_event(entry.at, event)
         for name, due in self._open.items():
-            if due <= line.elapsed:
-                raise Violation(self.name, f"the breaker of {' '.join(name)} is open after entry {line.at}, past {due}")
+            if due <= entry.elapsed:
+                raise Violation(
+                    self.name, f"the breaker of {' '.join(name)} is open after entry {entry.at}, past {due}"
+                )
 
-    def _on_breaker_event(self, line: LedgerEntry, event: BreakerEvent) -> None:
+    def _on_breaker_event(self, entry: LedgerEntry, event: BreakerEvent) -> None:
         name = (event.breaker, event.name)
         self._open.pop(name, None)
         self._probing.pop(name, None)
         if event.kind == "opened":
-            self._open[name] = line.elapsed + self._rule_of(name).open_ms
+            self._open[name] = entry.elapsed + self._rule_of(name).open_ms
         elif event.kind == "half_open":
             self._probing[name] = set()
 
     def _rule_of(self, name: BreakerKey) -> BreakerRule:
         return self._rule if name[0] == "handler" and self._rule is not None else DEFAULT_PEER_RULE
 
-    def _on_task_event(self, at: int, event: TaskEvent) -> None:
-        terms = event.record.options
-        if event.kind == "failing" and terms is not None and terms.on_failure is not None:
-            self._failing[event.task] = terms.on_failure.handler
+    def _on_task_event(self, index: int, event: TaskEvent) -> None:
+        options = event.record.options
+        if event.kind == "failing" and options is not None and options.on_failure is not None:
+            self._failing[event.task] = options.on_failure.handler
         elif event.kind == "again":
             self._failing.pop(event.task, None)
         if event.state is not State.RUNNING:
@@ -62,7 +66,7 @@ class BreakersEnforced(LedgerChecker):
         for name in (("handler", self._failing.get(event.task, event.handler)), ("peer", event.peer)):
             if name in self._open:
                 raise Violation(
-                    self.name, f"entry {at} grants {event.task} though the breaker of {' '.join(name)} is open"
+                    self.name, f"entry {index} grants {event.task} though the breaker of {' '.join(name)} is open"
                 )
             probes = self._probing.get(name)
             if probes is not None:
@@ -70,6 +74,6 @@ class BreakersEnforced(LedgerChecker):
                 if len(probes) > self._rule_of(name).probes:
                     raise Violation(
                         self.name,
-                        f"entry {at} grants {event.task}, attempt {len(probes)} at once of {' '.join(name)}, whose "
+                        f"entry {index} grants {event.task}, attempt {len(probes)} at once of {' '.join(name)}, whose "
                         f"breaker is half-open",
                     )

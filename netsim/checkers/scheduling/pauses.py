@@ -1,7 +1,6 @@
-"""Nothing is granted under a pause.
+"""Check that no attempt is granted while its cluster, namespace, queue, handler or peer is paused.
 
-Law: while the log says that a cluster, namespace, queue, handler or peer is paused, no attempt of its is granted. In
-the entry that begins or ends a pause, both are right.
+Grants are allowed in the entry that starts or ends the pause.
 """
 
 from quorate.consensus.protocol.commands import Pause, Resume
@@ -18,35 +17,36 @@ class PausesEnforced(LedgerChecker):
         super().__init__(ledger)
         self._paused: set[tuple[str, str]] = set()
         self._failing: dict[TaskId, str] = {}
-        """The handlers of those whose failure handler is at work."""
+        """Maps each task that is running its failure handler to that handler's name."""
 
-    def read(self, line: LedgerEntry) -> None:
+    def read(self, entry: LedgerEntry) -> None:
         changed: set[tuple[str, str]] = {
-            (one.kind, one.name) for one in line.commands if isinstance(one, Pause | Resume)
+            (command.kind, command.name) for command in entry.commands if isinstance(command, Pause | Resume)
         }
-        for event in line.tasks:
-            terms = event.record.options
-            if event.kind == "failing" and terms is not None and terms.on_failure is not None:
-                self._failing[event.task] = terms.on_failure.handler
+        for event in entry.tasks:
+            options = event.record.options
+            if event.kind == "failing" and options is not None and options.on_failure is not None:
+                self._failing[event.task] = options.on_failure.handler
             elif event.kind == "again":
                 self._failing.pop(event.task, None)
             elif event.kind == "running" and self._paused:
-                self._check_grant(line.at, event, changed)
-        for one in line.commands:
-            if isinstance(one, Pause):
-                self._paused.add((one.kind, one.name))
-            elif isinstance(one, Resume):
-                self._paused.discard((one.kind, one.name))
+                self._check_grant(entry.at, event, changed)
+        for command in entry.commands:
+            if isinstance(command, Pause):
+                self._paused.add((command.kind, command.name))
+            elif isinstance(command, Resume):
+                self._paused.discard((command.kind, command.name))
 
-    def _check_grant(self, at: int, event: TaskEvent, changed: set[tuple[str, str]]) -> None:
-        about = {
+    def _check_grant(self, index: int, event: TaskEvent, changed: set[tuple[str, str]]) -> None:
+        scopes = {
             ("cluster", ""),
             ("namespace", event.namespace),
             ("queue", f"{event.namespace}/{event.queue}"),
             ("handler", self._failing.get(event.task, event.handler)),
             ("peer", event.peer),
         }
-        for kind, name in sorted((about & self._paused) - changed):
+        for kind, name in sorted((scopes & self._paused) - changed):
             raise Violation(
-                self.name, f"entry {at} grants {event.task} to {event.peer}; {kind} {name} is paused".replace("  ", " ")
+                self.name,
+                f"entry {index} grants {event.task} to {event.peer}; {kind} {name} is paused".replace("  ", " "),
             )

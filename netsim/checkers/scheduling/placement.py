@@ -1,7 +1,7 @@
-"""Tasks run only where they may, and no peer is given more than it has.
+"""Check placement constraints and resource limits against the scenario's host configuration.
 
-Law: reckoned from what each machine is said to have, not from what peers say they hold: at every grant the peer stands
-in a region that the task names, and what its running attempts require together is not more than it has.
+Invariant: a task is granted only to a peer in an allowed region, and a peer's running attempts never require more
+resources than the peer has.
 """
 
 from quorate.consensus.protocol.events import TaskEvent
@@ -18,36 +18,40 @@ class PlacementEnforced(LedgerChecker):
         super().__init__(ledger)
         self._world = world
         self._running: dict[str, dict[TaskId, dict[str, int]]] = {peer: {} for peer in world.ids}
-        """By peer: what each attempt there requires."""
+        """The resource requirements of each running attempt, by peer."""
         self._peer_of: dict[TaskId, str] = {}
 
-    def read(self, line: LedgerEntry) -> None:
-        for event in line.tasks:
-            terms = event.record.options
-            if terms is None or not (terms.requires or terms.where):
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            options = event.record.options
+            if options is None or not (options.requires or options.where):
                 continue
             if event.state is not State.RUNNING:
                 self._running[self._peer_of.pop(event.task, event.peer or self._world.ids[0])].pop(event.task, None)
             elif event.kind == "running":
                 self._peer_of[event.task] = event.peer
-                self._running[event.peer][event.task] = terms.requires
-                self._check_grant(line.at, event)
+                self._running[event.peer][event.task] = options.requires
+                self._check_grant(entry.at, event)
 
-    def _check_grant(self, at: int, event: TaskEvent) -> None:
-        info, terms = self._world.info_of(event.peer), event.record.options
-        assert terms is not None
-        for one in terms.where:
-            if one.attribute == "region" and one.operator == "in" and info.region not in one.values:
+    def _check_grant(self, index: int, event: TaskEvent) -> None:
+        info, options = self._world.info_of(event.peer), event.record.options
+        assert options is not None
+        for constraint in options.where:
+            if (
+                constraint.attribute == "region"
+                and constraint.operator == "in"
+                and info.region not in constraint.values
+            ):
                 raise Violation(
                     self.name,
-                    f"entry {at} grants {event.task} to {event.peer} in region {info.region!r}; it may run in "
-                    f"{', '.join(one.values)}",
+                    f"entry {index} grants {event.task} to {event.peer} in region {info.region!r}; it may run in "
+                    f"{', '.join(constraint.values)}",
                 )
-        for name in terms.requires:
+        for name in options.requires:
             held = sum(required.get(name, 0) for required in self._running[event.peer].values())
             if held > info.resources.get(name, 0):
                 raise Violation(
                     self.name,
-                    f"entry {at} grants {event.task} to {event.peer}, whose attempts then hold {held} of "
+                    f"entry {index} grants {event.task} to {event.peer}, whose attempts then hold {held} of "
                     f"{info.resources.get(name, 0)} thousandths of {name}",
                 )

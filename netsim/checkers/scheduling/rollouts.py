@@ -1,8 +1,7 @@
-"""A task gets the version of its handler that the rollout gives it, on a peer that has it, whatever happens meanwhile.
+"""Check that each task runs the handler version that the rollout assigns, on a peer that has this version.
 
-Law: who gets the new is reckoned here again from the rollout as the log has it, and from the task. In an entry that
-changes the rollout, what held before it is right too; so is what a peer had said before. What workers are then told to
-run is that version.
+The checker computes the assignment independently from the log. In an entry that changes the rollout or a peer's
+advertised versions, both the old and the new values are accepted.
 """
 
 from hashlib import blake2b
@@ -20,7 +19,7 @@ DEFAULT_VERSION = "1"
 
 
 class RolloutModel(NamedTuple):
-    """`share`: in hundredths of a percent."""
+    """The state of a rollout. `share` is the new version's share in hundredths of a percent."""
 
     old: str
     new: str
@@ -35,40 +34,40 @@ class RolloutsEnforced(LedgerChecker):
         self._world = world
         self._rollout: RolloutModel | None = None
         self._advertised: dict[str, set[str]] = {}
-        """The versions that each peer has, as it said when it opened its session."""
+        """The handler versions that each peer advertised when it opened its session."""
         self._allowed: dict[tuple[TaskId, int], set[str]] = {}
-        """By task and fence: what the attempt may be of."""
+        """The versions that each (task, fence) may run."""
 
-    def read(self, line: LedgerEntry) -> None:
-        held = [self._rollout]
-        said = dict(self._advertised)
-        for one in line.commands:
-            if isinstance(one, OpenSession):
-                self._advertised[one.peer] = versions = set(one.info.versions.get(HANDLER, (DEFAULT_VERSION,)))
-                said[one.peer] = said.get(one.peer, set()) | versions
-        asked = [command for command in line.commands if isinstance(command, SetRollout)]
-        for event in line.events:
+    def read(self, entry: LedgerEntry) -> None:
+        states = [self._rollout]
+        advertised = dict(self._advertised)
+        for logged in entry.commands:
+            if isinstance(logged, OpenSession):
+                self._advertised[logged.peer] = versions = set(logged.info.versions.get(HANDLER, (DEFAULT_VERSION,)))
+                advertised[logged.peer] = advertised.get(logged.peer, set()) | versions
+        requested = [command for command in entry.commands if isinstance(command, SetRollout)]
+        for event in entry.events:
             if not isinstance(event, RolloutEvent):
                 continue
             if event.kind in ("promoted", "rolled_back"):
-                held.append(_finish_rollout(held[-1], event.kind))
+                states.append(_finish_rollout(states[-1], event.kind))
             else:
-                command = asked.pop(0)
-                held.append(RolloutModel(command.old, command.new, command.share))
-        self._rollout = held[-1]
-        trials = [trial for trial in held if trial is not None]
-        if len(trials) < len(held):
-            return  # until a moment ago everybody ran what he had
-        for event in line.tasks:
+                command = requested.pop(0)
+                states.append(RolloutModel(command.old, command.new, command.share))
+        self._rollout = states[-1]
+        rollouts = [rollout for rollout in states if rollout is not None]
+        if len(rollouts) < len(states):
+            return  # There was no rollout before this entry, so any version is allowed.
+        for event in entry.tasks:
             if event.kind == "running" and event.handler == HANDLER:
-                self._check_grant(line.at, event, trials, said.get(event.peer, {DEFAULT_VERSION}))
+                self._check_grant(entry.at, event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))
 
-    def _check_grant(self, at: int, event: TaskEvent, trials: list[RolloutModel], has: set[str]) -> None:
-        wanted = {_expected_version(trial, event.record.key or event.task) for trial in trials}
-        if not wanted & has:
-            text = f"entry {at} grants {event.task} to {event.peer}, which has {_format_versions(has)}, not {_format_versions(wanted)}"
+    def _check_grant(self, index: int, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
+        wanted = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
+        if not wanted & available:
+            text = f"entry {index} grants {event.task} to {event.peer}, which has {_format_versions(available)}, not {_format_versions(wanted)}"
             raise Violation(self.name, text)
-        self._allowed[event.task, event.fence] = wanted & has
+        self._allowed[event.task, event.fence] = wanted & available
 
     def end(self) -> None:
         for peer, _, attempt, _ in self._world.started_attempts:
@@ -78,13 +77,13 @@ class RolloutsEnforced(LedgerChecker):
                 raise Violation(self.name, text)
 
 
-def _finish_rollout(trial: RolloutModel | None, how: str) -> RolloutModel | None:
-    return None if trial is None else trial._replace(share=10_000 if how == "promoted" else 0)
+def _finish_rollout(rollout: RolloutModel | None, outcome: str) -> RolloutModel | None:
+    return None if rollout is None else rollout._replace(share=10_000 if outcome == "promoted" else 0)
 
 
-def _expected_version(trial: RolloutModel, who: str) -> str:
-    digest = blake2b(f"{HANDLER}\0{trial.new}\0{who}".encode(), digest_size=8).digest()
-    return trial.new if int.from_bytes(digest, "big") % 10_000 < trial.share else trial.old
+def _expected_version(rollout: RolloutModel, routing_key: str) -> str:
+    digest = blake2b(f"{HANDLER}\0{rollout.new}\0{routing_key}".encode(), digest_size=8).digest()
+    return rollout.new if int.from_bytes(digest, "big") % 10_000 < rollout.share else rollout.old
 
 
 def _format_versions(versions: set[str]) -> str:

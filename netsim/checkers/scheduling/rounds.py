@@ -1,8 +1,8 @@
-"""How many scheduling rounds passed between a task's being ready and its grant, from the events of the log.
+"""Count the scheduling rounds that a task waits between becoming ready and being granted.
 
-Law: a round is one claim by each peer that has a free thread. So the next one begins when a peer claims that has
-claimed in this one, and no peer with a free thread is left that has not. A thread is free, and a claim made, when the
-log says so; the claims of one peer in one entry count as one.
+In one round, every peer with a free slot claims once. A new round starts when a peer claims again after all peers with
+a free slot have claimed. Slots and claims are derived from log events, and one peer's claims in one entry count as one
+claim.
 """
 
 from collections import Counter
@@ -12,14 +12,13 @@ from operator import attrgetter
 import msgspec
 
 MAX_ROUNDS = 2
-"""A task whose turn it is waits for so many at most: one that was under way when it became ready, and one in which the
-peer that suits it best was left to take it."""
+"""The maximum wait of the next task in order: the round in progress, plus one reserved for its preferred peer."""
 SLOT_DELTAS = {"running": 1, "succeeded": -1}
-"""Threads taken."""
+"""The change in a peer's busy slots for each event kind."""
 
 
 class LoggedTaskEvent(msgspec.Struct, frozen=True, order=True):
-    """Something that happened to a task: where in the log (index, n-th of the entry), and what."""
+    """A task event with its log index and its position `n` within the entry."""
 
     index: int
     n: int
@@ -29,35 +28,36 @@ class LoggedTaskEvent(msgspec.Struct, frozen=True, order=True):
 
 
 class RoundsWaited(msgspec.Struct):
-    """Of one task: rounds that were over, and tasks that others were granted, before it was."""
+    """The number of completed rounds, and of grants to other tasks, before a task was granted."""
 
     rounds: int = 0
     grants: int = 0
     claimed: set[str] = msgspec.field(default_factory=set)
-    """Peers that have claimed in its present round."""
+    """The peers that have claimed in the current round."""
 
     def note_claim(self, peer: str, free: set[str]) -> None:
-        """`free`: the peers that had a free thread before."""
+        """Record a claim. `free` holds the peers that had a free slot before it."""
         if peer in self.claimed and free <= self.claimed:
             self.rounds += 1
             self.claimed.clear()
         self.claimed.add(peer)
 
 
-def rounds_waited(crowd: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) -> list[RoundsWaited]:
-    """For each task of the small tenant that was granted. The events of both tenants; every peer has had all its
-    threads busy at some time meanwhile.
+def rounds_waited(large: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) -> list[RoundsWaited]:
+    """Measure the wait of each granted task of a small tenant that competes with a large one.
+
+    Capacity is inferred from the events, so every peer must have been fully busy at some point.
     """
-    events = sorted(crowd + small)
-    looked_at = {event.task for event in small}
-    busy, most = Counter[str](), _peak_slots(events)
+    events = sorted(large + small)
+    measured = {event.task for event in small}
+    busy, peak = Counter[str](), _peak_slots(events)
     waiting: dict[str, RoundsWaited] = {}
     granted = []
     for _, entry in groupby(events, attrgetter("index")):
-        free = {peer for peer in most if busy[peer] < most[peer]}
+        free = {peer for peer in peak if busy[peer] < peak[peer]}
         claimants = set[str]()
         for event in entry:
-            if event.kind == "submitted" and event.task in looked_at:
+            if event.kind == "submitted" and event.task in measured:
                 waiting[event.task] = RoundsWaited()
             busy[event.peer] += SLOT_DELTAS.get(event.kind, 0)
             if event.kind != "running":
@@ -74,11 +74,11 @@ def rounds_waited(crowd: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) ->
 
 
 def _peak_slots(events: list[LoggedTaskEvent]) -> dict[str, int]:
-    """Of each peer, reckoned from what it had at first."""
+    """Return each peer's peak number of busy slots, relative to the start of the events."""
     busy: Counter[str] = Counter()
-    most: dict[str, int] = {}
+    peak: dict[str, int] = {}
     for event in events:
         if step := SLOT_DELTAS.get(event.kind):
             busy[event.peer] += step
-            most[event.peer] = max(most.get(event.peer, 0), busy[event.peer])
-    return most
+            peak[event.peer] = max(peak.get(event.peer, 0), busy[event.peer])
+    return peak

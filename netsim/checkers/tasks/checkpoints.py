@@ -1,7 +1,7 @@
-"""An attempt begins from the newest checkpoint that its predecessors saved while they were its holders.
+"""Check that an attempt resumes from the latest valid checkpoint of its task.
 
-Law: by the log, a checkpoint counts if its fence was that of the running attempt. What a handler is handed first is the
-newest of those at its grant; what was saved in the very entry of the grant may be or not.
+A checkpoint is valid if it was saved under the fence of the running attempt. The handler must receive the latest valid
+checkpoint as of its grant. A checkpoint saved in the same entry as the grant may or may not be included.
 """
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
@@ -22,29 +22,29 @@ class CheckpointResumes(LedgerChecker):
         super().__init__(ledger)
         self._world = world
         self._fences: dict[TaskId, int] = {}
-        """Of the running attempts."""
+        """The fence of each running attempt."""
         self._newest: dict[TaskId, frozenset[bytes]] = {}
-        """What may be the newest checkpoint; b"": none."""
+        """The candidates for each task's latest checkpoint. Empty bytes mean no checkpoint."""
         self._overridden: set[TaskId] = set()
-        """Somebody has rejected one, or chosen one: of these nothing is said."""
+        """Tasks that are not checked, because a checkpoint was explicitly rejected or selected."""
         self._expected: dict[int, frozenset[bytes]] = {}
-        """By fence, what the attempt begins from."""
+        """Maps a fence to the checkpoints from which that attempt may resume."""
         self._read = 0
         self._early: list[StartedAttempt] = []
 
-    def read(self, line: LedgerEntry) -> None:
-        held = dict.fromkeys([event.task for event in line.tasks], -1)
-        for command in line.commands:
+    def read(self, entry: LedgerEntry) -> None:
+        held = dict.fromkeys([event.task for event in entry.tasks], -1)
+        for command in entry.commands:
             if isinstance(command, SaveCheckpoint):
                 self._on_save(command, is_certain=command.task not in held)
             elif isinstance(command, RejectCheckpoint | RestoreCheckpoint):
                 self._overridden.add(command.task)
-        for event in line.tasks:
+        for event in entry.tasks:
             self._on_event(event)
-        began = [*self._early, *self._world.started_attempts[self._read :]]
+        starts = [*self._early, *self._world.started_attempts[self._read :]]
         self._read, self._early = len(self._world.started_attempts), []
-        for one in began:
-            self._check_start(one)
+        for start in starts:
+            self._check_start(start)
 
     def _on_save(self, save: SaveCheckpoint, *, is_certain: bool) -> None:
         if self._fences.get(save.task) != save.fence:
@@ -62,18 +62,18 @@ class CheckpointResumes(LedgerChecker):
             fence = self._fences.pop(event.task, 0)
             if event.state is State.CANCELLED:
                 self._newest.pop(event.task, None)
-                if fence in self._expected:  # before its peer had begun it, and with it went what was saved
+                if fence in self._expected:  # The task was cancelled before it started, which deleted its checkpoints.
                     self._expected[fence] |= NO_CHECKPOINT
 
-    def _check_start(self, began: StartedAttempt) -> None:
-        attempt = began.attempt
+    def _check_start(self, start: StartedAttempt) -> None:
+        attempt = start.attempt
         expected = self._expected.pop(attempt.fence, None)
         if expected is None:
             if attempt.task not in self._overridden:
-                self._early.append(began)
+                self._early.append(start)
             return
-        handed = attempt.saved[0].state if attempt.saved else b""
-        if handed not in expected:
-            what = f"{began.peer} begins {attempt.task} under fence {attempt.fence} from {handed!r}"
+        received = attempt.saved[0].state if attempt.saved else b""
+        if received not in expected:
+            what = f"{start.peer} begins {attempt.task} under fence {attempt.fence} from {received!r}"
             saved = " or ".join(map(repr, sorted(expected)))
             raise Violation(self.name, f"{what}; what was saved last is {saved}")

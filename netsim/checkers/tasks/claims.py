@@ -1,7 +1,7 @@
-"""A ready task is claimed: no wake-up is lost.
+"""Detect lost wake-ups by checking that ready tasks are claimed.
 
-Law: while a peer that leads or hears a leader, lags nowhere, trusts its session and has a free place sees the same task
-ready that it can run, and the cluster commits, the task is claimed by somebody within `WITHIN_S`.
+Invariant: a ready task is claimed within `CLAIM_WITHIN_S` if some peer can run it throughout that time. Such a peer is
+in contact with a working leader, is caught up, and has a valid session and a free slot.
 """
 
 from quorate.consensus.peer import Peer
@@ -13,9 +13,9 @@ from quorate.scheduling.model.task import State, TaskId
 
 CLAIM_WITHIN_S = 6.0
 PAUSE_S = 2.0
-"""A peer that has not stepped for so long was frozen."""
+"""A peer that has not run a step for this long is considered to have been frozen."""
 MAX_CONTACT_AGE_S = 0.5
-"""A leader has heard its majority, a follower its leader, not longer ago."""
+"""Maximum time since a leader last heard from a quorum, or a follower from its leader."""
 
 
 class ClaimedInTime:
@@ -26,18 +26,18 @@ class ClaimedInTime:
         self._world = world
         self._checked_at: dict[str, float] = {}
         self._ready_since: dict[str, dict[tuple[TaskId, int], float]] = {}
-        """By machine: the ready tasks it could have claimed, by task and attempts so far, and since when."""
+        """For each host, the time since which each (task, attempt count) has been claimable."""
 
-    def step(self, machine: SimHost) -> None:
+    def step(self, host: SimHost) -> None:
         now = self._world.now
-        late = now - self._checked_at.get(machine.id, now) > PAUSE_S
-        self._checked_at[machine.id] = now
-        peer = machine.peer
+        late = now - self._checked_at.get(host.id, now) > PAUSE_S
+        self._checked_at[host.id] = now
+        peer = host.peer
         assert peer is not None
         if late or not peer.machine.ready_count or not self._could_claim(peer):
-            self._ready_since.pop(machine.id, None)
+            self._ready_since.pop(host.id, None)
             return
-        self._check(machine, peer, now)
+        self._check(host, peer, now)
 
     def _could_claim(self, peer: Peer) -> bool:
         leader = self._world.leader()
@@ -57,20 +57,20 @@ class ClaimedInTime:
             and peer.history_complete
         )
 
-    def _check(self, machine: SimHost, peer: Peer, now: float) -> None:
-        before = self._ready_since.get(machine.id, {})
+    def _check(self, host: SimHost, peer: Peer, now: float) -> None:
+        before = self._ready_since.get(host.id, {})
         session = peer.machine.sessions[peer.id]
         since: dict[tuple[TaskId, int], float] = {}
         for task in peer.machine.ready_for(session, session.slots - session.running):
-            sight = (task.id, task.attempt)
-            since[sight] = first = before.get(sight, now)
+            key = (task.id, task.attempt)
+            since[key] = first = before.get(key, now)
             if now - first > CLAIM_WITHIN_S and task.state is State.READY:
                 raise Violation(
                     self.name,
-                    f"task {task.id} has been ready for {now - first:.1f} s on {machine.id}, which has a free place "
+                    f"task {task.id} has been ready for {now - first:.1f} s on {host.id}, which has a free place "
                     f"for it, and nobody has claimed it",
                 )
-        self._ready_since[machine.id] = since
+        self._ready_since[host.id] = since
 
     def end(self) -> None:
-        """Every task that was ready has been judged; that it ends is asked by `TasksEnd`."""
+        """Do nothing. This checker needs no final check."""

@@ -1,8 +1,8 @@
-"""Dependencies are never early.
+"""Check that no task starts before its dependencies have finished.
 
-Law: when an attempt is granted, everything its task waits for had ended at that point of the log; had succeeded,
-unless the task runs after failures too. What gets another round has not ended any more, but for those that had no more
-to wait for.
+Invariant: when an attempt is granted, all of its task's dependencies have succeeded, or have at least ended if the task
+tolerates failures. A manually retried dependency counts as unfinished again, except for dependents that were already
+unblocked.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -16,21 +16,21 @@ class DependencyOrder:
     name = "dependencies"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
         self._submitted: set[TaskId] = set()
-        """Others that are waited for are results that the state keeps for who merges or undoes a conflict."""
+        """All submitted tasks. Any other dependency is a stored result used to merge or compensate a conflict."""
         self._ended: set[TaskId] = set()
         self._succeeded: set[TaskId] = set()
         self._dependents: dict[TaskId, list[Task]] = {}
-        """Who names a task in `after`."""
+        """Maps a task to the tasks that list it in `after`."""
         self._failing: set[TaskId] = set()
-        """Their failure handlers wait for nothing."""
+        """Tasks whose failure handler is running. A failure handler has no dependencies."""
         self._released: set[TaskId] = set()
-        """Had nothing more to wait for when one of theirs got another round."""
+        """Tasks that were already unblocked when one of their dependencies was retried."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, event in self._event_log.tasks:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, event in self._event_log.tasks:
             if event.kind == "submitted":
                 self._submitted.add(event.task)
                 for task in event.record.after:
@@ -48,13 +48,13 @@ class DependencyOrder:
                 waits = self._submitted.intersection(event.record.after)
                 early = [task for task in sorted(waits) if task not in self._satisfied(event.record, task)]
                 if early:
-                    raise Violation(self.name, f"entry {at} grants {event.task}, which waits for {early[0]}")
+                    raise Violation(self.name, f"entry {index} grants {event.task}, which waits for {early[0]}")
 
     def _is_exempt(self, task: TaskId) -> bool:
         return task in self._released or task in self._failing
 
     def _satisfied(self, waiting: Task, task: TaskId) -> set[TaskId]:
-        """Those that are not in its way any more, if it is `task` that it waits for."""
+        """Return the set that must contain `task` before `waiting` may run."""
         any_end = waiting.run_after_failure or (waiting.options is not None and task in waiting.options.after_any)
         return self._ended if any_end else self._succeeded
 
@@ -65,4 +65,4 @@ class DependencyOrder:
         self._ended.discard(task)
 
     def end(self) -> None:
-        """Every grant has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,10 +1,12 @@
-"""What a process does with what it was granted: handlers begin rightly, and are told when they have to stop.
+"""Check that peers start handlers correctly and notify them when they must stop.
 
-Laws:
-- A handler begins once for each grant, for the peer and the life it was granted to, while that peer trusts its session,
-  beside no other attempt of the same task there, and with the result of every dependency that had succeeded by then.
-- Who runs a task that the peer's own state does not show as running there, under that fence, has been told to stop in
-  the step that changed it; when a peer ceases to trust its session, its handlers are told.
+Invariants:
+- A handler starts once per grant, on the peer and incarnation that received the grant, while the peer's session is
+  valid.
+- No other attempt of the same task is running on that peer.
+- The handler receives the result of every dependency that has succeeded.
+- A handler is cancelled in the step in which its peer's replica stops showing the attempt as running.
+- Handlers are notified when their peer considers its session lost.
 """
 
 from typing import NamedTuple
@@ -20,7 +22,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class ObservedGrant(NamedTuple):
-    """`at`: the entry that says so."""
+    """The grant of an attempt. `at` is the log index of the grant."""
 
     at: int
     task: TaskId
@@ -33,53 +35,53 @@ class ValidStart:
     name = "begun_rightly"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, progress: ProgressTracker, story: MergedEventLog) -> None:
+    def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:
         self._world = world
         self._progress = progress
-        self._event_log = story
+        self._event_log = event_log
         self._grants: dict[int, ObservedGrant] = {}
-        """By fence, those under which nothing has begun."""
+        """Grants whose handler has not started, by fence."""
         self._highest = 0
         self._results: dict[TaskId, tuple[int, bytes]] = {}
-        """Of what has succeeded, with the entry that says so."""
+        """The log index and result of each task that succeeded."""
         self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
-        """Fences of attempts that have begun and not ended, by peer and life."""
+        """The fences of running attempts, by peer and boot ID."""
         self._starts_read = self._finishes_read = 0
         self._unconfirmed: list[StartedAttempt] = []
-        """By processes that died in the step in which they began: another peer has to tell of the grant."""
+        """Attempts whose peer crashed in the step that started them. Another peer must emit their grant event."""
 
-    def step(self, machine: SimHost) -> None:
-        for at, event in self._event_log.tasks:
+    def step(self, host: SimHost) -> None:
+        for index, event in self._event_log.tasks:
             if event.kind == "running":
-                grant = ObservedGrant(at, event.task, event.peer, event.incarnation, event.record.after)
+                grant = ObservedGrant(index, event.task, event.peer, event.incarnation, event.record.after)
                 self._grants[event.fence] = grant
                 self._highest = max(self._highest, event.fence)
             elif event.state is State.SUCCEEDED:
-                self._results[event.task] = (at, event.record.result or b"")
+                self._results[event.task] = (index, event.record.result or b"")
         if self._unconfirmed or len(self._world.started_attempts) > self._starts_read:
-            self._check_new_starts(machine)
+            self._check_new_starts(host)
 
-    def _check_new_starts(self, machine: SimHost) -> None:
-        for ran in self._world.finished_attempts[self._finishes_read :]:
-            running = self._running.get((ran.peer, ran.boot_id), {})
-            if running.get(ran.task) == ran.fence:
-                del running[ran.task]
+    def _check_new_starts(self, host: SimHost) -> None:
+        for finished in self._world.finished_attempts[self._finishes_read :]:
+            running = self._running.get((finished.peer, finished.boot_id), {})
+            if running.get(finished.task) == finished.fence:
+                del running[finished.task]
         self._finishes_read = len(self._world.finished_attempts)
-        began_now = [*self._unconfirmed, *self._world.started_attempts[self._starts_read :]]
+        starts = [*self._unconfirmed, *self._world.started_attempts[self._starts_read :]]
         self._starts_read, self._unconfirmed = len(self._world.started_attempts), []
-        for began in began_now:
-            if began.attempt.fence > self._highest and (machine.id, machine.boot_id) != (began.peer, began.boot_id):
-                self._unconfirmed.append(began)
+        for start in starts:
+            if start.attempt.fence > self._highest and (host.id, host.boot_id) != (start.peer, start.boot_id):
+                self._unconfirmed.append(start)
             else:
-                self._check_start(machine, began)
+                self._check_start(host, start)
 
-    def _check_start(self, machine: SimHost, began: StartedAttempt) -> None:
-        attempt = began.attempt
-        what = f"{began.peer} began {attempt.task} under fence {attempt.fence}"
+    def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
+        attempt = start.attempt
+        what = f"{start.peer} began {attempt.task} under fence {attempt.fence}"
         grant = self._grants.pop(attempt.fence, None)
-        if grant is None or (grant.task, grant.peer) != (attempt.task, began.peer):
+        if grant is None or (grant.task, grant.peer) != (attempt.task, start.peer):
             raise Violation(self.name, f"{what}, which was not granted to it, or for the second time")
-        running = self._running.setdefault((began.peer, began.boot_id), {})
+        running = self._running.setdefault((start.peer, start.boot_id), {})
         if attempt.task in running:
             raise Violation(
                 self.name, f"{what} beside that under fence {running[attempt.task]}, which still runs there"
@@ -89,38 +91,38 @@ class ValidStart:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
                 raise Violation(self.name, f"{what} without the result of {dependency}, on which it depends")
-        if not began.lease_valid:
+        if not start.lease_valid:
             raise Violation(self.name, f"{what} without a session it may trust")
         peer = self._progress.current.peer
-        if peer is None or (machine.id, machine.boot_id) != (began.peer, began.boot_id):
-            return  # its process died in that very step
+        if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
+            return  # The process crashed in the same step.
         if grant.incarnation != peer.proposer.incarnation:
             raise Violation(self.name, f"{what}, which was granted to another life of it")
 
     def end(self) -> None:
-        for began in self._unconfirmed:
-            raise Violation(self.name, f"{began.peer} began {began.attempt.task}, of whose grant nobody tells")
+        for start in self._unconfirmed:
+            raise Violation(self.name, f"{start.peer} began {start.attempt.task}, of whose grant nobody tells")
 
 
 class HandlersStopped:
     name = "handlers_stopped"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def step(self, machine: SimHost) -> None:
-        peer, work = machine.peer, machine.work
+    def step(self, host: SimHost) -> None:
+        peer, work = host.peer, host.work
         if peer is None or not isinstance(work, SimWorkers) or not work.running:
             return
         for (task, fence), attempt in work.running.items():
             if attempt.on_partition != "stop":
-                continue  # it may end where it is
+                continue  # This task may keep running during a partition.
             record = peer.machine.tasks.get(task)
             if record is None or record.state is not State.RUNNING or record.fence != fence:
                 raise Violation(
-                    self.name, f"{machine.id} has seen {task} taken from its fence {fence}; its handler was not told"
+                    self.name, f"{host.id} has seen {task} taken from its fence {fence}; its handler was not told"
                 )
 
     def end(self) -> None:
-        """Each change has been judged."""
+        """Do nothing. This checker needs no final check."""
 
 
 class HandlersWarned:
@@ -129,18 +131,18 @@ class HandlersWarned:
 
     def __init__(self) -> None:
         self._trusted: dict[str, tuple[int, int]] = {}
-        """By machine that trusted its session when last looked at: its life, and how often it had warned until then."""
+        """The boot ID and lease-loss count of each host whose session was valid at the last check."""
 
-    def step(self, machine: SimHost) -> None:
-        peer, work = machine.peer, machine.work
+    def step(self, host: SimHost) -> None:
+        peer, work = host.peer, host.work
         if peer is None or not isinstance(work, SimWorkers):
             return
-        if peer.proctor.trusted(machine.clock.monotonic()):
-            self._trusted[machine.id] = (machine.boot_id, work.lease_losses)
+        if peer.proctor.trusted(host.clock.monotonic()):
+            self._trusted[host.id] = (host.boot_id, work.lease_losses)
             return
-        before = self._trusted.pop(machine.id, None)
-        if before == (machine.boot_id, work.lease_losses):
-            raise Violation(self.name, f"{machine.id} trusts its session no more; its handlers were not told")
+        before = self._trusted.pop(host.id, None)
+        if before == (host.boot_id, work.lease_losses):
+            raise Violation(self.name, f"{host.id} trusts its session no more; its handlers were not told")
 
     def end(self) -> None:
-        """Each loss has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,6 +1,6 @@
-"""A session is not trusted longer than the cluster honours it (promise 4).
+"""Check lease safety for peer sessions (guarantee 4).
 
-Law: when the first peer applies the end of a session by time, its holder has stopped trusting it, by its own clock.
+Invariant: when the first peer applies the expiry of a session, the holder already considers the session lost.
 """
 
 from quorate.consensus.protocol.events import SessionEvent
@@ -15,19 +15,19 @@ class LeaseSafety:
     name = "trust_ends_first"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, story: MergedEventLog) -> None:
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
         self._world = world
-        self._event_log = story
+        self._event_log = event_log
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if not isinstance(event, SessionEvent) or event.kind != "expired":
                 continue
             holder = self._world.running(event.peer)
             if holder is None or holder.proposer.incarnation != event.incarnation:
                 continue
-            if holder.machine.index < at and holder.proctor.trusted(holder.now()):
-                raise Violation(self.name, f"entry {at} ended the session of {event.peer} while it trusted it")
+            if holder.machine.index < index and holder.proctor.trusted(holder.now()):
+                raise Violation(self.name, f"entry {index} ended the session of {event.peer} while it trusted it")
 
     def end(self) -> None:
-        """Every end of a session has been judged."""
+        """Do nothing. This checker needs no final check."""

@@ -1,8 +1,7 @@
-"""What clients were told is linearizable: it could have come from one object for each key, asked one thing at a time.
+"""Check that the client history of task operations is linearizable for each idempotency key.
 
-Law: judged by the general checker (`quorate.netsim.linearizability`) over everything clients asked about each submission, in the
-order in which they saw it, what was never answered included. Left out are those whose key somebody freed by forgetting
-its task, and those that a deadline may cancel: the model knows neither, and checkers of their own do.
+The history includes requests that were never answered. It excludes purged tasks and tasks that a deadline may cancel,
+because the model does not describe them. Other checkers cover both cases.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -21,8 +20,8 @@ class Linearizable:
         self._record = record
         self._checked = 0
 
-    def step(self, machine: SimHost) -> None:
-        """A history is judged as a whole."""
+    def step(self, host: SimHost) -> None:
+        """Do nothing. This checker runs only at the end."""
 
     def end(self) -> None:
         entries = self._record.history
@@ -30,9 +29,9 @@ class Linearizable:
             return
         self._checked = len(entries)
         history = OperationHistory(SUBMISSIONS)
-        left_out = self._record.purged_keys | self._record.self_cancelling_keys
+        excluded = self._record.purged_keys | self._record.self_cancelling_keys
         for entry in entries:
-            if entry.f in SUBMISSIONS.signatures and entry.key not in left_out:
+            if entry.f in SUBMISSIONS.signatures and entry.key not in excluded:
                 value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
                 history.record(entry.process, entry.type, entry.f, value, entry.key)
         verdict = check(history.operations(), SUBMISSIONS, SearchBudget())

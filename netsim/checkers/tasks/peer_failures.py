@@ -1,7 +1,7 @@
-"""The record of a peer's failure says what became of it: neither too early nor too late.
+"""Check that a peer failure is marked as recovered at the right time.
 
-Law: by the events in the order of the log. What was put back when a session ended without a word is lost with that
-peer; its failure is told as recovered in the very entry after which all of it runs again or has ended.
+Invariant: the tasks requeued by an ungraceful end of a session belong to that peer's failure. The failure is marked as
+recovered in the first entry after which all of them have restarted or ended.
 """
 
 from quorate.consensus.protocol.events import PeerFailureEvent, SessionEvent, TaskEvent
@@ -16,13 +16,13 @@ class RecoveryTracked(LedgerChecker):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._requeued: dict[str, set[TaskId]] = {}
-        """By the peer whose session is about to be told as ended."""
+        """Requeued tasks, by the peer whose session is ending."""
         self._unrecovered: dict[int, set[TaskId]] = {}
-        """By the number of a failure: what does not run again yet."""
+        """Tasks that have not restarted yet, by failure number."""
 
-    def read(self, line: LedgerEntry) -> None:
+    def read(self, entry: LedgerEntry) -> None:
         recovered: set[int] = set()
-        for event in line.events:
+        for event in entry.events:
             if isinstance(event, TaskEvent):
                 self._on_task_event(event)
             elif isinstance(event, SessionEvent) and event.kind == "closed":
@@ -32,19 +32,19 @@ class RecoveryTracked(LedgerChecker):
                     self._unrecovered[event.number] = lost
             elif isinstance(event, PeerFailureEvent) and event.kind == "recovered":
                 recovered.add(event.number)
-        over = {number for number, left in self._unrecovered.items() if not left}
-        if over != recovered:
+        expected = {number for number, remaining in self._unrecovered.items() if not remaining}
+        if expected != recovered:
             raise Violation(
                 self.name,
-                f"entry {line.at} tells failures {sorted(recovered)} as recovered; all that was lost runs again or has "
-                f"ended of {sorted(over)}",
+                f"entry {entry.at} tells failures {sorted(recovered)} as recovered; all that was lost runs again or has "
+                f"ended of {sorted(expected)}",
             )
-        for number in over:
+        for number in expected:
             del self._unrecovered[number]
 
     def _on_task_event(self, event: TaskEvent) -> None:
         if event.kind == "requeued":
             self._requeued.setdefault(event.peer, set()).add(event.task)
         elif event.state is State.RUNNING or event.state in TERMINAL_STATES:
-            for left in self._unrecovered.values():
-                left.discard(event.task)
+            for remaining in self._unrecovered.values():
+                remaining.discard(event.task)

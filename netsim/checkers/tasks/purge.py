@@ -1,10 +1,9 @@
-"""What was forgotten stays gone, and its key is free.
+"""Check that purging a task is permanent and frees its idempotency key.
 
-Laws:
-- When somebody has been told that a task is forgotten, nothing more is told of it in the log behind that, and in the
-  end no peer finds it.
-- Whoever looks for it after that is told that there is no such task.
-- A submission under its key that is asked after that is given another task.
+Invariants, once a purge has been acknowledged:
+- No later entry emits an event for the task, and eventually no peer can find it.
+- Every new read reports that the task does not exist.
+- A new submission with the same key creates a new task.
 """
 
 from quorate.consensus.protocol.commands import Done
@@ -23,39 +22,39 @@ class PermanentPurge(LedgerChecker):
         self._world = world
         self._record = record
 
-    def read(self, line: LedgerEntry) -> None:
-        gone = self._record.purged
-        for event in line.tasks if gone else ():
-            if event.task in gone and line.at > gone[event.task].entry:
-                raise Violation(self.name, f"entry {line.at} tells of {event.task}, which was forgotten")
+    def read(self, entry: LedgerEntry) -> None:
+        purged = self._record.purged
+        for event in entry.tasks if purged else ():
+            if event.task in purged and entry.at > purged[event.task].entry:
+                raise Violation(self.name, f"entry {entry.at} tells of {event.task}, which was forgotten")
 
     def end(self) -> None:
-        gone = self._record.purged
-        if not gone:
+        purged = self._record.purged
+        if not purged:
             return
-        for machine in self._world.live():
-            assert machine.peer is not None
-            for task in gone:
-                if machine.peer.find(task) is not None:
-                    raise Violation(self.name, f"{machine.id} still finds {task}, which was forgotten")
+        for host in self._world.live():
+            assert host.peer is not None
+            for task in purged:
+                if host.peer.find(task) is not None:
+                    raise Violation(self.name, f"{host.id} still finds {task}, which was forgotten")
         self._check_reads()
-        for position, asked in enumerate(self._record.requests):
-            if asked.do == "submit" and isinstance(asked.outcome, Done):
-                told = gone.get(TaskId(asked.outcome.value[0]))
-                if told is not None and position >= told.requests_before:
+        for position, request in enumerate(self._record.requests):
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                purge = purged.get(TaskId(request.outcome.value[0]))
+                if purge is not None and position >= purge.requests_before:
                     raise Violation(
-                        self.name, f"key {asked.key} was given {asked.outcome.value[0]}, which had been forgotten"
+                        self.name, f"key {request.key} was given {request.outcome.value[0]}, which had been forgotten"
                     )
 
     def _check_reads(self) -> None:
-        began: dict[int, int] = {}
-        for line, entry in enumerate(self._record.history):
+        invoked_at: dict[int, int] = {}
+        for position, entry in enumerate(self._record.history):
             if entry.f != "look":
                 continue
             if entry.type == "invoke":
-                began[entry.process] = line
+                invoked_at[entry.process] = position
             elif isinstance(entry.value, tuple):
                 task, state, _fence = entry.value
-                told = self._record.purged.get(TaskId(str(task)))
-                if told is not None and state and began[entry.process] >= told.history_length:
+                purge = self._record.purged.get(TaskId(str(task)))
+                if purge is not None and state and invoked_at[entry.process] >= purge.history_length:
                     raise Violation(self.name, f"a look found {task} {state}, which had been forgotten")

@@ -1,10 +1,10 @@
-"""One result per task, committed by the attempt whose fence it bears.
+"""Check that each task has one result, committed by the attempt that holds the current fence.
 
-Laws:
-- Between two ends of a task somebody has asked for a fresh round.
-- A success bears the fence under which the task was running at that point of the log; of a simulated handler also:
-  that attempt really ran to success, and this is what it returned.
-- Every peer tells the same end.
+Invariants:
+- A task ends a second time only after a manual retry.
+- A success carries the fence of the running attempt. For simulated handlers, that attempt really succeeded and returned
+  this result.
+- All peers report the same outcome.
 """
 
 from typing import NamedTuple
@@ -31,43 +31,45 @@ class OneResult:
     name = "one_result"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, story: MergedEventLog, record: ClientRecord) -> None:
+    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
         self._world = world
-        self._event_log = story
+        self._event_log = event_log
         self._record = record
         self._running: dict[TaskId, int] = {}
         self._ended: dict[TaskId, CommittedResult] = {}
         self._succeeded: set[tuple[TaskId, int]] = set()
         self._finishes_read = 0
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, event in self._event_log.tasks:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, event in self._event_log.tasks:
             if event.kind in ("running", "reconciled"):
                 self._running[event.task] = event.fence
-                self._ended.pop(event.task, None)  # an end that an island overrules, by the task's own rule
+                self._ended.pop(event.task, None)  # The conflict policy may let an offline result replace the outcome.
             elif event.kind == "again":
                 self._ended.pop(event.task, None)
             elif event.state in TERMINAL_STATES:
-                self._check_end(at, event)
+                self._check_end(index, event)
             elif event.state is not State.RUNNING and event.kind != "submitted":
                 self._running.pop(event.task, None)
 
-    def _check_end(self, at: int, event: TaskEvent) -> None:
+    def _check_end(self, index: int, event: TaskEvent) -> None:
         task, record = event.task, event.record
         before = self._ended.get(task)
         if before is not None:
-            raise Violation(self.name, f"entry {at} ends {task} as {event.state}; it had ended as {before.state}")
+            raise Violation(self.name, f"entry {index} ends {task} as {event.state}; it had ended as {before.state}")
         fence = self._running.pop(task, None)
         self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.end_seq)
         if event.state is not State.SUCCEEDED:
             return
         if fence != event.fence:
-            raise Violation(self.name, f"entry {at}: {task} succeeded under fence {event.fence}; {fence} was running")
+            raise Violation(
+                self.name, f"entry {index}: {task} succeeded under fence {event.fence}; {fence} was running"
+            )
         if event.handler != HANDLER:
             return
-        for ran in self._world.finished_attempts[self._finishes_read :]:
-            if ran.outcome == "succeeded":
-                self._succeeded.add((ran.task, ran.fence))
+        for finished in self._world.finished_attempts[self._finishes_read :]:
+            if finished.outcome == "succeeded":
+                self._succeeded.add((finished.task, finished.fence))
         self._finishes_read = len(self._world.finished_attempts)
         if record.runtime is not None and record.runtime.island_stamp:
             self._check_offline_result(record)
@@ -80,9 +82,11 @@ class OneResult:
             )
 
     def _check_offline_result(self, task: Task) -> None:
-        """It was run without the log, there perhaps under another id, or went on when its fence was stale; or what has
-        come of several such attempts was merged."""
-        fences = {fence for ran, fence in self._succeeded if ran == task.id}
+        """Check a result that was produced during a partition.
+
+        The task may have run under a different ID, continued with a stale fence, or had several results merged.
+        """
+        fences = {fence for task_id, fence in self._succeeded if task_id == task.id}
         done = self._world.offline_successes
         if task.id in done or task.key in [self._record.outbox_keys.get(other) for other in done]:
             fences.add(0)
@@ -90,12 +94,12 @@ class OneResult:
             raise Violation(self.name, f"an island is said to have ended {task.id} with {task.result!r}, of nobody")
 
     def end(self) -> None:
-        for machine in self._world.live():
-            assert machine.peer is not None
-            for task, said in self._ended.items():
-                found = machine.peer.find(task)
-                if found is None or found.end_seq != said.end_seq:
-                    continue  # another end, or none yet: whether a peer lags is asked by `ReplicasConverge`
-                told = CommittedResult(str(found.state), found.fence, found.result, found.end_seq)
-                if told != said:
-                    raise Violation(self.name, f"{task} ended as {said}; {machine.id} says {told}")
+        for host in self._world.live():
+            assert host.peer is not None
+            for task, expected in self._ended.items():
+                found = host.peer.find(task)
+                if found is None or found.end_seq != expected.end_seq:
+                    continue  # The peer lags behind, which `ReplicasConverge` checks.
+                actual = CommittedResult(str(found.state), found.fence, found.result, found.end_seq)
+                if actual != expected:
+                    raise Violation(self.name, f"{task} ended as {expected}; {host.id} says {actual}")

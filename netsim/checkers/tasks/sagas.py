@@ -1,12 +1,13 @@
-"""Sagas are undone in order, whole, and only where there is something to undo.
+"""Check that sagas compensate the right steps in the right order.
 
-Laws:
-- What may have happened is undone in the reverse of the order in which the steps ended, one compensation after the
-  other, each after every step has ended; and what cannot have happened is not undone.
-- No step begins once a compensation has. Behind a compensation that has failed nothing goes on, until a person says so.
-- A saga that is done has only steps that succeeded; one that is undone owes nothing any more.
+Invariants:
+- Steps that may have had an effect are compensated one at a time, in reverse order of completion, after all steps have
+  ended. Other steps are not compensated.
+- No step starts after compensation has begun.
+- After a compensation fails, the saga waits for an operator.
+- A successful saga has only successful steps. A compensated saga has no step left to compensate.
 
-All of it is read from the story: which group a task belongs to, and how it is undone, stands in its terms.
+The checker uses only events, whose task options name the group and the compensation.
 """
 
 from quorate.consensus.protocol.events import GroupEvent, TaskEvent
@@ -19,19 +20,19 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 NAME = "saga_end"
 COMPENSATION = "compensation"
 INDETERMINATE_ERRORS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
-"""Errors that are not the handler's own word."""
+"""Errors that the handler did not raise itself, so it may have had an effect."""
 LOST = ("requeued", "quarantined")
-"""How an attempt ends of which nobody knows how far it came; `retrying` after an unsure error is another way."""
+"""Event kinds for a lost attempt, whose progress is unknown."""
 INDETERMINATE_EVENTS = ("snoozed", "handed_back", "failing", "parked")
-"""After these it is left open whether something has happened."""
+"""Event kinds after which the checker accepts the step with or without compensation."""
 
 
 class SagaStepModel:
-    """`owes`: `yes`, `no`, or `maybe`; "" while it lives."""
+    """One saga step. `needs_compensation` is `yes`, `no` or `maybe`, or empty until the step ends."""
 
-    def __init__(self, task: TaskId, has_undo: bool) -> None:
+    def __init__(self, task: TaskId, has_compensation: bool) -> None:
         self.task = task
-        self.has_compensation = has_undo
+        self.has_compensation = has_compensation
         self.started = self.running = self.lost = self.unclear = self.compensated = False
         self.needs_compensation = ""
         self.final_state = ""
@@ -61,7 +62,7 @@ class SagaStepModel:
 
 
 class SagaModel:
-    """One group, as far as the story has come. Nothing is said of it until it shows that it is a saga."""
+    """The expected state of one group. Nothing is checked until an event shows that the group is a saga."""
 
     def __init__(self, group: TaskId) -> None:
         self.group = group
@@ -69,54 +70,54 @@ class SagaModel:
         self.phase = "running"
         self.steps: dict[TaskId, SagaStepModel] = {}
         self.ended: list[SagaStepModel] = []
-        """In the order of their ends."""
+        """Steps in order of completion."""
         self.compensating: tuple[TaskId, SagaStepModel] | None = None
-        """The compensation that lives, and its step."""
+        """The live compensation task and the step that it compensates."""
         self.stuck: SagaStepModel | None = None
-        """A step whose compensation failed."""
+        """The step whose compensation failed."""
         self.needs_operator = False
-        """For a person, from the moment when that compensation failed until the saga says so."""
+        """True from the failure of a compensation until the saga reports that it is parked."""
         self.has_compensated = False
 
-    # --- events, each with the entry it stands in
+    # --- Event handlers
 
-    def on_group_event(self, at: int, event: GroupEvent) -> None:
+    def on_group_event(self, index: int, event: GroupEvent) -> None:
         if event.kind == "undoing":
             self.is_saga = True
         if not self.is_saga:
             return
         match event.kind:
             case "parked":
-                self._require(self.needs_operator, at, "is parked, and no compensation of it has failed")
+                self._require(self.needs_operator, index, "is parked, and no compensation of it has failed")
                 self.needs_operator = False
             case "resumed":
-                self._require(self.phase == "parked", at, "is resumed, and was not parked")
+                self._require(self.phase == "parked", index, "is resumed, and was not parked")
             case "reopened":
-                self._require(False, at, "was undone and is run again")
+                self._require(False, index, "was undone and is run again")
             case "ended":
-                self._check_end(at, event)
+                self._check_end(index, event)
         self.phase = event.phase
 
-    def on_step_event(self, at: int, event: TaskEvent) -> None:
-        terms = event.record.options
-        assert terms is not None
+    def on_step_event(self, index: int, event: TaskEvent) -> None:
+        options = event.record.options
+        assert options is not None
         if event.kind == "submitted":
-            self.is_saga = self.is_saga or terms.compensate is not None
-            self._require(not self.has_compensated, at, f"is given the step {event.task} while it is undone")
-            self.steps[event.task] = SagaStepModel(event.task, terms.compensate is not None)
+            self.is_saga = self.is_saga or options.compensate is not None
+            self._require(not self.has_compensated, index, f"is given the step {event.task} while it is undone")
+            self.steps[event.task] = SagaStepModel(event.task, options.compensate is not None)
             return
         step = self.steps.get(event.task)
         if step is None:
             return
         if event.kind == "running":
-            self._require(not self.has_compensated, at, f"begins {event.task} after a compensation")
+            self._require(not self.has_compensated, index, f"begins {event.task} after a compensation")
         step.apply(event)
         if event.state in TERMINAL_STATES:
             self.ended.append(step)
 
-    def on_compensation_event(self, at: int, event: TaskEvent, undoes: TaskId) -> None:
+    def on_compensation_event(self, index: int, event: TaskEvent, target: TaskId) -> None:
         if event.kind == "submitted":
-            self._start_compensation(at, event.task, undoes)
+            self._start_compensation(index, event.task, target)
         elif self.compensating is not None and event.task == self.compensating[0] and event.state in TERMINAL_STATES:
             _, step = self.compensating
             self.compensating = None
@@ -125,84 +126,86 @@ class SagaModel:
             else:
                 self.stuck, self.needs_operator = step, True
 
-    def _start_compensation(self, at: int, task: TaskId, undoes: TaskId) -> None:
+    def _start_compensation(self, index: int, task: TaskId, target: TaskId) -> None:
         self.is_saga = self.has_compensated = True
-        step = self.steps.get(undoes)
-        self._require(step is not None, at, f"has a compensation {task} of {undoes or 'no step'}, which is no step")
+        step = self.steps.get(target)
+        self._require(step is not None, index, f"has a compensation {task} of {target or 'no step'}, which is no step")
         assert step is not None
-        self._require(self.phase == "undoing", at, f"undoes {undoes} while it is {self.phase}")
-        self._require(not self.needs_operator, at, f"undoes {undoes}, and the compensation before has failed")
-        self._require(self.compensating is None, at, f"undoes {undoes} while another compensation lives")
-        live = next((one.task for one in self.steps.values() if not one.final_state), "")
-        self._require(not live, at, f"undoes {undoes} while {live} lives")
+        self._require(self.phase == "undoing", index, f"undoes {target} while it is {self.phase}")
+        self._require(not self.needs_operator, index, f"undoes {target}, and the compensation before has failed")
+        self._require(self.compensating is None, index, f"undoes {target} while another compensation lives")
+        live = next((other.task for other in self.steps.values() if not other.final_state), "")
+        self._require(not live, index, f"undoes {target} while {live} lives")
         self._resolve_manually(step)
-        self._require(not step.compensated, at, f"undoes {undoes} a second time")
-        self._require(step.needs_compensation != "no", at, f"undoes {undoes}, of which nothing can have happened")
+        self._require(not step.compensated, index, f"undoes {target} a second time")
+        self._require(step.needs_compensation != "no", index, f"undoes {target}, of which nothing can have happened")
         for later in self.ended[self.ended.index(step) + 1 :]:
             self._require(
-                later.compensated or later.needs_compensation != "yes", at, f"undoes {undoes} before {later.task}"
+                later.compensated or later.needs_compensation != "yes", index, f"undoes {target} before {later.task}"
             )
         self.compensating = (task, step)
 
     def _resolve_manually(self, next_step: SagaStepModel | None) -> None:
-        """Going on with another step than the one it was parked on: a person has undone that."""
+        """Treat the stuck step as resolved by an operator if the saga continues with a different step."""
         if self.stuck is not None and self.stuck is not next_step:
             self.stuck.compensated = True
         self.stuck = None
 
-    def _check_end(self, at: int, event: GroupEvent) -> None:
-        self._require(event.outcome in ("done", "undone"), at, f"has ended as {event.outcome or 'nothing'}")
-        live = next((one.task for one in self.steps.values() if not one.final_state), "")
-        self._require(not live, at, f"has ended while {live} lives")
-        self._require(self.compensating is None, at, "has ended while a compensation lives")
+    def _check_end(self, index: int, event: GroupEvent) -> None:
+        self._require(event.outcome in ("done", "undone"), index, f"has ended as {event.outcome or 'nothing'}")
+        live = next((other.task for other in self.steps.values() if not other.final_state), "")
+        self._require(not live, index, f"has ended while {live} lives")
+        self._require(self.compensating is None, index, "has ended while a compensation lives")
         waits = self.needs_operator or self.phase == "parked"
-        self._require(not waits, at, "has ended, and a compensation of it has failed")
+        self._require(not waits, index, "has ended, and a compensation of it has failed")
         self._resolve_manually(None)
         if event.outcome == "done":
-            bad = next((one.task for one in self.ended if one.final_state != "succeeded"), "")
-            self._require(not bad and not self.has_compensated, at, f"is done, and {bad or 'something'} was not")
+            bad = next((other.task for other in self.ended if other.final_state != "succeeded"), "")
+            self._require(not bad and not self.has_compensated, index, f"is done, and {bad or 'something'} was not")
             return
-        owed = next((one.task for one in self.ended if one.needs_compensation == "yes" and not one.compensated), "")
-        self._require(not owed, at, f"is undone, and {owed} was not")
+        uncompensated = next(
+            (other.task for other in self.ended if other.needs_compensation == "yes" and not other.compensated), ""
+        )
+        self._require(not uncompensated, index, f"is undone, and {uncompensated} was not")
 
-    def _require(self, condition: bool, at: int, text: str) -> None:
+    def _require(self, condition: bool, index: int, text: str) -> None:
         if self.is_saga and not condition:
-            raise Violation(NAME, f"entry {at}: saga {self.group} {text}")
+            raise Violation(NAME, f"entry {index}: saga {self.group} {text}")
 
 
 class SagaCompensation:
     name = NAME
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog) -> None:
+        self._event_log = event_log
         self._sagas: dict[TaskId, SagaModel] = {}
         self._refs: dict[tuple[TaskId, str], TaskId] = {}
-        """Steps by group and name: a compensation says by its name what it undoes."""
+        """Maps (group, ref of a compensation) to the step that it compensates."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, _, event in self._event_log.new:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, _, event in self._event_log.new:
             if isinstance(event, GroupEvent):
                 if event.kind == "submitted":
                     self._sagas[event.group] = SagaModel(event.group)
                 elif event.group in self._sagas:
-                    self._sagas[event.group].on_group_event(at, event)
+                    self._sagas[event.group].on_group_event(index, event)
             elif isinstance(event, TaskEvent) and event.record.options is not None and event.record.options.group:
-                self._on_member_event(at, event)
+                self._on_member_event(index, event)
 
-    def _on_member_event(self, at: int, event: TaskEvent) -> None:
-        terms = event.record.options
-        assert terms is not None
-        group = TaskId(terms.group)
+    def _on_member_event(self, index: int, event: TaskEvent) -> None:
+        options = event.record.options
+        assert options is not None
+        group = TaskId(options.group)
         saga = self._sagas.get(group)
         if saga is None:
             return
-        if terms.stage == COMPENSATION:
-            saga.on_compensation_event(at, event, self._refs.get((group, terms.ref), TaskId("")))
+        if options.stage == COMPENSATION:
+            saga.on_compensation_event(index, event, self._refs.get((group, options.ref), TaskId("")))
             return
         if event.kind == "submitted":
-            self._refs[group, f"undo-{terms.ref}"] = event.task
-        saga.on_step_event(at, event)
+            self._refs[group, f"undo-{options.ref}"] = event.task
+        saga.on_step_event(index, event)
 
     def end(self) -> None:
-        """Every event has been judged; that every saga ends is another promise."""
+        """Do nothing. This checker needs no final check."""

@@ -1,9 +1,10 @@
-"""What followers of the event stream and late waiters are told.
+"""Check what event subscribers and task waiters receive.
 
-Laws:
-- A follower reads every event of the cluster's story once and in its order, on whichever peer it goes on; or a gap is
-  said where some are missing.
-- Who waits for a task is told once, of an end that the story knows; also who comes back long after, anywhere.
+Invariants:
+- A subscriber reads every event once and in order, even if it resumes on another peer. Missing events are reported as a
+  gap.
+- A waiter is notified once, with an outcome that appears in the event log, even if it starts waiting long after the
+  task ended.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -16,73 +17,75 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 EventPosition = tuple[int, int]
-"""Of an event: (log index, n-th of the entry)."""
+"""A log index and the event's position within that entry."""
 BEGINNING = (0, 0)
-"""Before every event."""
+"""The position before the first event."""
 CATCH_UP_S = 5.0
-"""By then a follower has read what there is, once nothing is in its way."""
+"""Time within which a subscriber must catch up in a healthy cluster."""
 LATE_WAITS = 50
-"""Tasks that are asked for again at the very end, on every peer."""
+"""Number of finished tasks that the final check waits for again on every peer."""
 
 
 class EveryEventOnce(LivenessChecker):
     name = "every_event_once"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, story: MergedEventLog, record: ClientRecord) -> None:
+    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
         super().__init__(world)
-        self._event_log = story
+        self._event_log = event_log
         self._record = record
         self._next: dict[EventPosition, EventPosition] = {}
-        """Of each event of the story, the one that follows it."""
+        """Maps the position of each event to the position of its successor."""
         self._last = BEGINNING
         self._last_event_at = 0.0
         self._checked: dict[int, int] = {}
-        """How much of what each follower read has been judged."""
+        """Number of events already checked for each subscriber."""
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
-        for at, n, _ in self._event_log.new:
-            self._next[self._last] = (at, n)
-            self._last = (at, n)
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, n, _ in self._event_log.new:
+            self._next[self._last] = (index, n)
+            self._last = (index, n)
         self._last_event_at = self._world.now
         self._check()
 
     def _check(self) -> None:
-        for number, followed in enumerate(self._record.streams):
-            judged = self._checked.get(number, 0)
-            if judged < len(followed.events):
-                self._checked[number] = len(followed.events)
-                for place in range(judged, len(followed.events)):
-                    self._check_event(number, followed, place)
+        for number, stream in enumerate(self._record.streams):
+            checked = self._checked.get(number, 0)
+            if checked < len(stream.events):
+                self._checked[number] = len(stream.events)
+                for position in range(checked, len(stream.events)):
+                    self._check_event(number, stream, position)
 
-    def _check_event(self, number: int, followed: ObservedStream, place: int) -> None:
-        told = followed.events[place]
-        if told is GAP:
+    def _check_event(self, number: int, stream: ObservedStream, position: int) -> None:
+        received = stream.events[position]
+        if received is GAP:
             return
-        at, n, gist = told
-        known = self._event_log.events_at(at)
-        if known is not None and (n >= len(known) or known[n] != gist):
-            raise Violation(self.name, f"follower {number} read as event {at}.{n}: {gist}, which nobody tells")
-        before = followed.events[place - 1] if place else (*BEGINNING, gist)
+        index, n, summary = received
+        known = self._event_log.events_at(index)
+        if known is not None and (n >= len(known) or known[n] != summary):
+            raise Violation(self.name, f"follower {number} read as event {index}.{n}: {summary}, which nobody tells")
+        before = stream.events[position - 1] if position else (*BEGINNING, summary)
         if before is GAP:
-            before = next((each for each in reversed(followed.events[:place]) if each is not GAP), (*BEGINNING, gist))
-            if (at, n) <= before[:2]:
-                raise Violation(self.name, f"follower {number} read event {at}.{n} after {before[0]}.{before[1]}")
+            before = next(
+                (item for item in reversed(stream.events[:position]) if item is not GAP), (*BEGINNING, summary)
+            )
+            if (index, n) <= before[:2]:
+                raise Violation(self.name, f"follower {number} read event {index}.{n} after {before[0]}.{before[1]}")
             return
         expected = self._next.get(before[:2])
-        if (at, n) != expected:
+        if (index, n) != expected:
             raise Violation(
                 self.name,
-                f"follower {number} read event {at}.{n} after {before[0]}.{before[1]}, and no gap was said;"
+                f"follower {number} read event {index}.{n} after {before[0]}.{before[1]}, and no gap was said;"
                 f" what comes next is {_format_position(expected)}",
             )
 
     def outstanding(self) -> str:
-        for number, followed in enumerate(self._record.streams):
-            following = self._next.get(followed.position)
-            if following is not None and not (followed.events and followed.events[-1] is GAP):
-                at, n = followed.position
-                return f"follower {number} has read up to event {at}.{n} and not {_format_position(following)}"
+        for number, stream in enumerate(self._record.streams):
+            following = self._next.get(stream.position)
+            if following is not None and not (stream.events and stream.events[-1] is GAP):
+                index, n = stream.position
+                return f"follower {number} has read up to event {index}.{n} and not {_format_position(following)}"
         return ""
 
     def end(self) -> None:
@@ -99,42 +102,40 @@ class WaitResults(LivenessChecker):
     name = "told_the_end"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, world: World, story: MergedEventLog, record: ClientRecord) -> None:
+    def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:
         super().__init__(world)
-        self._event_log = story
+        self._event_log = event_log
         self._record = record
         self._ends: dict[TaskId, list[tuple[str, int, int]]] = {}
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for _, event in self._event_log.tasks:
             if event.state in TERMINAL_STATES:
                 self._ends.setdefault(event.task, []).append(_outcome_of(event.record))
 
     def end(self) -> None:
-        """Whoever was told, and whoever comes back now."""
-        for waited in self._record.waits:
-            if waited.calls > 1:
-                raise Violation(
-                    self.name, f"who waited on {waited.peer} for {waited.task} was told {waited.calls} times"
-                )
-            if waited.record is not None and _outcome_of(waited.record) not in self._ends.get(waited.task, []):
+        """Check all notifications, then check that a new wait on a finished task returns at once."""
+        for wait in self._record.waits:
+            if wait.calls > 1:
+                raise Violation(self.name, f"who waited on {wait.peer} for {wait.task} was told {wait.calls} times")
+            if wait.record is not None and _outcome_of(wait.record) not in self._ends.get(wait.task, []):
                 raise Violation(
                     self.name,
-                    f"who waited on {waited.peer} for {waited.task} was told that it {waited.record.state}"
-                    f" under fence {waited.record.fence}, which is none of its ends: {self._ends.get(waited.task)}",
+                    f"who waited on {wait.peer} for {wait.task} was told that it {wait.record.state}"
+                    f" under fence {wait.record.fence}, which is none of its ends: {self._ends.get(wait.task)}",
                 )
-        for task in list(dict.fromkeys(waited.task for waited in self._record.waits))[-LATE_WAITS:]:
+        for task in list(dict.fromkeys(wait.task for wait in self._record.waits))[-LATE_WAITS:]:
             self._check_late_wait(task)
 
     def _check_late_wait(self, task: TaskId) -> None:
-        for machine in self._world.live():
-            assert machine.peer is not None
-            told: list[Task] = []
-            machine.peer.wait(task, told.append)()
+        for host in self._world.live():
+            assert host.peer is not None
+            received: list[Task] = []
+            host.peer.wait(task, received.append)()
             if task in self._record.purge_requested:
                 continue
-            if task in self._ends and [_outcome_of(each) for each in told] != self._ends[task][-1:]:
-                raise Violation(self.name, f"who comes back late to {machine.id} for {task} is told {told}")
+            if task in self._ends and [_outcome_of(item) for item in received] != self._ends[task][-1:]:
+                raise Violation(self.name, f"who comes back late to {host.id} for {task} is told {received}")
 
 
 def _outcome_of(record: Task) -> tuple[str, int, int]:

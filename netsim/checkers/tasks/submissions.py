@@ -1,10 +1,9 @@
-"""What an answer means (promises 1, 6, 7): done is there and stays, refused never happened, repeated is not doubled.
+"""Check durability, idempotency and explicit outcomes of submissions (guarantees 1, 6 and 7).
 
-Laws:
-- What was acknowledged is found on every peer whose state has come so far: at once, right after a restart or an
-  installed snapshot, and at the end.
-- Of a refused submission no task is ever accepted.
-- A task is accepted once, and a key belongs to one task, in the log as in what clients are told.
+Invariants:
+- An acknowledged task exists on every peer that has applied its entry, including after a restart or a snapshot install.
+- No task of a rejected submission is ever accepted.
+- A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
 """
 
 from quorate.consensus.peer import Peer
@@ -23,59 +22,63 @@ class TaskDurability:
     name = "accepted_kept"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, progress: ProgressTracker, story: MergedEventLog, record: ClientRecord) -> None:
+    def __init__(
+        self, world: World, progress: ProgressTracker, event_log: MergedEventLog, record: ClientRecord
+    ) -> None:
         self._world = world
         self._progress = progress
-        self._event_log = story
+        self._event_log = event_log
         self._record = record
         self._read = 0
         self._accepted: dict[TaskId, int] = {}
-        """The entry that accepted it, or the first that is known to have it."""
+        """The log index at which each acknowledged task was accepted."""
         self._unconfirmed: list[tuple[TaskId, int, str]] = []
-        """Acknowledged by a process that died before it told of the entry: another has to. With that entry, and what
-        to say if nobody does."""
+        """(task, index, violation message) for tasks whose peer crashed before it emitted the `submitted` event.
+
+        Another peer must emit that event.
+        """
         self._hosts_to_check: set[str] = set()
 
-    def step(self, machine: SimHost) -> None:
+    def step(self, host: SimHost) -> None:
         self._read_responses()
         if self._progress.current.restored:
-            self._hosts_to_check.add(machine.id)
-        if machine.id in self._hosts_to_check and machine.peer is not None and machine.peer.history_complete:
-            self._hosts_to_check.discard(machine.id)
-            self._check_peer(machine.peer)
+            self._hosts_to_check.add(host.id)
+        if host.id in self._hosts_to_check and host.peer is not None and host.peer.history_complete:
+            self._hosts_to_check.discard(host.id)
+            self._check_peer(host.peer)
 
     def _read_responses(self) -> None:
-        told = self._record.responses
+        responses = self._record.responses
         if self._unconfirmed:
             self._recheck_unconfirmed()
-        while self._read < len(told):
-            asked = told[self._read]
+        while self._read < len(responses):
+            request = responses[self._read]
             self._read += 1
-            if asked.do == "submit" and isinstance(asked.outcome, Done):
-                self._on_acknowledged(asked.key, asked.peer, asked.index, asked.outcome)
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                self._on_acknowledged(request.key, request.peer, request.index, request.outcome)
 
     def _on_acknowledged(self, key: str, peer: str, index: int, done: Done) -> None:
         for value in done.value:
             task = TaskId(value)
             entry = self._event_log.accepted.get(task)
-            what = f"{peer} acknowledged {key!r} as {task} at {index}; no entry accepts it"
+            message = f"{peer} acknowledged {key!r} as {task} at {index}; no entry accepts it"
             if entry is None and index > self._event_log.last_index:
-                self._unconfirmed.append((task, index, what))
+                self._unconfirmed.append((task, index, message))
             elif entry is None or 0 < index < entry:
-                raise Violation(self.name, what)
+                raise Violation(self.name, message)
             else:
                 self._accepted[task] = entry
 
     def _recheck_unconfirmed(self) -> None:
-        untold, self._unconfirmed = self._unconfirmed, []
-        for task, index, what in untold:
+        unconfirmed, self._unconfirmed = self._unconfirmed, []
+        for task, index, message in unconfirmed:
             entry = self._event_log.accepted.get(task)
             if entry is not None and entry <= index:
                 self._accepted[task] = entry
             elif index > self._event_log.last_index:
-                self._unconfirmed.append((task, index, what))
+                self._unconfirmed.append((task, index, message))
             else:
-                raise Violation(self.name, what)
+                raise Violation(self.name, message)
 
     def _check_peer(self, peer: Peer) -> None:
         reached = peer.machine.index
@@ -85,43 +88,43 @@ class TaskDurability:
 
     def end(self) -> None:
         self._read_responses()
-        for _, _, what in self._unconfirmed:
-            raise Violation(self.name, what)
-        for machine in self._world.live():
-            assert machine.peer is not None
-            self._check_peer(machine.peer)
+        for _, _, message in self._unconfirmed:
+            raise Violation(self.name, message)
+        for host in self._world.live():
+            assert host.peer is not None
+            self._check_peer(host.peer)
 
 
 class RejectedNeverApplied:
     name = "refused_never_applied"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._event_log = event_log
         self._record = record
         self._read = 0
         self._rejected: dict[TaskId, str] = {}
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - clients and story are of all
-        for at, event in self._event_log.tasks:
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for index, event in self._event_log.tasks:
             if event.kind == "submitted" and event.task in self._rejected:
-                self._raise(event.task, at)
+                self._raise(event.task, index)
         self._read_responses()
 
     def _read_responses(self) -> None:
-        told = self._record.responses
-        while self._read < len(told):
-            asked = told[self._read]
+        responses = self._record.responses
+        while self._read < len(responses):
+            request = responses[self._read]
             self._read += 1
-            if not isinstance(asked.outcome, Refused):
+            if not isinstance(request.outcome, Refused):
                 continue
-            for task in asked.ids:
-                self._rejected[task] = asked.outcome.reason
+            for task in request.ids:
+                self._rejected[task] = request.outcome.reason
                 if task in self._event_log.accepted:
                     self._raise(task, self._event_log.accepted[task])
 
-    def _raise(self, task: TaskId, at: int) -> None:
-        raise Violation(self.name, f"task {task} was refused ({self._rejected[task]}) and accepted in entry {at}")
+    def _raise(self, task: TaskId, index: int) -> None:
+        raise Violation(self.name, f"task {task} was refused ({self._rejected[task]}) and accepted in entry {index}")
 
     def end(self) -> None:
         self._read_responses()
@@ -131,21 +134,21 @@ class NoDuplicates:
     name = "never_doubled"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, story: MergedEventLog, record: ClientRecord) -> None:
-        self._event_log = story
+    def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._event_log = event_log
         self._record = record
         self._read = 0
         self._ids: set[TaskId] = set()
         self._keys: dict[tuple[str, str], TaskId] = {}
         self._returned: dict[str, str] = {}
 
-    def step(self, machine: SimHost) -> None:  # noqa: ARG002 - the story is of all
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         self._read_responses()
-        for at, event in self._event_log.tasks:
+        for index, event in self._event_log.tasks:
             if event.kind != "submitted":
                 continue
             if event.task in self._ids:
-                raise Violation(self.name, f"entry {at} accepts task {event.task}, which was accepted before")
+                raise Violation(self.name, f"entry {index} accepts task {event.task}, which was accepted before")
             self._ids.add(event.task)
             key = event.record.key
             if key in self._record.purged_keys:
@@ -153,20 +156,20 @@ class NoDuplicates:
             if key and self._keys.setdefault((event.namespace, key), event.task) != event.task:
                 raise Violation(
                     self.name,
-                    f"entry {at} accepts {event.task} under key {key!r} of {self._keys[event.namespace, key]}",
+                    f"entry {index} accepts {event.task} under key {key!r} of {self._keys[event.namespace, key]}",
                 )
 
     def _read_responses(self) -> None:
-        told = self._record.responses
-        while self._read < len(told):
-            asked = told[self._read]
+        responses = self._record.responses
+        while self._read < len(responses):
+            request = responses[self._read]
             self._read += 1
-            if asked.key in self._record.purged_keys:
+            if request.key in self._record.purged_keys:
                 continue
-            if asked.do == "submit" and isinstance(asked.outcome, Done):
-                first = self._returned.setdefault(asked.key, asked.outcome.value[0])
-                if first != asked.outcome.value[0]:
-                    raise Violation(self.name, f"key {asked.key} gave {first}, and later {asked.outcome.value[0]}")
+            if request.do == "submit" and isinstance(request.outcome, Done):
+                first = self._returned.setdefault(request.key, request.outcome.value[0])
+                if first != request.outcome.value[0]:
+                    raise Violation(self.name, f"key {request.key} gave {first}, and later {request.outcome.value[0]}")
 
     def end(self) -> None:
         self._read_responses()

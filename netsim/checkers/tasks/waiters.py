@@ -1,7 +1,7 @@
-"""No waiter sleeps on (promise 7 for who waits).
+"""Check that clients waiting for a task are woken (guarantee 7).
 
-Law: whoever waits on a peer for a task is called once, in the very step in which that peer's own state has the task
-ended: by an entry, or inside an installed snapshot.
+Invariant: a waiter is called exactly once, in the step in which its peer applies the end of the task or installs a
+snapshot that contains it.
 """
 
 from collections.abc import Callable
@@ -14,55 +14,55 @@ from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 SAMPLE_EVERY = 4
-"""One in so many accepted tasks is waited for, on every peer."""
+"""The checker waits for every n-th accepted task, on every peer."""
 
 
 class WaitersWoken:
     name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker, story: MergedEventLog) -> None:
+    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog) -> None:
         self._progress = progress
-        self._event_log = story
+        self._event_log = event_log
         self._number = 0
         self._waits: dict[str, dict[TaskId, int]] = {}
-        """How often each waiter was called, by machine."""
+        """The number of calls to each waiter, by host."""
         self._sampled: list[tuple[int, TaskId]] = []
-        """With the entry that accepted it."""
+        """The sampled tasks, each with the log index at which it was accepted."""
         self._registered: dict[str, int] = {}
-        """How many of those have been looked at, by machine."""
+        """The number of sampled tasks already processed for each host."""
         self._ended: set[TaskId] = set()
-        """Tasks that have ended at some time, whatever came after."""
+        """Tasks that have ended at least once."""
 
-    def step(self, machine: SimHost) -> None:
-        now = self._progress.current
-        if now.restarted or machine.id not in self._waits:
-            self._waits[machine.id] = {}
-            self._registered[machine.id] = len(self._sampled)
-        waits = self._waits[machine.id]
-        if waits and now.applied != now.applied_before:
-            self._check(machine, waits)
-        for at, event in self._event_log.tasks:
+    def step(self, host: SimHost) -> None:
+        current = self._progress.current
+        if current.restarted or host.id not in self._waits:
+            self._waits[host.id] = {}
+            self._registered[host.id] = len(self._sampled)
+        waits = self._waits[host.id]
+        if waits and current.applied != current.applied_before:
+            self._check(host, waits)
+        for index, event in self._event_log.tasks:
             if event.kind == "submitted":
                 self._number += 1
                 if self._number % SAMPLE_EVERY == 0:
-                    self._sampled.append((at, event.task))
+                    self._sampled.append((index, event.task))
             elif event.state in TERMINAL_STATES:
                 self._ended.add(event.task)
-        if self._registered[machine.id] < len(self._sampled):
-            self._register_waiters(machine, waits)
+        if self._registered[host.id] < len(self._sampled):
+            self._register_waiters(host, waits)
 
-    def _register_waiters(self, machine: SimHost, waits: dict[TaskId, int]) -> None:
-        """For what this peer has come to know."""
-        now, asked = self._progress.current, self._registered[machine.id]
-        assert now.peer is not None
-        while asked < len(self._sampled) and self._sampled[asked][0] <= now.applied:
-            task = self._sampled[asked][1]
-            asked += 1
-            if task in now.peer.machine.tasks:
+    def _register_waiters(self, host: SimHost, waits: dict[TaskId, int]) -> None:
+        """Start waiting for the sampled tasks that this peer has applied."""
+        current, registered = self._progress.current, self._registered[host.id]
+        assert current.peer is not None
+        while registered < len(self._sampled) and self._sampled[registered][0] <= current.applied:
+            task = self._sampled[registered][1]
+            registered += 1
+            if task in current.peer.machine.tasks:
                 waits[task] = 0
-                now.peer.wait(task, self._make_waiter(waits, task))
-        self._registered[machine.id] = asked
+                current.peer.wait(task, self._make_waiter(waits, task))
+        self._registered[host.id] = registered
 
     @staticmethod
     def _make_waiter(waits: dict[TaskId, int], task: TaskId) -> Callable[[Task], None]:
@@ -71,7 +71,7 @@ class WaitersWoken:
 
         return woken
 
-    def _check(self, machine: SimHost, waits: dict[TaskId, int]) -> None:
+    def _check(self, host: SimHost, waits: dict[TaskId, int]) -> None:
         peer = self._progress.current.peer
         assert peer is not None
         live = peer.machine.tasks
@@ -79,12 +79,12 @@ class WaitersWoken:
             calls = waits.pop(task)
             if calls != 1:
                 raise Violation(
-                    self.name, f"task {task} has ended on {machine.id}; who waited there was called {calls} times"
+                    self.name, f"task {task} has ended on {host.id}; who waited there was called {calls} times"
                 )
         for task in [task for task, calls in waits.items() if calls and live[task].state not in TERMINAL_STATES]:
             if task not in self._ended:
-                raise Violation(self.name, f"who waited on {machine.id} for task {task} was called before its end")
-            del waits[task]  # it has ended, and has got a fresh round within the same step
+                raise Violation(self.name, f"who waited on {host.id} for task {task} was called before its end")
+            del waits[task]  # The task ended and was retried within one step.
 
     def end(self) -> None:
-        """Every end has been judged."""
+        """Do nothing. This checker needs no final check."""

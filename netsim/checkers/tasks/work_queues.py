@@ -1,9 +1,10 @@
-"""Items of a worker pool's bag: done once each, held by one running attempt at a time, none lost.
+"""Check that each item in a shared work queue is completed exactly once.
 
-Laws:
-- On every state, what was put into a bag is what is done and what is still in it.
-- Who holds an item runs; what is done stays done, and no worker is told twice of the same item that it is done.
-- A pool that has ended as done has had every item worked on to its end by some attempt.
+Invariants:
+- On every replica, the items added equal the items completed plus the items still queued.
+- An item is held by at most one attempt, and that attempt is running.
+- The completion of an item is permanent and is acknowledged only once.
+- If a worker pool succeeds, each of its items was fully processed by some attempt.
 """
 
 from quorate.consensus.fsm import StateMachine as State
@@ -23,32 +24,32 @@ class WorkItemsOnce:
     name = "bag_once"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, world: World, story: MergedEventLog) -> None:
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
         self._world = world
-        self._event_log = story
+        self._event_log = event_log
         self._pools: dict[TaskId, TaskId] = {}
-        """Of each worker."""
+        """Maps each worker task to its pool."""
         self._read = 0
         self._acknowledged: set[tuple[TaskId, int]] = set()
-        """Items of which a worker was told that they are done."""
+        """Items whose completion was acknowledged to a worker."""
         self._held: dict[tuple[str, int, TaskId, int], tuple[TaskId, int]] = {}
-        """By peer, its life, pool and number: the worker and fence that its state was last seen to give an item to."""
+        """Maps (peer, boot ID, pool, item number) to the last observed holder and its fence."""
 
-    def step(self, machine: SimHost) -> None:
+    def step(self, host: SimHost) -> None:
         for _, event in self._event_log.tasks:
             if event.kind != "submitted":
                 continue
-            terms = event.record.options
-            if terms is not None and terms.stage == "worker":
-                self._pools[event.task] = TaskId(terms.group)
+            options = event.record.options
+            if options is not None and options.stage == "worker":
+                self._pools[event.task] = TaskId(options.group)
         if self._pools:
             self._check_acknowledgements()
-            self._check_state(machine)
+            self._check_state(host)
 
     def _check_acknowledgements(self) -> None:
-        took = self._world.acknowledged_items
-        while self._read < len(took):
-            task, fence, item = took[self._read]
+        acknowledged = self._world.acknowledged_items
+        while self._read < len(acknowledged):
+            task, fence, item = acknowledged[self._read]
             self._read += 1
             address = (self._pools.get(task, TaskId("")), item)
             if address in self._acknowledged:
@@ -57,29 +58,29 @@ class WorkItemsOnce:
                 )
             self._acknowledged.add(address)
 
-    def _check_state(self, machine: SimHost) -> None:
-        if machine.peer is None:
+    def _check_state(self, host: SimHost) -> None:
+        if host.peer is None:
             return
-        state = machine.peer.machine
+        state = host.peer.machine
         for group in dict.fromkeys(self._pools.values()):
             record = state.groups.get(group)
             if record is None or record.phase == "ended":
                 continue
-            bag = state.groups.work_queue(group)
-            if record.items_done + len(bag) != record.items:
+            queue = state.groups.work_queue(group)
+            if record.items_done + len(queue) != record.items:
                 raise Violation(
                     self.name,
-                    f"{machine.id} tells {record.items_done} items of pool {group} done and has {len(bag)} of "
+                    f"{host.id} tells {record.items_done} items of pool {group} done and has {len(queue)} of "
                     f"{record.items} in its bag",
                 )
-            for item in bag:
-                self._check_holder(machine, state, item)
-            holders = [item.worker for item in bag if item.worker]
+            for item in queue:
+                self._check_holder(host, state, item)
+            holders = [item.worker for item in queue if item.worker]
             if len(holders) != len(set(holders)):
-                raise Violation(self.name, f"on {machine.id} a worker of {group} holds two items")
+                raise Violation(self.name, f"on {host.id} a worker of {group} holds two items")
 
-    def _check_holder(self, machine: SimHost, state: State, item: WorkItem) -> None:
-        peer, address = machine.id, (machine.id, machine.boot_id, item.group, item.number)
+    def _check_holder(self, host: SimHost, state: State, item: WorkItem) -> None:
+        peer, address = host.id, (host.id, host.boot_id, item.group, item.number)
         before = self._held.pop(address, None)
         if before is not None and before[0] != item.worker:
             task = state.tasks.get(before[0])
@@ -101,11 +102,11 @@ class WorkItemsOnce:
     def end(self) -> None:
         self._check_acknowledgements()
         worked = {(self._pools.get(task), item) for task, _, item in self._world.processed_items}
-        for machine in self._world.live():
-            self._check_state(machine)
-            assert machine.peer is not None
+        for host in self._world.live():
+            self._check_state(host)
+            assert host.peer is not None
             for group in dict.fromkeys(self._pools.values()):
-                record = machine.peer.machine.groups.get(group)
+                record = host.peer.machine.groups.get(group)
                 if record is None or record.outcome != "done":
                     continue
                 idle = [number for number in range(1, record.items + 1) if (group, number) not in worked]

@@ -1,10 +1,8 @@
-"""Programs outside the cluster that agree with each other through it: they hold locks, permits and offices, wait for
-each other at barriers and latches, vote, keep a pace, and count.
+"""Simulated clients of locks, semaphores, elections, barriers, latches, votes, rate limiters and counters.
 
-Laws:
-- Each has a clock of its own, may stand still or die, and asks whichever peer answers.
-- They trust their sessions and repeat their wishes as our own clients do, and what they hold guards something real.
-- They judge nothing: `record` is what checkers judge by.
+Each client has its own clock, may freeze or crash, and fails over between peers. It handles sessions and retries like
+the real client, and its locks protect simulated resources. The clients only record what they observe; the checkers
+verify it.
 """
 
 from collections.abc import Callable
@@ -34,12 +32,11 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.world import World
 
 PEER_TIMEOUTS_S = (0.002, 0.02), (0.05, 1.0)
-"""With a peer that does not answer, before another is asked as well: what the first was told may still be done.
-Some have very little."""
+"""Two ranges for the time after which a client also tries another peer. The short range provokes duplicates."""
 
 
 class CoordinationClients:
-    """All of one world."""
+    """Starts the coordination clients of a world."""
 
     def __init__(self, world: World, record: ClientRecord) -> None:
         self._world = world
@@ -48,40 +45,48 @@ class CoordinationClients:
         self._resources = FencedResources(self._coordination)
         self._started = 0
 
-    def start(self, operation: Operation, draw: SeededEntropy) -> None:
-        """One that does what the operation says, from now on."""
+    def start(self, operation: Operation, rng: SeededEntropy) -> None:
+        """Start a client that performs the operation."""
         self._started += 1
-        ask, session = operation.ask, f"s{self._started}"
-        host = ClientHost(self._world, session, ask.clock if isinstance(ask, LockParams | BarrierParams) else 1.0)
-        asking = SimRequester(
-            host, self._record, operation.via, draw.between(*PEER_TIMEOUTS_S[not draw.with_probability(0.3)]), draw
+        params, session = operation.ask, f"s{self._started}"
+        host = ClientHost(self._world, session, params.clock if isinstance(params, LockParams | BarrierParams) else 1.0)
+        requester = SimRequester(
+            host, self._record, operation.via, rng.between(*PEER_TIMEOUTS_S[not rng.with_probability(0.3)]), rng
         )
-        _STARTERS[operation.do](self, asking, operation.key, ask)
+        _STARTERS[operation.do](self, requester, operation.key, params)
 
-    def _hold(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
+    def _hold(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
         SimLockClient(
-            asking, self._coordination, self._resources, name, ask if isinstance(ask, LockParams) else LockParams()
+            requester,
+            self._coordination,
+            self._resources,
+            name,
+            params if isinstance(params, LockParams) else LockParams(),
         ).start()
 
-    def _arrive(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
+    def _arrive(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
         SimBarrierClient(
-            asking, self._coordination, name, ask if isinstance(ask, BarrierParams) else BarrierParams()
+            requester, self._coordination, name, params if isinstance(params, BarrierParams) else BarrierParams()
         ).start()
 
-    def _count_down(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
-        SimLatchClient(asking, self._coordination, name, ask if isinstance(ask, LatchParams) else LatchParams()).start()
+    def _count_down(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
+        SimLatchClient(
+            requester, self._coordination, name, params if isinstance(params, LatchParams) else LatchParams()
+        ).start()
 
-    def _vote(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
-        SimVoteClient(asking, self._coordination, name, ask if isinstance(ask, VoteParams) else VoteParams()).start()
+    def _vote(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
+        SimVoteClient(
+            requester, self._coordination, name, params if isinstance(params, VoteParams) else VoteParams()
+        ).start()
 
-    def _rate_limit(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
+    def _rate_limit(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
         SimRateLimitClient(
-            asking, self._coordination, name, ask if isinstance(ask, RateLimitParams) else RateLimitParams()
+            requester, self._coordination, name, params if isinstance(params, RateLimitParams) else RateLimitParams()
         ).start()
 
-    def _increment(self, asking: SimRequester, name: str, ask: OperationParams | None) -> None:
-        SimCounterClient(asking, self._coordination, name).start(
-            2 if isinstance(ask, CounterParams) and ask.twice else 1
+    def _increment(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
+        SimCounterClient(requester, self._coordination, name).start(
+            2 if isinstance(params, CounterParams) and params.twice else 1
         )
 
 
@@ -93,4 +98,4 @@ _STARTERS: dict[str, Callable[[CoordinationClients, SimRequester, str, Operation
     "pace": CoordinationClients._rate_limit,
     "count": CoordinationClients._increment,
 }
-"""By what `Operation.do` says."""
+"""Maps `Operation.do` to the method that starts the client."""

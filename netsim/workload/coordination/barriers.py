@@ -1,6 +1,6 @@
-"""One party at a barrier, with one door or with two.
+"""A simulated party of a barrier or a double barrier.
 
-Law: each arrival and each departure has a key, and is repeated under it until its round is over.
+Each arrival and departure has an idempotency key and is retried until its generation ends.
 """
 
 from quorate.consensus.protocol.commands import Arrive as ArriveCommand
@@ -16,21 +16,20 @@ NAMESPACE = "default"
 
 
 class SimBarrierClient:
-    def __init__(self, asking: SimRequester, record: CoordinationRecord, name: str, ask: BarrierParams) -> None:
-        self._requester = asking
-        self._host = asking.host
+    def __init__(self, requester: SimRequester, record: CoordinationRecord, name: str, params: BarrierParams) -> None:
+        self._requester = requester
+        self._host = requester.host
         self._record = record
         self._name = name
-        self._params = ask
-        self._session = SimSession(asking, record, ask.ttl_s, self._stop)
-        self._arrival = ObservedArrival(name, ask.party, 0)
+        self._params = params
+        self._session = SimSession(requester, record, params.ttl_s, self._stop)
+        self._arrival = ObservedArrival(name, params.party, 0)
         self._is_inside = False
 
     def start(self) -> None:
         self._session.open(self._next_generation)
 
     def _next_generation(self) -> None:
-        """The next round."""
         if self._arrival.nth == self._params.rounds or not self._session.is_valid:
             self._stop()
             return
@@ -54,37 +53,37 @@ class SimBarrierClient:
         )
 
     def _command(self) -> Command:
-        ask, nth, patience_ms = self._params, self._arrival.nth, round(self._params.patience_s * 1000)
+        params, nth, timeout_ms = self._params, self._arrival.nth, round(self._params.patience_s * 1000)
         if self._arrival.leaves:
-            return Depart(NAMESPACE, self._name, ask.party, f"{ask.party} {nth} out", patience_ms)
+            return Depart(NAMESPACE, self._name, params.party, f"{params.party} {nth} out", timeout_ms)
         return ArriveCommand(
-            "barrier", NAMESPACE, self._name, ask.party, f"{ask.party} {nth}", self._session.name, ask.parties,
-            patience_ms, ask.on_death, "double" if ask.inside_s else "again",
+            "barrier", NAMESPACE, self._name, params.party, f"{params.party} {nth}", self._session.name, params.parties,
+            timeout_ms, params.on_death, "double" if params.inside_s else "again",
         )  # fmt: skip
 
-    def _on_response(self, answer: SimResponse) -> None:
+    def _on_response(self, response: SimResponse) -> None:
         if self._arrival.is_finished:
             return
-        if isinstance(answer.outcome, Refused):
+        if isinstance(response.outcome, Refused):
             self._stop()
             return
-        number, state, _ = answer.outcome.value
+        number, state, _ = response.outcome.value
         self._arrival.generation = int(number)
         if state != "open":
             self._on_outcome(state)
-        elif answer.host is None:
+        elif response.host is None:
             self._send()
         else:
             self._host.log(f"waits as {self._arrival}")
-            LongPoll(self._host, answer.host, int(number), self._on_wakeup, self._send)
+            LongPoll(self._host, response.host, int(number), self._on_wakeup, self._send)
 
-    def _on_wakeup(self, turn: WaitResult, _fences: list[int]) -> None:
+    def _on_wakeup(self, result: WaitResult, _fences: list[int]) -> None:
         if self._arrival.is_finished:
             return
-        if turn.kind == "lost":  # its session has ended, and its arrival with it
+        if result.kind == "lost":  # The session ended, which cancelled the arrival.
             self._stop()
         else:
-            self._on_outcome(turn.kind)
+            self._on_outcome(result.kind)
 
     def _on_outcome(self, state: str) -> None:
         arrival = self._arrival
@@ -100,7 +99,7 @@ class SimBarrierClient:
             self._next_generation()
 
     def _depart(self, entered: ObservedArrival) -> None:
-        """Through the second door, when the others are ready as well."""
+        """Start leaving the double barrier, which completes when all parties are ready."""
         if self._is_inside:
             self._is_inside = False
             self._begin(ObservedArrival(self._name, self._params.party, entered.nth, entered.generation))

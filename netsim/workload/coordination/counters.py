@@ -1,7 +1,4 @@
-"""One program that counts something, once.
-
-Law: the wish has a key, and is repeated under it until it is known what became of it.
-"""
+"""A simulated client that increments a counter once, retrying with the same idempotency key."""
 
 import msgspec
 
@@ -14,23 +11,25 @@ NAMESPACE = "counters"
 
 
 class SimCounterClient:
-    def __init__(self, asking: SimRequester, record: CoordinationRecord, counter: str) -> None:
-        self._requester = asking
-        self._increment = ObservedIncrement(counter, asking.host.name)
+    def __init__(self, requester: SimRequester, record: CoordinationRecord, counter: str) -> None:
+        self._requester = requester
+        self._increment = ObservedIncrement(counter, requester.host.name)
         record.increments.append(self._increment)
 
-    def start(self, askers: int) -> None:
-        """`askers`: how often the same is told at once."""
-        counted = self._increment
-        wish = msgspec.msgpack.encode(ChangeValue(IncrementValue(NAMESPACE, counted.counter, 1)))
-        self._increment.open = askers
-        for _ in range(askers):
-            self._requester.call(f"count {counted.counter}", IdempotentCommand(counted.key, wish), self._on_response)
+    def start(self, copies: int) -> None:
+        """Send `copies` identical requests at once."""
+        increment = self._increment
+        command = msgspec.msgpack.encode(ChangeValue(IncrementValue(NAMESPACE, increment.counter, 1)))
+        self._increment.open = copies
+        for _ in range(copies):
+            self._requester.call(
+                f"count {increment.counter}", IdempotentCommand(increment.key, command), self._on_response
+            )
             self._requester.via = "any"
 
-    def _on_response(self, answer: SimResponse) -> None:
+    def _on_response(self, response: SimResponse) -> None:
         self._increment.open -= 1
-        if isinstance(answer.outcome, Done):
-            number = int(answer.outcome.value[1])
+        if isinstance(response.outcome, Done):
+            number = int(response.outcome.value[1])
             self._increment.numbers.append(number)
             self._requester.host.log(f"is told that it is number {number} of {self._increment.counter}")

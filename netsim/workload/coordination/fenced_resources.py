@@ -1,20 +1,21 @@
-"""What locks and offices guard: things that remember the highest fence they have seen.
+"""Simulated external resources that are protected by fencing tokens.
 
-Law: a write under a lower fence is refused. That is all they know; who may write is for the cluster to say.
+A resource remembers the highest token that it has seen and rejects writes with a lower one. It knows nothing else about
+the lock.
 """
 
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, FencedWrite, PrimitiveKey
 
 
 class FencedResources:
-    """All there are, each by the lock that guards it."""
+    """One fenced resource for each lock."""
 
     def __init__(self, record: CoordinationRecord) -> None:
         self._record = record
         self._highest: dict[PrimitiveKey, int] = {}
 
     def write(self, address: PrimitiveKey, request: int, fence: int) -> bool:
-        """`request`: the number under which the writer was given the lock. Whether it was accepted."""
+        """Attempt a write and return whether it was accepted. `request` is the writer's acquire request number."""
         accepted = fence >= self._highest.get(address, 0)
         if accepted:
             self._highest[address] = fence

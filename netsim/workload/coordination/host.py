@@ -1,6 +1,7 @@
-"""The machine of one program outside the cluster: a clock of its own, and whether anything moves on it.
+"""The host of a simulated client, which has its own clock and can freeze or crash.
 
-Law: what comes while the program stands still reaches it afterwards, in order; what comes to a dead one is lost.
+Invariant: callbacks for a frozen client are delivered in order when it resumes. Callbacks for a crashed client are
+dropped.
 """
 
 from collections.abc import Callable
@@ -11,7 +12,7 @@ from quorate.netsim.world.world import World
 
 
 class ClientHost:
-    """`name`: of the program, and of its session. `rate`: of the clock."""
+    """A client's host. `name` identifies the client and its session, and `rate` is the speed of its clock."""
 
     def __init__(self, world: World, name: str, rate: float) -> None:
         self.world = world
@@ -22,14 +23,14 @@ class ClientHost:
         self.is_dead = False
 
     def now(self) -> float:
-        """By its own clock, which goes on while it stands still."""
+        """Return the client's monotonic time, which keeps advancing during a freeze."""
         return self._clock.monotonic()
 
     def after(self, delay_s: float, call: Callable[..., None], *args: Any) -> None:
         self.world.after(delay_s / self._clock.rate, self.deliver, call, *args)
 
     def deliver(self, call: Callable[..., None], *args: Any) -> None:
-        """Something happens to the program."""
+        """Run a callback, or defer it if the client is frozen."""
         if self.is_dead:
             return
         if self._frozen:
@@ -37,12 +38,12 @@ class ClientHost:
         else:
             call(*args)
 
-    def log(self, does: str) -> None:
-        """For who reads the run: `does` goes on after the name."""
-        self.world.trace.record(self.world.now, "program", name=self.name, does=does)
+    def log(self, action: str) -> None:
+        """Add the line "client <name> <action>" to the transcript."""
+        self.world.trace.record(self.world.now, "program", name=self.name, does=action)
 
     def freeze(self, for_s: float) -> None:
-        """SIGSTOP, and after so many seconds of the world SIGCONT."""
+        """Suspend the client for `for_s` seconds of simulation time."""
         self.log("freezes (SIGSTOP)")
         self._frozen = True
         self.world.after(for_s, self._thaw)
@@ -56,5 +57,5 @@ class ClientHost:
         self.log("goes on where it froze")
         waiting, self._waiting = self._waiting, []
         for call, args in waiting:
-            # Each by itself: a peer that dies of one does not take the others with it.
+            # Schedule each callback separately, so that one that kills a peer does not abort the rest.
             self.world.after(0.0, self.deliver, call, *args)

@@ -1,6 +1,6 @@
-"""One program at a latch: it counts down and goes its way, or it waits until all have.
+"""A simulated client that either counts down a latch or waits for it.
 
-Law: who counts down is heard once, and counts whatever becomes of it.
+Each party counts once, and its count remains even if the party crashes.
 """
 
 from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Refused
@@ -14,12 +14,12 @@ NAMESPACE = "default"
 
 
 class SimLatchClient:
-    def __init__(self, asking: SimRequester, record: CoordinationRecord, name: str, ask: LatchParams) -> None:
-        self._requester = asking
-        self._host = asking.host
+    def __init__(self, requester: SimRequester, record: CoordinationRecord, name: str, params: LatchParams) -> None:
+        self._requester = requester
+        self._host = requester.host
         self._name = name
-        self._params = ask
-        self._arrival = ObservedArrival(name, ask.party, 1)
+        self._params = params
+        self._arrival = ObservedArrival(name, params.party, 1)
         record.arrivals.append(self._arrival)
 
     def start(self) -> None:
@@ -27,31 +27,31 @@ class SimLatchClient:
         self._requester.call(what, self._command(), self._on_response)
 
     def _command(self) -> Command:
-        ask, patience_ms = self._params, round(self._params.patience_s * 1000)
-        if not ask.party:
-            return CreateLatch(NAMESPACE, self._name, ask.parties, patience_ms)
+        params, timeout_ms = self._params, round(self._params.patience_s * 1000)
+        if not params.party:
+            return CreateLatch(NAMESPACE, self._name, params.parties, timeout_ms)
         return Arrive(
-            "latch", NAMESPACE, self._name, ask.party, ask.party, "", ask.parties, patience_ms, "shrink", "once"
+            "latch", NAMESPACE, self._name, params.party, params.party, "", params.parties, timeout_ms, "shrink", "once"
         )
 
-    def _on_response(self, answer: SimResponse) -> None:
-        if isinstance(answer.outcome, Refused):
+    def _on_response(self, response: SimResponse) -> None:
+        if isinstance(response.outcome, Refused):
             self._arrival.is_finished = True
             return
-        number, state, _ = answer.outcome.value
+        number, state, _ = response.outcome.value
         self._arrival.generation = int(number)
         if self._params.party or state != "open":
             self._on_outcome(state)
-        elif answer.host is None:
+        elif response.host is None:
             self.start()
         else:
-            LongPoll(self._host, answer.host, int(number), self._on_wakeup, self.start)
+            LongPoll(self._host, response.host, int(number), self._on_wakeup, self.start)
 
-    def _on_wakeup(self, turn: WaitResult, _fences: list[int]) -> None:
-        self._on_outcome(turn.kind)
+    def _on_wakeup(self, result: WaitResult, _fences: list[int]) -> None:
+        self._on_outcome(result.kind)
 
     def _on_outcome(self, state: str) -> None:
-        """`open`: it has counted down, and others have not yet."""
+        """Record the latch's state. `open` means that other parties have not counted down yet."""
         self._arrival.is_finished = True
         if state != "open":
             self._arrival.outcome = state

@@ -1,10 +1,10 @@
-"""One program that wants to hold something: a lock or several, permits, or an office.
+"""A simulated client that acquires locks, semaphore permits, leadership or a ring token.
 
-Laws:
-- Before it writes it looks whether it may still trust its session. It may stand still between the look and the write:
-  only the guard can help then.
-- Whoever loses the peer he waits at asks another under the same key, and keeps his place.
-- What may be held only so long is trusted from the last moment at which it surely was not held yet.
+Invariants:
+- The client checks its session before each write. It may freeze between the check and the write, and then only fencing
+  protects the resource.
+- If its peer fails, a waiting client retries on another peer with the same key and keeps its queue position.
+- A hold time limit is measured from the last instant at which the client certainly did not hold the lock.
 """
 
 import math
@@ -24,36 +24,43 @@ from quorate.scheduling.policy.lease import safe_lease_s
 NAMESPACE = "default"
 WRITES = 3
 POLL_FRACTION = 1 / 8
-"""Of the time for which it may be held, while it waits: to know when it was not held yet."""
+"""The polling interval as a fraction of the hold time limit. Polling bounds the time of the grant."""
 
 
 class SimLockClient:
     def __init__(
-        self, asking: SimRequester, record: CoordinationRecord, guarded: FencedResources, name: str, ask: LockParams
+        self,
+        requester: SimRequester,
+        record: CoordinationRecord,
+        resources: FencedResources,
+        name: str,
+        params: LockParams,
     ) -> None:
-        self._requester = asking
-        self._host = asking.host
+        self._requester = requester
+        self._host = requester.host
         self._record = record
-        self._resources = guarded
-        self._params = ask
-        self._session = SimSession(asking, record, ask.ttl_s, self._on_session_lost)
-        names = tuple(dict.fromkeys((name, *ask.also)))
+        self._resources = resources
+        self._params = params
+        self._session = SimSession(requester, record, params.ttl_s, self._on_session_lost)
+        names = tuple(dict.fromkeys((name, *params.also)))
         share, limit = EXCLUSIVE, UNLIMITED
-        if ask.kind == "semaphore":
-            share, limit = ask.permits, ask.limit
-        elif ask.kind == "membership":
+        if params.kind == "semaphore":
+            share, limit = params.permits, params.limit
+        elif params.kind == "membership":
             share, limit = 1, MEMBERS_MAX
-        elif ask.shared:
+        elif params.shared:
             share = 1
-        self._acquisition = ObservedAcquisition(ask.kind, NAMESPACE, names, share, limit, ask.priority, self._host.name)
+        self._acquisition = ObservedAcquisition(
+            params.kind, NAMESPACE, names, share, limit, params.priority, self._host.name
+        )
         self._acquisition.assumes_held = self._assumes_held
-        self._remaining = ask.times
-        self._max_hold_s = ask.turn_s if ask.kind == "ring" else 0.0
+        self._remaining = params.times
+        self._max_hold_s = params.turn_s if params.kind == "ring" else 0.0
         self._request = 0
-        """The number under which it waits, or has waited."""
+        """The number of the current or most recent acquire request."""
         self._sent_at = self._not_held_at = 0.0
         self._held_until = -math.inf
-        """By the program's clock, if the session lasts."""
+        """When the hold expires on the client's clock, provided that the session stays valid."""
 
     def start(self) -> None:
         self._record.add_acquisition(self._acquisition)
@@ -66,10 +73,9 @@ class SimLockClient:
     def _assumes_held(self) -> bool:
         return self._is_valid and not self._host.is_dead
 
-    # --- getting it
+    # --- Acquire
 
     def _enqueue(self) -> None:
-        """Anew: what was held before is not held any more."""
         self._sent_at = self._host.now()
         self._acquire()
 
@@ -77,43 +83,43 @@ class SimLockClient:
         if self._acquisition.is_finished:
             return
         self._not_held_at, self._sent_at = self._sent_at, self._host.now()
-        ask, wish = self._params, self._acquisition
+        params, acquisition = self._params, self._acquisition
         command = Acquire(
-            wish.kind, wish.namespace, wish.names, wish.session, "", f"{wish.session} {self._remaining}", wish.share,
-            wish.limit, wish.priority, round(ask.wait_s * 1000), round(ask.delay_s * 1000),
+            acquisition.kind, acquisition.namespace, acquisition.names, acquisition.session, "", f"{acquisition.session} {self._remaining}", acquisition.share,
+            acquisition.limit, acquisition.priority, round(params.wait_s * 1000), round(params.delay_s * 1000),
             hold_ms=round(self._max_hold_s * 1000),
         )  # fmt: skip
-        self._requester.call(f"acquire {wish}", command, self._on_response)
+        self._requester.call(f"acquire {acquisition}", command, self._on_response)
 
-    def _on_response(self, answer: SimResponse) -> None:
+    def _on_response(self, response: SimResponse) -> None:
         if self._acquisition.is_finished:
             return
-        if isinstance(answer.outcome, Refused):
-            self._host.log(f"is refused {self._acquisition}: {answer.outcome.reason}")
+        if isinstance(response.outcome, Refused):
+            self._host.log(f"is refused {self._acquisition}: {response.outcome.reason}")
             self._stop()
             return
-        request, *fences = map(int, answer.outcome.value)
+        request, *fences = map(int, response.outcome.value)
         if fences:
             self._on_grant(request, fences)
-        elif answer.host is None:
+        elif response.host is None:
             self._acquire()
         else:
             if request != self._request:
                 self._host.log(f"waits for {self._acquisition}")
             self._request = request
-            patience_s = self._max_hold_s * POLL_FRACTION or math.inf
-            LongPoll(self._host, answer.host, request, partial(self._on_wakeup, request), self._acquire, patience_s)
+            timeout_s = self._max_hold_s * POLL_FRACTION or math.inf
+            LongPoll(self._host, response.host, request, partial(self._on_wakeup, request), self._acquire, timeout_s)
 
-    def _on_wakeup(self, request: int, turn: WaitResult, fences: list[int]) -> None:
+    def _on_wakeup(self, request: int, result: WaitResult, fences: list[int]) -> None:
         if self._acquisition.is_finished:
             return
-        if turn.kind == "granted" and fences:
+        if result.kind == "granted" and fences:
             self._on_grant(request, fences)
         else:
-            self._host.log(f"no longer waits for {self._acquisition}: {turn.kind.replace('_', ' ')}")
+            self._host.log(f"no longer waits for {self._acquisition}: {result.kind.replace('_', ' ')}")
             self._stop()
 
-    # --- using it
+    # --- Use
 
     def _on_grant(self, request: int, fences: list[int]) -> None:
         self._held_until = self._not_held_at + safe_lease_s(self._max_hold_s) if self._max_hold_s else math.inf
@@ -122,44 +128,44 @@ class SimLockClient:
         self._host.log(f"is given {self._acquisition} (fence {', '.join(map(str, fences))})")
         self._work(request, fences, WRITES)
 
-    def _work(self, request: int, fences: list[int], left: int) -> None:
-        ask = self._params
+    def _work(self, request: int, fences: list[int], remaining: int) -> None:
+        params = self._params
         if self._acquisition.is_finished:
             return
         if not self._is_valid:
             self._stop()
             return
-        if not left:
+        if not remaining:
             self._release(fences)
             return
-        if left == WRITES - 1 and ask.dies:
+        if remaining == WRITES - 1 and params.dies:
             self._host.crash()
             self._acquisition.is_finished = True
             return
-        if left == WRITES - 1 and ask.stands_still_s:
-            self._host.freeze(ask.stands_still_s)
+        if remaining == WRITES - 1 and params.stands_still_s:
+            self._host.freeze(params.stands_still_s)
         self._host.deliver(self._write, request, fences)
-        self._host.after(ask.for_s / WRITES, self._work, request, fences, left - 1)
+        self._host.after(params.for_s / WRITES, self._work, request, fences, remaining - 1)
 
     def _write(self, request: int, fences: list[int]) -> None:
-        """It has looked, and looks no more."""
+        """Write to the protected resources without checking the session again."""
         if self._acquisition.share == EXCLUSIVE:
             for name, fence in zip(self._acquisition.names, fences, strict=False):
                 if not self._resources.write((self._acquisition.kind, NAMESPACE, name), request, fence):
                     self._host.log(f"writes to what {name} guards, and is refused: fence {fence} is an old one")
 
-    # --- leaving it
+    # --- Release
 
     def _release(self, fences: list[int]) -> None:
-        """One after the other; then, if it wants it again, it stands in line anew."""
+        """Release the locks one at a time, then start the next acquisition if one remains."""
         self._held_until = -math.inf
         self._host.log(f"lets go of {self._acquisition}")
-        wish, held = self._acquisition, list(zip(self._acquisition.names, fences, strict=False))
+        acquisition, held = self._acquisition, list(zip(self._acquisition.names, fences, strict=False))
 
-        def release(_answer: SimResponse | None = None) -> None:
+        def release(_response: SimResponse | None = None) -> None:
             if held:
                 name, fence = held.pop()
-                command = Release(wish.kind, NAMESPACE, name, wish.session, "", fence)
+                command = Release(acquisition.kind, NAMESPACE, name, acquisition.session, "", fence)
                 self._requester.call(f"release {name}", command, release)
                 return
             self._remaining -= 1
@@ -171,7 +177,6 @@ class SimLockClient:
         release()
 
     def _on_session_lost(self) -> None:
-        """The session is gone."""
         self._stop()
 
     def _stop(self) -> None:

@@ -1,6 +1,6 @@
-"""Waiting at a peer: for one's turn at a lock, or for the others at a barrier.
+"""Wait on a peer for a lock grant or for the outcome of a barrier.
 
-Law: it ends once, with what the peer said, or with the loss of the peer.
+Invariant: a wait ends exactly once, either with the result or with the loss of the peer.
 """
 
 import math
@@ -11,52 +11,52 @@ from quorate.netsim.workload.coordination.host import ClientHost
 from quorate.netsim.world.host import SimHost
 
 HEALTH_CHECK_S = 0.3
-"""Whether the peer still answers."""
+"""Interval at which the client checks that the peer is still responsive."""
 
 WakeupCallback = Callable[[WaitResult, list[int]], None]
-"""(what became of the request, the fences of what it holds)."""
+"""Takes the result of the request and the fences that were granted."""
 
 
 class LongPoll:
-    """`request`: its number, as the peer said it. `lost`: the peer has died, or has said nothing for `patience_s`."""
+    """Waits for the request with the number `request`. Calls `on_lost` if the peer fails or `timeout_s` passes."""
 
     def __init__(
         self,
         host: ClientHost,
-        machine: SimHost,
+        peer_host: SimHost,
         request: int,
-        woken: WakeupCallback,
-        lost: Callable[[], None],
-        patience_s: float = math.inf,
+        on_wakeup: WakeupCallback,
+        on_lost: Callable[[], None],
+        timeout_s: float = math.inf,
     ) -> None:
         self._host = host
-        self._peer_host = machine
-        self._boot_id = machine.boot_id
-        self._on_wakeup = woken
-        self._on_lost = lost
+        self._peer_host = peer_host
+        self._boot_id = peer_host.boot_id
+        self._on_wakeup = on_wakeup
+        self._on_lost = on_lost
         self._is_finished = False
-        self._until = host.now() + patience_s
-        self._check_interval_s = min(HEALTH_CHECK_S, patience_s)
-        peer = machine.peer
+        self._until = host.now() + timeout_s
+        self._check_interval_s = min(HEALTH_CHECK_S, timeout_s)
+        peer = peer_host.peer
         assert peer is not None, "it has just answered"
 
-        def turned(turn: WaitResult) -> None:
-            places = peer.machine.coordination.tickets_of(request)
-            host.deliver(self._on_result, turn, [place.fence for place in places])
+        def on_result(result: WaitResult) -> None:
+            holders = peer.machine.coordination.tickets_of(request)
+            host.deliver(self._on_result, result, [holder.fence for holder in holders])
 
-        peer.waiters.wait(request, turned)
+        peer.waiters.wait(request, on_result)
         host.after(self._check_interval_s, self._check_peer)
 
-    def _on_result(self, turn: WaitResult, fences: list[int]) -> None:
+    def _on_result(self, result: WaitResult, fences: list[int]) -> None:
         if not self._is_finished:
             self._is_finished = True
-            self._on_wakeup(turn, fences)
+            self._on_wakeup(result, fences)
 
     def _check_peer(self) -> None:
         if self._is_finished:
             return
-        is_there = self._peer_host.boot_id == self._boot_id and not self._peer_host.frozen
-        if is_there and self._host.now() < self._until:
+        is_reachable = self._peer_host.boot_id == self._boot_id and not self._peer_host.frozen
+        if is_reachable and self._host.now() < self._until:
             self._host.after(self._check_interval_s, self._check_peer)
             return
         self._is_finished = True

@@ -1,6 +1,6 @@
-"""One program that does something as often as it may, together with others.
+"""A simulated client that acquires permits from a shared rate limiter.
 
-Law: what it is told is when the next deed may be done; a question that was asked twice costs it a turn.
+Each response gives the time from which the permit may be used. A duplicated request consumes an extra permit.
 """
 
 from quorate.consensus.protocol.commands import Refused, ReservePermits
@@ -14,23 +14,27 @@ WAIT_MS = 60_000
 
 
 class SimRateLimitClient:
-    def __init__(self, asking: SimRequester, record: CoordinationRecord, limiter: str, ask: RateLimitParams) -> None:
-        self._requester = asking
+    def __init__(
+        self, requester: SimRequester, record: CoordinationRecord, limiter: str, params: RateLimitParams
+    ) -> None:
+        self._requester = requester
         self._permits = record.permits
         self._limiter = limiter
-        self._params = ask
+        self._params = params
 
     def start(self) -> None:
         self._acquire(self._params.times)
 
-    def _acquire(self, left: int) -> None:
-        ask = self._params
+    def _acquire(self, remaining: int) -> None:
+        params = self._params
 
-        def told(answer: SimResponse) -> None:
-            if not isinstance(answer.outcome, Refused):
-                self._permits.append(ObservedPermit(self._limiter, ask.rate, ask.burst, int(answer.outcome.value[0])))
-            if left > 1:
-                self._acquire(left - 1)
+        def on_response(response: SimResponse) -> None:
+            if not isinstance(response.outcome, Refused):
+                self._permits.append(
+                    ObservedPermit(self._limiter, params.rate, params.burst, int(response.outcome.value[0]))
+                )
+            if remaining > 1:
+                self._acquire(remaining - 1)
 
-        command = ReservePermits(NAMESPACE, self._limiter, 1, ask.rate, PERIOD_MS, ask.burst, WAIT_MS)
-        self._requester.call(f"take a turn of {self._limiter}", command, told)
+        command = ReservePermits(NAMESPACE, self._limiter, 1, params.rate, PERIOD_MS, params.burst, WAIT_MS)
+        self._requester.call(f"take a turn of {self._limiter}", command, on_response)

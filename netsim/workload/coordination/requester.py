@@ -1,9 +1,7 @@
-"""Questions of one program to the cluster: each is asked until somebody has answered it for good.
+"""Send a simulated client's requests, and retry them until they get a definite response.
 
-Laws:
-- Whoever does not answer in time is not asked alone any more, and what he was told may still be done: a question is
-  such that it may come twice.
-- An answer says when its question left, by the clock of the program.
+After a timeout the request also goes to another peer. The first copy may still be applied, so every request must be
+safe to apply twice.
 """
 
 from collections.abc import Callable
@@ -32,14 +30,19 @@ TRANSIENT_REJECTIONS = frozenset(
         "window",
     }
 )
-"""Refusals that say nothing of the question."""
+"""Rejection codes that describe the state of the peer instead of the request. The client retries these."""
 
 SendRequest = Callable[[Peer, float, Reply], None]
-"""(peer, deadline by its clock, reply)."""
+"""Takes the peer, a deadline on that peer's clock, and the reply callback."""
 
 
 class SimResponse(NamedTuple):
-    """`sent_at`: when the question left. `by`: the machine that answered, if its process still runs."""
+    """A definite response.
+
+    Attributes:
+        sent_at: When the request was sent, on the client's clock.
+        host: The host that responded, or None if its process has since stopped.
+    """
 
     outcome: Done | Refused
     sent_at: float
@@ -50,63 +53,67 @@ ResponseCallback = Callable[[SimResponse], None]
 
 
 class SimRequester:
-    """Of one program. `via`: the peer it asks first, and then whoever has answered."""
+    """Sends one client's requests. `via` is the peer to try first, and follows the last peer that responded."""
 
     def __init__(
-        self, host: ClientHost, record: ClientRecord, via: str, patience_s: float, draw: SeededEntropy
+        self, host: ClientHost, record: ClientRecord, via: str, peer_timeout_s: float, rng: SeededEntropy
     ) -> None:
         self.host = host
         self.record = record
         self.via = via
-        self.peer_timeout_s = patience_s
-        self.rng = draw
+        self.peer_timeout_s = peer_timeout_s
+        self.rng = rng
 
-    def call(self, what: str, command: Command, told: ResponseCallback) -> None:
-        """`what`: in words."""
-        _RetriedRequest(self, what, lambda peer, deadline, reply: peer.propose(command, deadline, reply), told).send()
+    def call(self, description: str, command: Command, on_response: ResponseCallback) -> None:
+        """Propose a command. `description` identifies it in violation messages."""
+        _RetriedRequest(
+            self, description, lambda peer, deadline, reply: peer.propose(command, deadline, reply), on_response
+        ).send()
 
-    def send(self, what: str, how: SendRequest, told: ResponseCallback) -> None:
-        _RetriedRequest(self, what, how, told).send()
+    def send(self, description: str, send: SendRequest, on_response: ResponseCallback) -> None:
+        _RetriedRequest(self, description, send, on_response).send()
 
 
 class _RetriedRequest:
     __slots__ = ("_description", "_is_answered", "_on_response", "_requester", "_send", "_tries")
 
-    def __init__(self, asking: SimRequester, what: str, how: SendRequest, told: ResponseCallback) -> None:
-        self._requester = asking
-        self._description = what
-        self._send = how
-        self._on_response = told
+    def __init__(
+        self, requester: SimRequester, description: str, send: SendRequest, on_response: ResponseCallback
+    ) -> None:
+        self._requester = requester
+        self._description = description
+        self._send = send
+        self._on_response = on_response
         self._tries = 0
         self._is_answered = False
 
     def send(self) -> None:
-        asking = self._requester
-        host, world = asking.host, asking.host.world
+        requester = self._requester
+        host, world = requester.host, requester.host.world
         if self._is_answered:
             return
-        machine = pick_live_host(world, asking.via, asking.rng)
-        if machine is None or machine.peer is None:
+        peer_host = pick_live_host(world, requester.via, requester.rng)
+        if peer_host is None or peer_host.peer is None:
             host.after(RETRY_DELAY_S, self.send)
             return
         self._tries += 1
-        deadline = machine.peer.now() + world.conditions.deadline_s
-        world.wake(machine.id)
-        host.after(asking.peer_timeout_s * self._tries, self._on_timeout, self._tries)
-        self._send(machine.peer, deadline, self._reply(machine, deadline))
+        deadline = peer_host.peer.now() + world.conditions.deadline_s
+        world.wake(peer_host.id)
+        host.after(requester.peer_timeout_s * self._tries, self._on_timeout, self._tries)
+        self._send(peer_host.peer, deadline, self._reply(peer_host, deadline))
 
-    def _reply(self, machine: SimHost, deadline: float) -> Reply:
-        host, record, life, sent_at = (
+    def _reply(self, peer_host: SimHost, deadline: float) -> Reply:
+        host, record, boot_id, sent_at = (
             self._requester.host,
             self._requester.record,
-            machine.boot_id,
+            peer_host.boot_id,
             self._requester.host.now(),
         )
-        asked = record.add_request(machine.id, life, self._description, "", deadline)
+        request = record.add_request(peer_host.id, boot_id, self._description, "", deadline)
 
         def reply(outcome: Outcome, index: int) -> None:
-            record.add_response(asked, outcome, index)
-            host.deliver(self._on_outcome, outcome, sent_at, machine, life)
+            record.add_response(request, outcome, index)
+            host.deliver(self._on_outcome, outcome, sent_at, peer_host, boot_id)
 
         return reply
 
@@ -115,15 +122,15 @@ class _RetriedRequest:
             self._requester.via = "any"
             self.send()
 
-    def _on_outcome(self, outcome: Outcome, sent_at: float, machine: SimHost, life: int) -> None:
-        asking = self._requester
+    def _on_outcome(self, outcome: Outcome, sent_at: float, peer_host: SimHost, boot_id: int) -> None:
+        requester = self._requester
         if self._is_answered:
             return
         if not isinstance(outcome, Done | Refused) or (
             isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
         ):
-            asking.host.after(RETRY_DELAY_S, self.send)
+            requester.host.after(RETRY_DELAY_S, self.send)
             return
         self._is_answered = True
-        asking.via = machine.id
-        self._on_response(SimResponse(outcome, sent_at, machine if machine.boot_id == life else None))
+        requester.via = peer_host.id
+        self._on_response(SimResponse(outcome, sent_at, peer_host if peer_host.boot_id == boot_id else None))

@@ -1,6 +1,6 @@
-"""The session of one program, kept alive and trusted as our own clients do it.
+"""The session of a simulated client, renewed in the same way as by the real client.
 
-Law: it is trusted from when a renewal left, by the program's own clock, for less than the cluster grants.
+Invariant: the client measures its lease from the time at which it sent the renewal, and assumes less than the full TTL.
 """
 
 from collections.abc import Callable
@@ -13,20 +13,20 @@ from quorate.netsim.workload.coordination.requester import ResponseCallback, Sim
 from quorate.scheduling.policy.lease import safe_lease_s
 
 RENEW_FRACTION = 1 / 5
-"""Of the TTL."""
+"""The renewal interval as a fraction of the TTL."""
 
 
 class SimSession:
-    """`ended`: called once, when the cluster says that there is none any more."""
+    """A client session. `on_lost` is called once if the cluster reports that the session has ended."""
 
     def __init__(
-        self, asking: SimRequester, record: CoordinationRecord, ttl_s: float, ended: Callable[[], None]
+        self, requester: SimRequester, record: CoordinationRecord, ttl_s: float, on_lost: Callable[[], None]
     ) -> None:
-        self.name = asking.host.name
-        self._requester = asking
-        self._host = asking.host
+        self.name = requester.host.name
+        self._requester = requester
+        self._host = requester.host
         self._ttl_s = ttl_s
-        self._on_lost = ended
+        self._on_lost = on_lost
         self._valid_until = float("-inf")
         self._is_closed = False
         record.sessions[self.name] = self._assumes_valid
@@ -36,42 +36,41 @@ class SimSession:
         return not self._is_closed and self._host.now() < self._valid_until
 
     def _assumes_valid(self) -> bool:
-        """By the program, if it lives."""
         return self.is_valid and not self._host.is_dead
 
     def open(self, then: Callable[[], None]) -> None:
-        def renewed(answer: SimResponse) -> None:
-            self._on_renewal(answer)
+        def renewed(response: SimResponse) -> None:
+            self._on_renewal(response)
             then()
 
         command = IdempotentCommand(
             self.name, msgspec.msgpack.encode(OpenClientSession(self.name, round(self._ttl_s * 1000)))
         )
-        self._requester.call(f"begin {self.name}", command, lambda _answer: self._renew(renewed))
+        self._requester.call(f"begin {self.name}", command, lambda _response: self._renew(renewed))
 
     def close(self, then: Callable[[], None]) -> None:
-        """In peace. From now on it is not trusted."""
+        """Close the session gracefully. The client treats it as invalid immediately."""
         if self._is_closed:
             then()
             return
         self._is_closed = True
-        self._requester.call(f"end {self.name}", CloseClientSession(self.name), lambda _answer: then())
+        self._requester.call(f"end {self.name}", CloseClientSession(self.name), lambda _response: then())
 
-    def _renew(self, told: ResponseCallback) -> None:
+    def _renew(self, on_response: ResponseCallback) -> None:
         if not self._is_closed:
             self._requester.send(
                 f"renew {self.name}",
                 lambda peer, deadline, reply: peer.keepalives.renew(self.name, deadline, reply),
-                told,
+                on_response,
             )
 
-    def _on_renewal(self, answer: SimResponse) -> None:
+    def _on_renewal(self, response: SimResponse) -> None:
         if self._is_closed:
             return
-        if isinstance(answer.outcome, Refused):
+        if isinstance(response.outcome, Refused):
             self._is_closed = True
             self._host.log("is told that its session has ended")
             self._on_lost()
             return
-        self._valid_until = max(self._valid_until, answer.sent_at + safe_lease_s(self._ttl_s))
+        self._valid_until = max(self._valid_until, response.sent_at + safe_lease_s(self._ttl_s))
         self._host.after(self._ttl_s * RENEW_FRACTION, self._renew, self._on_renewal)

@@ -1,6 +1,6 @@
-"""One voter: it proposes what all others propose, votes, and hears what was decided.
+"""A simulated voter that proposes a vote, casts a ballot and waits for the outcome.
 
-Law: whoever cannot know whether it was heard says the same again.
+Requests with an unknown outcome are repeated unchanged.
 """
 
 from quorate.consensus.protocol.commands import CastVote, OpenVote, Refused
@@ -15,22 +15,22 @@ NAMESPACE = "default"
 
 
 class SimVoteClient:
-    def __init__(self, asking: SimRequester, record: CoordinationRecord, name: str, ask: VoteParams) -> None:
-        self._requester = asking
-        self._host = asking.host
+    def __init__(self, requester: SimRequester, record: CoordinationRecord, name: str, params: VoteParams) -> None:
+        self._requester = requester
+        self._host = requester.host
         self._name = name
-        self._params = ask
-        self._ballot = ObservedBallot(name, f"v{ask.voter}")
+        self._params = params
+        self._ballot = ObservedBallot(name, f"v{params.voter}")
         record.ballots.append(self._ballot)
 
     def start(self) -> None:
-        ask = self._params
-        voters = tuple([Voter(f"v{n}", 1 + n, ask.veto and not n) for n in range(ask.voters)])
-        command = OpenVote(NAMESPACE, self._name, b"1", voters, ask.rule, 0, round(ask.patience_s * 1000))
+        params = self._params
+        voters = tuple([Voter(f"v{n}", 1 + n, params.veto and not n) for n in range(params.voters)])
+        command = OpenVote(NAMESPACE, self._name, b"1", voters, params.rule, 0, round(params.patience_s * 1000))
         self._requester.call(f"propose {self._name}", command, self._on_proposed)
 
-    def _on_proposed(self, answer: SimResponse) -> None:
-        if self._params.dies or isinstance(answer.outcome, Refused):
+    def _on_proposed(self, response: SimResponse) -> None:
+        if self._params.dies or isinstance(response.outcome, Refused):
             self._ballot.is_finished = True
             self._host.crash()
         else:
@@ -40,22 +40,22 @@ class SimVoteClient:
         command = CastVote(NAMESPACE, self._name, self._ballot.voter, self._params.choice)
         self._requester.call(f"vote on {self._name}", command, self._on_response)
 
-    def _on_response(self, answer: SimResponse) -> None:
-        if isinstance(answer.outcome, Refused):  # it was decided without it
+    def _on_response(self, response: SimResponse) -> None:
+        if isinstance(response.outcome, Refused):  # The vote was decided before this ballot arrived.
             self._ballot.is_finished = True
             return
-        number, state, _ = answer.outcome.value
+        number, state, _ = response.outcome.value
         self._ballot.vote = int(number)
         if state != "open":
             self._on_outcome(state)
-        elif answer.host is None:
+        elif response.host is None:
             self._cast()
         else:
             self._host.log(f"votes {self._params.choice} on {self._name}")
-            LongPoll(self._host, answer.host, int(number), self._on_wakeup, self._cast)
+            LongPoll(self._host, response.host, int(number), self._on_wakeup, self._cast)
 
-    def _on_wakeup(self, turn: WaitResult, _fences: list[int]) -> None:
-        self._on_outcome(turn.kind)
+    def _on_wakeup(self, result: WaitResult, _fences: list[int]) -> None:
+        self._on_outcome(result.kind)
 
     def _on_outcome(self, state: str) -> None:
         self._ballot.outcome, self._ballot.is_finished = state, True

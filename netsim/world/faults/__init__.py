@@ -1,6 +1,7 @@
-"""What may go wrong, one class per kind.
+"""Fault injection, with one class for each kind of fault.
 
-Laws:
-- A kind strikes a world now and says how it ends. Two that overlap add up: what both did is over when both are.
-- A kind draws its small print from a stream named by its own place in the scenario, and touches no other stream.
+Invariants:
+- Injecting a fault returns a function that ends it. The effect of overlapping faults lasts until all of them have
+  ended.
+- Each fault has its own random stream, derived from its time, kind and targets.
 """

@@ -1,4 +1,4 @@
-"""What all kinds of faults share: whom they hit, what they draw."""
+"""The base class of all fault kinds, and the resolution of roles to peers."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -15,13 +15,16 @@ EndFault = Callable[[], None]
 
 
 class FaultKind(ABC):
-    """`strike` says how to end it, or None: there was nothing to strike. `tells_itself`: what it does is counted where
-    it happens, not when it is prepared.
+    """A kind of fault. The class attributes declare which `Fault` fields it uses.
 
-    Of `amount`: `bounds`, least and most, where it is a number; `words` where it is one of these; `needs_amount`: there
-    is none to take where a fault names none.
-
-    Of the rest of a fault: `has_other_side`: `to` means something; `strikes_all`: `on` does not; `lasts`: `for_s` does.
+    Attributes:
+        counted_when_triggered: The fault is counted when it takes effect instead of when it is injected.
+        bounds: The minimum and maximum of a numeric `amount`.
+        choices: The allowed values of a string `amount`.
+        needs_amount: `amount` has no default.
+        has_other_side: The fault uses `to`.
+        is_cluster_wide: The fault ignores `on`.
+        has_duration: The fault uses `for_s`.
     """
 
     counted_when_triggered: ClassVar[bool] = False
@@ -32,32 +35,33 @@ class FaultKind(ABC):
     is_cluster_wide: ClassVar[bool] = False
     has_duration: ClassVar[bool] = True
 
-    def __init__(self, fault: Fault, draw: SeededEntropy) -> None:
+    def __init__(self, fault: Fault, rng: SeededEntropy) -> None:
         self.fault = fault
-        self.rng = draw
+        self.rng = rng
 
     @abstractmethod
-    def inject(self, world: "World") -> EndFault | None: ...
+    def inject(self, world: "World") -> EndFault | None:
+        """Apply the fault and return a function that ends it, or None if the fault had no target."""
 
     def targets(self, world: "World") -> list[PeerId]:
-        """Whom it hits, roles taken as they are now; all, if it names nobody."""
+        """Resolve `on` to peers, using their current roles. Defaults to all peers."""
         return resolve_peers(world, self.fault.on, []) if self.fault.on else list(world.ids)
 
     def other_side(self, world: "World") -> list[PeerId]:
-        """The other side; everybody else, if it names nobody."""
-        here = self.targets(world)
-        return [peer for peer in resolve_peers(world, self.fault.to or ("others",), here) if peer not in here]
+        """Resolve `to` to peers. Defaults to all peers that are not targets."""
+        targets = self.targets(world)
+        return [peer for peer in resolve_peers(world, self.fault.to or ("others",), targets) if peer not in targets]
 
     @classmethod
     def check_amount(cls, amount: float | str | None) -> str:
-        """What `amount` should have been; "": it is right."""
+        """Describe the expected amount if `amount` is invalid. Otherwise return an empty string."""
         if isinstance(amount, str):
-            is_right = amount in cls.choices
+            is_valid = amount in cls.choices
         elif amount is None:
-            is_right = not cls.needs_amount
+            is_valid = not cls.needs_amount
         else:
-            is_right = cls.bounds is not None and cls.bounds[0] <= amount <= cls.bounds[1]
-        if is_right:
+            is_valid = cls.bounds is not None and cls.bounds[0] <= amount <= cls.bounds[1]
+        if is_valid:
             return ""
         if cls.bounds is not None:
             return f"a number from {cls.bounds[0]:g} to {cls.bounds[1]:g}"
@@ -70,8 +74,8 @@ class FaultKind(ABC):
         return default if self.fault.for_s is None else self.fault.for_s
 
 
-def resolve_peers(world: "World", names: tuple[str, ...], here: list[PeerId]) -> list[PeerId]:
-    """Peers of names and roles, each once, in the order of the world; `others`: all that are not `here`."""
+def resolve_peers(world: "World", names: tuple[str, ...], targets: list[PeerId]) -> list[PeerId]:
+    """Resolve peer IDs and roles to a sorted list of distinct peers. `others` means all peers not in `targets`."""
     found: set[PeerId] = set()
     for name in names:
         if name in ("leader", "follower"):
@@ -79,19 +83,19 @@ def resolve_peers(world: "World", names: tuple[str, ...], here: list[PeerId]) ->
         elif name == "all":
             found.update(world.ids)
         elif name == "others":
-            found.update(peer for peer in world.ids if peer not in here)
+            found.update(peer for peer in world.ids if peer not in targets)
         else:
             found.add(name)
     return [peer for peer in world.ids if peer in found]
 
 
 def _with_role(world: "World", role: str) -> list[PeerId]:
-    """One, or nobody: the leader, or the first that lives and is not."""
+    """Return the leader or the first live follower, or an empty list if there is none."""
     leader = world.leader()
     if role == "leader":
         return [] if leader is None else [leader.id]
-    return [machine.id for machine in world.live() if leader is None or machine.id != leader.id][:1]
+    return [host.id for host in world.live() if leader is None or host.id != leader.id][:1]
 
 
 def nothing_to_undo() -> None:
-    """What struck has nothing that lasts."""
+    """End an instantaneous fault."""

@@ -1,4 +1,4 @@
-"""Faults of clocks."""
+"""Clock faults."""
 
 from typing import TYPE_CHECKING
 
@@ -9,11 +9,11 @@ if TYPE_CHECKING:
     from quorate.netsim.world.world import World
 
 MAX_JUMP_S = 1e9
-"""Some thirty years."""
+"""About 30 years."""
 
 
 class ClockJump(FaultKind):
-    """The wall clock jumps by `amount` seconds (drawn: up to an hour either way), and back when it is over."""
+    """Shifts the wall clock by `amount` seconds until the fault ends. The default is random, within one hour."""
 
     bounds = (-MAX_JUMP_S, MAX_JUMP_S)
 
@@ -23,32 +23,34 @@ class ClockJump(FaultKind):
         for clock in clocks:
             clock.wall_offset_ms += by_ms
 
-        def back() -> None:
+        def restore() -> None:
             for clock in clocks:
                 clock.wall_offset_ms -= by_ms
 
-        return back if clocks else None
+        return restore if clocks else None
 
 
 class ClockRate(FaultKind):
-    """The monotonic clock runs at `amount` times its rate (drawn: within 1 %, so that two stay within the bound the
-    peers are told). Beyond that bound nothing is promised, and whatever broke would be no bug.
+    """Multiplies the rate of the monotonic clock by `amount`.
+
+    The default is random, within 1%. `amount` is limited to the configured drift bound, because the guarantees do not
+    apply beyond it.
     """
 
     bounds = (1.0 - RATE_BOUND, 1.0 + RATE_BOUND)
 
     def inject(self, world: "World") -> EndFault | None:
         factor = self.amount_or(self.rng.between(0.99, 1.01))
-        machines = [world.hosts[peer] for peer in self.targets(world)]
-        for machine in machines:
-            machine.rates.append(factor)
-            machine.update_clock_rate()
-            world.wake(machine.id)
+        hosts = [world.hosts[peer] for peer in self.targets(world)]
+        for host in hosts:
+            host.rates.append(factor)
+            host.update_clock_rate()
+            world.wake(host.id)
 
-        def right() -> None:
-            for machine in machines:
-                machine.rates.remove(factor)
-                machine.update_clock_rate()
-                world.wake(machine.id)
+        def restore() -> None:
+            for host in hosts:
+                host.rates.remove(factor)
+                host.update_clock_rate()
+                world.wake(host.id)
 
-        return right if machines else None
+        return restore if hosts else None

@@ -1,4 +1,4 @@
-"""Faults of disks."""
+"""Disk faults."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ MAX_FLUSH_DELAY_S = 600.0
 
 
 class Wipe(FaultKind):
-    """An empty disk under the old name, back after `for_s`; only while the others can spare what the old one held."""
+    """Replaces a peer's disk with an empty one and restarts it after `for_s`. Requires `World.may_lose_disk`."""
 
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)[:1]
@@ -24,8 +24,9 @@ class Wipe(FaultKind):
 
 
 class BitRot(FaultKind):
-    """The process dies, `amount` bits (3) of one of its files turn over, and it is started again after `for_s`; only
-    while the others can spare what the disk held.
+    """Kills a peer, flips `amount` bits (default 3) in one file, and restarts the peer after `for_s`.
+
+    The fault is skipped unless `World.may_lose_disk` allows it.
     """
 
     bounds = (1.0, MAX_BITS)
@@ -34,15 +35,15 @@ class BitRot(FaultKind):
         peers = self.targets(world)[:1]
         if not peers or not world.may_lose_disk(peers[0]):
             return None
-        machine = world.hosts[peers[0]]
-        world.keep_down(machine.id)
-        world.kill(machine.id)
-        machine.disk.flip_bits(self.rng, int(self.amount_or(3.0)))
-        return lambda: world.allow_restart(machine.id)
+        host = world.hosts[peers[0]]
+        world.keep_down(host.id)
+        world.kill(host.id)
+        host.disk.flip_bits(self.rng, int(self.amount_or(3.0)))
+        return lambda: world.allow_restart(host.id)
 
 
 class DiskSlow(FaultKind):
-    """Every flush takes `amount` seconds more (0.05)."""
+    """Adds `amount` seconds (default 0.05) to every flush."""
 
     bounds = (0.0, MAX_FLUSH_DELAY_S)
 
@@ -52,52 +53,54 @@ class DiskSlow(FaultKind):
         for disk in disks:
             disk.added_s.append(added)
 
-        def quick() -> None:
+        def restore() -> None:
             for disk in disks:
                 disk.added_s.remove(added)
 
-        return quick if disks else None
+        return restore if disks else None
 
 
 class DiskError(FaultKind):
-    """The next flush fails (EIO), which ends the process; after `for_s` it finds a sound disk."""
+    """Fails the next flush with EIO, which stops the peer. It restarts with a healthy disk after `for_s`."""
 
     def inject(self, world: "World") -> EndFault | None:
-        live = {machine.id for machine in world.live()}
-        machines = [world.hosts[peer] for peer in self.targets(world) if peer in live]
-        for machine in machines:
-            world.keep_down(machine.id)
-            machine.disk.fail_next = "EIO"
+        live = {host.id for host in world.live()}
+        hosts = [world.hosts[peer] for peer in self.targets(world) if peer in live]
+        for host in hosts:
+            world.keep_down(host.id)
+            host.disk.fail_next = "EIO"
 
-        def sound() -> None:
-            for machine in machines:
-                machine.disk.fail_next = None
-                world.allow_restart(machine.id)
+        def restore() -> None:
+            for host in hosts:
+                host.disk.fail_next = None
+                world.allow_restart(host.id)
 
-        return sound if machines else None
+        return restore if hosts else None
 
 
 class DiskFull(FaultKind):
-    """`amount` `floor` (the default): space is short, submissions are refused, the rest goes on; `enospc`: nothing more
-    fits, and a process that has to make a file ends.
+    """Simulates a full disk.
+
+    If `amount` is `floor` (the default), free space is below the minimum and the peer only rejects submissions. If it
+    is `enospc`, creating a file also fails, which stops the peer.
     """
 
     choices = frozenset(("floor", "enospc"))
 
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)
-        nothing_fits = self.fault.amount == "enospc"
+        is_enospc = self.fault.amount == "enospc"
         for peer in peers:
             disk = world.hosts[peer].disk
-            disk.full += nothing_fits
+            disk.full += is_enospc
             disk.low_space += 1
             world.keep_down(peer)
 
-        def space() -> None:
+        def restore() -> None:
             for peer in peers:
                 disk = world.hosts[peer].disk
-                disk.full -= nothing_fits
+                disk.full -= is_enospc
                 disk.low_space -= 1
                 world.allow_restart(peer)
 
-        return space if peers else None
+        return restore if peers else None

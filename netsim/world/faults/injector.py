@@ -1,4 +1,4 @@
-"""Faults with a scope: in force for the length of a `with` block, or for as long as a scenario says."""
+"""Inject faults at a scheduled time or for the duration of a `with` block."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class FaultInjector:
-    """The part of a world that faults are given to."""
+    """The mixin that gives `World` its fault injection methods."""
 
     now: float
     network: "SimNetwork"
@@ -24,19 +24,19 @@ class FaultInjector:
         self._fault_count = 0
 
     def inject(self, fault: Fault) -> ActiveFault | None:
-        """Now, for `for_s` seconds or until `end()`. None: there was nothing to strike."""
-        world = cast("World", self)  # the one class this is a part of
+        """Inject a fault now, until `for_s` has passed or it is ended. Returns None if it had no target."""
+        world = cast("World", self)  # Only `World` uses this mixin.
         self._fault_count += 1
-        rule = inject_fault(world, fault, self._fault_count)
-        if rule is not None:
-            self._active = [one for one in self._active if one.is_active]
-            self._active.append(rule)
+        active = inject_fault(world, fault, self._fault_count)
+        if active is not None:
+            self._active = [other for other in self._active if other.is_active]
+            self._active.append(active)
             if fault.for_s is not None:
-                world.after(fault.for_s, rule.end)
-        return rule
+                world.after(fault.for_s, active.end)
+        return active
 
     def schedule_fault(self, fault: Fault) -> None:
-        """It strikes at `fault.at`."""
+        """Schedule a fault for injection at `fault.at`."""
 
         def now() -> None:
             self.inject(fault)
@@ -44,71 +44,71 @@ class FaultInjector:
         cast("World", self).after(fault.at - self.now, now)
 
     def end_faults(self) -> None:
-        """All that are in force."""
-        rules, self._active = self._active, []
-        for rule in rules:
-            rule.end()
+        """End all active faults."""
+        faults, self._active = self._active, []
+        for active in faults:
+            active.end()
 
     @contextmanager
     def with_fault(self, fault: Fault) -> Iterator[None]:
-        """In force until the block is left."""
-        rule = self.inject(fault)
-        assert rule is not None, f"there was nothing to strike: {fault}"
+        """Keep a fault active for the duration of the block."""
+        active = self.inject(fault)
+        assert active is not None, f"there was nothing to strike: {fault}"
         try:
             yield
         finally:
-            rule.end()
+            active.end()
 
     @contextmanager
     def partition(self, *side: PeerId) -> Iterator[None]:
-        """Cut the peers of `side` from all others, both ways."""
+        """Partition the given peers from all other peers, in both directions."""
         with self.with_fault(Fault(at=self.now, do="partition", on=side)):
             yield
 
     @contextmanager
     def one_way(self, source: PeerId, target: PeerId) -> Iterator[None]:
-        """What `source` sends does not arrive at `target`."""
+        """Block traffic from `source` to `target`."""
         with self.with_fault(Fault(at=self.now, do="one_way", on=(source,), to=(target,))):
             yield
 
     @contextmanager
-    def partial(self, one: PeerId, other: PeerId) -> Iterator[None]:
-        """These two do not hear each other; everybody else hears both."""
-        with self.with_fault(Fault(at=self.now, do="partial", on=(one,), to=(other,))):
+    def partial(self, peer: PeerId, other: PeerId) -> Iterator[None]:
+        """Block traffic between two peers, while the other peers can still reach both."""
+        with self.with_fault(Fault(at=self.now, do="partial", on=(peer,), to=(other,))):
             yield
 
     @contextmanager
     def stalled(self, source: PeerId, target: PeerId) -> Iterator[None]:
-        """What `source` sends is held back and arrives when the block is left."""
+        """Buffer traffic from `source` to `target` and deliver it when the block exits."""
         with self.with_fault(Fault(at=self.now, do="stall", on=(source,), to=(target,))):
             yield
 
     @contextmanager
-    def slow_link(self, one: PeerId, other: PeerId, added_s: float) -> Iterator[None]:
-        """`added_s` more, each way, between these two."""
-        with self.with_fault(Fault(at=self.now, do="slow_link", on=(one,), to=(other,), amount=added_s)):
+    def slow_link(self, peer: PeerId, other: PeerId, added_s: float) -> Iterator[None]:
+        """Add `added_s` seconds of latency in each direction between two peers."""
+        with self.with_fault(Fault(at=self.now, do="slow_link", on=(peer,), to=(other,), amount=added_s)):
             yield
 
     @contextmanager
     def slow_disk(self, peer: PeerId, added_s: float) -> Iterator[None]:
-        """`added_s` more for every flush."""
+        """Add `added_s` seconds to every flush of a peer's disk."""
         with self.with_fault(Fault(at=self.now, do="disk_slow", on=(peer,), amount=added_s)):
             yield
 
     @contextmanager
     def frozen(self, *peers: PeerId) -> Iterator[None]:
-        """SIGSTOP, and SIGCONT when the block is left."""
+        """Suspend the given peers and resume them when the block exits."""
         with self.with_fault(Fault(at=self.now, do="freeze", on=peers)):
             yield
 
     @contextmanager
     def down(self, *peers: PeerId) -> Iterator[None]:
-        """Killed, and started when the block is left."""
+        """Kill the given peers and restart them when the block exits."""
         with self.with_fault(Fault(at=self.now, do="kill", on=peers)):
             yield
 
     def block_links(self, links: Sequence[tuple[PeerId, PeerId]]) -> None:
-        """Both ways, until `heal`."""
+        """Block the given links in both directions until `unblock_links` is called."""
         for a, b in links:
             self.network.block(a, b)
             self.network.block(b, a)

@@ -1,4 +1,4 @@
-"""Faults of links. Amounts are seconds."""
+"""Network faults. All amounts are in seconds."""
 
 from abc import abstractmethod
 from typing import TYPE_CHECKING
@@ -19,7 +19,7 @@ class _BlockedLinks(FaultKind):
 
     @abstractmethod
     def pairs(self, world: "World") -> Pairs:
-        """The directions that are cut."""
+        """Return the (source, target) links to block."""
 
     def inject(self, world: "World") -> EndFault | None:
         pairs = self.pairs(world)
@@ -34,14 +34,14 @@ class _BlockedLinks(FaultKind):
 
 
 class Partition(_BlockedLinks):
-    """`on` is cut from `to` (all others, if not named), both ways."""
+    """Blocks traffic in both directions between `on` and `to`. `to` defaults to all other peers."""
 
     def pairs(self, world: "World") -> Pairs:
         return [pair for a in self.targets(world) for b in self.other_side(world) for pair in ((a, b), (b, a))]
 
 
 class PartialPartition(_BlockedLinks):
-    """Two peers (or sides) do not hear each other, while a third hears both."""
+    """Blocks traffic between two peers, while the other peers can still reach both."""
 
     def pairs(self, world: "World") -> Pairs:
         a, b = self.targets(world)[:1], self.other_side(world)[:1]
@@ -49,7 +49,7 @@ class PartialPartition(_BlockedLinks):
 
 
 class OneWayPartition(_BlockedLinks):
-    """What `on` sends to `to` does not arrive; what it hears does."""
+    """Blocks traffic from `on` to `to`, but not in the opposite direction."""
 
     def pairs(self, world: "World") -> Pairs:
         return [(a, b) for a in self.targets(world) for b in self.other_side(world)]
@@ -63,7 +63,7 @@ class _LinkFault(FaultKind):
 
 
 class ConnectionReset(_LinkFault):
-    """Connections from `on` to `to` are reset, with what was on its way."""
+    """Resets the connections from `on` to `to` and discards the frames in flight."""
 
     has_duration = False
 
@@ -75,40 +75,40 @@ class ConnectionReset(_LinkFault):
 
 
 class HalfOpen(_LinkFault):
-    """`to` has forgotten the connections of `on`, which believes in them until it is told."""
+    """Silently discards the frames from `on` to `to`. The connection is reset when the fault ends."""
 
     def inject(self, world: "World") -> EndFault | None:
-        struck: list[tuple[SimLink, SimConnection]] = []
+        affected: list[tuple[SimLink, SimConnection]] = []
         for link in self.links(world):
             if link.connection is not None:
                 link.connection.make_half_open()
-                struck.append((link, link.connection))
+                affected.append((link, link.connection))
 
-        def told() -> None:
-            for link, connection in struck:
+        def reset() -> None:
+            for link, connection in affected:
                 if link.connection is connection:
                     world.network.drop(link.source, link.target)
 
-        return told if struck else None
+        return reset if affected else None
 
 
 class Stall(_LinkFault):
-    """Links hold what is sent and give it out when it is over; no connection drops."""
+    """Buffers frames until the fault ends, without dropping the connection."""
 
     def inject(self, world: "World") -> EndFault | None:
         links = self.links(world)
         for link in links:
             world.network.stall(link.source, link.target)
 
-        def go_on() -> None:
+        def resume() -> None:
             for link in links:
                 world.network.unstall(link.source, link.target)
 
-        return go_on if links else None
+        return resume if links else None
 
 
 class SlowLink(_LinkFault):
-    """`amount` seconds more (0.1) each way between `on` and `to`."""
+    """Adds `amount` seconds (default 0.1) of latency in each direction between `on` and `to`."""
 
     bounds = (0.0, MAX_LINK_DELAY_S)
 
@@ -119,16 +119,17 @@ class SlowLink(_LinkFault):
         for link in links:
             link.added_s.append(added)
 
-        def quick() -> None:
+        def restore() -> None:
             for link in links:
                 link.added_s.remove(added)
 
-        return quick if links else None
+        return restore if links else None
 
 
 class StaleFrames(_LinkFault):
-    """A connection stalls, is dropped and dialled again, and what the old one held arrives `amount` seconds (0.3) after
-    that, beside the frames of the new one.
+    """Stalls and resets a connection, then delivers its buffered frames `amount` seconds later (default 0.3).
+
+    The stale frames interleave with the frames of the new connection.
     """
 
     bounds = (0.0, MAX_LINK_DELAY_S)

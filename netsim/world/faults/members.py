@@ -1,4 +1,4 @@
-"""Somebody changes who belongs to the cluster, while everything else goes wrong."""
+"""Membership changes that are injected alongside other faults."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ ROLES: dict[str, Role | None] = {"voter": "voter", "nonvoter": "nonvoter", "out"
 
 
 class MembershipFault(FaultKind):
-    """Whoever leads is asked to make `on` a member that votes, one that does not, or none, as `amount` says."""
+    """Asks the leader to change the role of `on` to `amount`: `voter`, `nonvoter`, or `out` to remove it."""
 
     choices = frozenset(ROLES)
     needs_amount = True
@@ -23,6 +23,6 @@ class MembershipFault(FaultKind):
         if leader is None:
             return None
         role = ROLES[str(self.fault.amount)]
-        taken = [isinstance(leader.raft.change(ConfChange(peer, role)), int) for peer in self.targets(world)]
+        accepted = [isinstance(leader.raft.change(ConfChange(peer, role)), int) for peer in self.targets(world)]
         world.wake(leader.id)
-        return nothing_to_undo if any(taken) else None
+        return nothing_to_undo if any(accepted) else None

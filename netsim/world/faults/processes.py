@@ -1,4 +1,4 @@
-"""Faults of processes and of the power they run on. `for_s`: how long they stay down."""
+"""Process and power faults. `for_s` is the time for which the affected peers stay down."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 MAX_DURATION_S = 3_600.0
 MAX_BURST = 10_000.0
-"""Submissions."""
+"""Maximum number of submissions in one burst."""
 
 
 class _Outage(FaultKind):
@@ -22,36 +22,36 @@ class _Outage(FaultKind):
             world.keep_down(peer)
             self.take_down(world, peer)
 
-        def back() -> None:
+        def restart() -> None:
             for peer in peers:
                 world.allow_restart(peer)
 
-        return back if peers else None
+        return restart if peers else None
 
     def take_down(self, world: "World", peer: PeerId) -> None:
         world.kill(peer)
 
 
 class Kill(_Outage):
-    """kill -9."""
+    """Kills the process, like `kill -9`."""
 
 
 class PowerLoss(_Outage):
-    """Power fails: what was not flushed is there or not, sector by sector."""
+    """Cuts the power. Each unsynced disk sector may be lost."""
 
     def take_down(self, world: "World", peer: PeerId) -> None:
         world.lose_power(peer)
 
 
 class TornWrite(_Outage):
-    """Power fails in the middle of the last write."""
+    """Cuts the power in the middle of the last write."""
 
     def take_down(self, world: "World", peer: PeerId) -> None:
         world.tear_write(peer)
 
 
 class KillAll(_Outage):
-    """All processes die at once; each comes back when it likes, the last after `for_s` (3)."""
+    """Kills all peers at once. Each restarts at a random time within `for_s` seconds (default 3)."""
 
     is_cluster_wide = True
 
@@ -60,21 +60,21 @@ class KillAll(_Outage):
             world.keep_down(peer)
             self.take_down(world, peer)
         last = self.duration_or(3.0)
-        back = PendingRestarts(world, list(world.ids))
+        restarts = PendingRestarts(world, list(world.ids))
         for peer in world.ids:
-            world.after(self.rng.random() * last, back.restart, peer)
-        return back.restart_all
+            world.after(self.rng.random() * last, restarts.restart, peer)
+        return restarts.restart_all
 
 
 class PowerLossAll(KillAll):
-    """The whole site loses power."""
+    """Cuts the power of all peers at once."""
 
     def take_down(self, world: "World", peer: PeerId) -> None:
         world.lose_power(peer)
 
 
 class PendingRestarts:
-    """Peers that come back one by one, or all of them when it is over; each once."""
+    """Tracks stopped peers so that each one is restarted exactly once."""
 
     def __init__(self, world: "World", peers: list[PeerId]) -> None:
         self._world = world
@@ -91,65 +91,68 @@ class PendingRestarts:
 
 
 class RollingKill(FaultKind):
-    """One after the other is killed and comes back, each down for `amount` seconds (0.5), within `for_s` (5)."""
+    """Kills the peers one at a time over `for_s` seconds (default 5).
+
+    Each is down for `amount` seconds (default 0.5).
+    """
 
     bounds = (0.0, MAX_DURATION_S)
 
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)
-        every = self.duration_or(5.0) / max(1, len(peers))
-        back = PendingRestarts(world, [])
-        over: list[bool] = []
+        interval_s = self.duration_or(5.0) / max(1, len(peers))
+        restarts = PendingRestarts(world, [])
+        ended: list[bool] = []
 
-        def next_one(peer: PeerId) -> None:
-            if not over:
+        def kill_next(peer: PeerId) -> None:
+            if not ended:
                 world.keep_down(peer)
-                back.down.append(peer)
+                restarts.down.append(peer)
                 world.kill(peer)
 
-        for place, peer in enumerate(peers):
-            world.after(place * every, next_one, peer)
-            world.after(place * every + min(every, self.amount_or(0.5)), back.restart, peer)
+        for position, peer in enumerate(peers):
+            world.after(position * interval_s, kill_next, peer)
+            world.after(position * interval_s + min(interval_s, self.amount_or(0.5)), restarts.restart, peer)
 
         def end() -> None:
-            over.append(True)
-            back.restart_all()
+            ended.append(True)
+            restarts.restart_all()
 
         return end
 
 
 class KillTwice(FaultKind):
-    """Killed, back after `amount` seconds (0.2), and killed again while it comes back."""
+    """Kills a peer, restarts it within `amount` seconds (default 0.2), and kills it again during recovery."""
 
     bounds = (0.0, MAX_DURATION_S)
 
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)
-        back = PendingRestarts(world, list(peers))
+        restarts = PendingRestarts(world, list(peers))
         for peer in peers:
             world.keep_down(peer)
             world.kill(peer)
             first = self.rng.random() * self.amount_or(0.2)
-            world.after(first, self._restart_briefly, world, peer, back)
-        return back.restart_all
+            world.after(first, self._restart_briefly, world, peer, restarts)
+        return restarts.restart_all
 
-    def _restart_briefly(self, world: "World", peer: PeerId, back: PendingRestarts) -> None:
-        """Up for a moment, then down until it is over."""
-        if peer not in back.down:
+    def _restart_briefly(self, world: "World", peer: PeerId, restarts: PendingRestarts) -> None:
+        if peer not in restarts.down:
             return
         world.allow_restart(peer)
         world.keep_down(peer)
-        world.after(self.rng.random() * 0.2, self._kill_again, world, peer, back)
+        world.after(self.rng.random() * 0.2, self._kill_again, world, peer, restarts)
 
     @staticmethod
-    def _kill_again(world: "World", peer: PeerId, back: PendingRestarts) -> None:
-        if peer in back.down:
+    def _kill_again(world: "World", peer: PeerId, restarts: PendingRestarts) -> None:
+        if peer in restarts.down:
             world.kill(peer)
 
 
 class KillAt(FaultKind):
-    """Dies at the fault point `amount`, if it comes there before this is over or another point takes its place, and is
-    back within a second; counted when that happens.
+    """Kills a peer when it reaches the failpoint named by `amount`. The peer restarts within one second.
+
+    The failpoint stays armed until the fault ends or another failpoint is armed on the same host.
     """
 
     counted_when_triggered = True
@@ -158,65 +161,65 @@ class KillAt(FaultKind):
     loses_power = False
 
     def inject(self, world: "World") -> EndFault | None:
-        machines = [world.hosts[peer] for peer in self.targets(world)]
+        hosts = [world.hosts[peer] for peer in self.targets(world)]
         point = self.fault.amount
         assert isinstance(point, str), f"{self.fault.do} needs the name of a fault point, got {point!r}"
-        for machine in machines:
-            machine.armed, machine.restart_after_s = point, self.rng.random()
-            machine.loses_power = self.loses_power
+        for host in hosts:
+            host.armed, host.restart_after_s = point, self.rng.random()
+            host.loses_power = self.loses_power
 
         def disarm() -> None:
-            for machine in machines:
-                if machine.armed == point:
-                    machine.armed = None
+            for host in hosts:
+                if host.armed == point:
+                    host.armed = None
 
-        return disarm if machines else None
+        return disarm if hosts else None
 
 
 class PowerLossAt(KillAt):
-    """As `kill_at`, and what was not flushed at that moment is there or not."""
+    """Cuts a peer's power when it reaches the failpoint named by `amount`."""
 
     loses_power = True
 
 
 class Freeze(FaultKind):
-    """SIGSTOP; SIGCONT when it is over, unless it was killed meanwhile."""
+    """Suspends the process until the fault ends, like SIGSTOP and SIGCONT."""
 
     def inject(self, world: "World") -> EndFault | None:
-        lives = [(peer, world.hosts[peer].boot_id) for peer in self.targets(world) if world.running(peer) is not None]
-        for peer, _ in lives:
+        processes = [
+            (peer, world.hosts[peer].boot_id) for peer in self.targets(world) if world.running(peer) is not None
+        ]
+        for peer, _ in processes:
             world.freeze(peer)
 
         def thaw() -> None:
-            for peer, life in lives:
-                if world.hosts[peer].boot_id == life:
+            for peer, boot_id in processes:
+                if world.hosts[peer].boot_id == boot_id:
                     world.thaw(peer)
 
-        return thaw if lives else None
+        return thaw if processes else None
 
 
 class CpuStarvation(FaultKind):
-    """Something hogs the processor: every turn of the process comes `amount` seconds late (0.25)."""
+    """Delays every step of the peer by `amount` seconds (default 0.25), as on an overloaded CPU."""
 
     bounds = (0.0, MAX_DURATION_S)
 
     def inject(self, world: "World") -> EndFault | None:
-        late_s = self.amount_or(0.25)
-        machines = [world.hosts[peer] for peer in self.targets(world)]
-        for machine in machines:
-            machine.step_delays_s.append(late_s)
+        delay_s = self.amount_or(0.25)
+        hosts = [world.hosts[peer] for peer in self.targets(world)]
+        for host in hosts:
+            host.step_delays_s.append(delay_s)
 
-        def leave_alone() -> None:
-            for machine in machines:
-                machine.step_delays_s.remove(late_s)
+        def restore() -> None:
+            for host in hosts:
+                host.step_delays_s.remove(delay_s)
 
-        return leave_alone if machines else None
+        return restore if hosts else None
 
 
 class VersionChange(_Outage):
-    """Another version of Quorate is installed, which knows feature levels up to `amount` (the newest there is); it is
-    killed for that, and back with the other one when this is over.
-    """
+    """Restarts a peer with a release that supports feature levels up to `amount` (default: the newest level)."""
 
     bounds = (OLDEST, NEWEST)
 
@@ -225,7 +228,7 @@ class VersionChange(_Outage):
 
 
 class TransferFault(FaultKind):
-    """The leader is asked to hand on, to `to` if that is one peer."""
+    """Starts a leadership transfer. If `to` names one peer, that peer is the target."""
 
     has_other_side = True
     is_cluster_wide = True
@@ -241,7 +244,7 @@ class TransferFault(FaultKind):
 
 
 class Overload(FaultKind):
-    """`amount` submissions (200) at once through each of `on`."""
+    """Sends `amount` submissions (default 200) at once to each peer in `on`."""
 
     bounds = (1.0, MAX_BURST)
     has_duration = False

@@ -1,4 +1,4 @@
-"""The kinds by name, and one rule in force."""
+"""The registry of fault kinds, and the handle for an active fault."""
 
 from typing import TYPE_CHECKING
 
@@ -44,7 +44,7 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
 
 
 class ActiveFault:
-    """A fault that has struck, until it is over."""
+    """A fault that has been injected and can be ended."""
 
     def __init__(self, world: "World", fault: Fault, number: int, end: EndFault) -> None:
         self._world = world
@@ -57,7 +57,7 @@ class ActiveFault:
         return self._end is not None
 
     def end(self) -> None:
-        """Once; after that, nothing."""
+        """End the fault. Further calls do nothing."""
         end, self._end = self._end, None
         if end is None:
             return
@@ -66,21 +66,21 @@ class ActiveFault:
 
 
 def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
-    """What a trace tells of it."""
-    told: dict[str, str | int | float] = {"n": number, "do": fault.do}
+    """Return the fields that describe a fault in the trace."""
+    fields: dict[str, str | int | float] = {"n": number, "do": fault.do}
     if fault.on:
-        told["on"] = ", ".join(fault.on)
+        fields["on"] = ", ".join(fault.on)
     if fault.to:
-        told["to"] = ", ".join(fault.to)
+        fields["to"] = ", ".join(fault.to)
     if fault.amount is not None:
-        told["amount"] = fault.amount
-    return told
+        fields["amount"] = fault.amount
+    return fields
 
 
 def inject_fault(world: "World", fault: Fault, number: int) -> ActiveFault | None:
-    """Now. None: there was nothing to strike. Raises KeyError for a kind that is none."""
-    place = f"fault {fault.at!r} {fault.do} {','.join(fault.on)} {','.join(fault.to)}"
-    kind = FAULT_KINDS[fault.do](fault, world.stream(place))
+    """Inject a fault now. Returns None if it had no target, and raises `KeyError` for an unknown kind."""
+    stream = f"fault {fault.at!r} {fault.do} {','.join(fault.on)} {','.join(fault.to)}"
+    kind = FAULT_KINDS[fault.do](fault, world.stream(stream))
     world.trace.record(world.now, "fault", "", **trace_fields(fault, number))
     end = kind.inject(world)
     if end is None:

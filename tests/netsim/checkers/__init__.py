@@ -1,1 +1,1 @@
-"""Checkers of the virtual world: sound runs are silent, planted mistakes are seen."""
+"""Tests that checkers accept correct runs and detect injected bugs."""

@@ -1,7 +1,6 @@
-"""Mistakes for checkers that no mutant of `tests.mutation.mutants` shows as they need it, made in memory.
+"""Deliberate bugs for checkers that no mutant in `tests/mutation` triggers.
 
-Law: each is a small patch of our own code that makes the peers do wrong; its name says what they then do. No checker
-and no client is touched.
+Each function patches production code in memory. None of them changes a checker or a client.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,46 +35,45 @@ Patch = pytest.MonkeyPatch
 
 
 def always(value: Any) -> Callable[..., Any]:
-    """A function that says so whatever it is asked."""
+    """Return a function that ignores its arguments and returns `value`."""
     return lambda *_, **__: value
 
 
 class FirstInstance:
-    """Objects by the order in which they were first seen: `first(x)` for what is to go wrong on one peer only."""
+    """Identifies the first instance passed to `first`, so that a bug can affect only one peer."""
 
     def __init__(self) -> None:
         self._seen: list[object] = []
 
-    def first(self, one: object) -> bool:
-        if not any(one is seen for seen in self._seen):
-            self._seen.append(one)
-        return self._seen[0] is one
+    def first(self, instance: object) -> bool:
+        if not any(instance is seen for seen in self._seen):
+            self._seen.append(instance)
+        return self._seen[0] is instance
 
 
 # --- Raft
 
 
 def reset_commit_index_on_step_down(patch: Patch) -> None:
-    """A leader that leads no more begins to count commits anew."""
     role_changed = Raft.role_changed
 
-    def forgetful(self: Raft, role: str) -> None:
+    def patched(self: Raft, role: str) -> None:
         if role != "leader" and self._leads:
             self.committed_to(self._p.core.log.base_index)
         role_changed(self, role)
 
-    patch.setattr(Raft, "role_changed", forgetful)
+    patch.setattr(Raft, "role_changed", patched)
 
 
 def vote_twice_per_term(patch: Patch) -> None:
-    """A voter forgets whom it has promised; and all wait equally long, so that two campaign at once."""
+    """Make voters forget their vote, and give all peers the same election timeout so that they compete."""
     on_request_vote = ElectionManager.on_request_vote
 
-    def forgetful(self: ElectionManager, frm: str, message: RequestVote) -> None:
+    def patched(self: ElectionManager, frm: str, message: RequestVote) -> None:
         self._log.vote = None
         on_request_vote(self, frm, message)
 
-    patch.setattr(ElectionManager, "on_request_vote", forgetful)
+    patch.setattr(ElectionManager, "on_request_vote", patched)
     patch.setattr(pysyncobj_adapter, "_Random", FixedRandom)
 
 
@@ -85,11 +83,10 @@ class FixedRandom:
 
 
 def corrupt_entries_on_one_follower(patch: Patch) -> None:
-    """One follower changes what it writes."""
-    take, numbered = RaftFollower._append_entries, FirstInstance()
+    take, instances = RaftFollower._append_entries, FirstInstance()
 
     def take_changed(self: RaftFollower, message: AppendEntries) -> bool:
-        if numbered.first(self) and message.prev_index > 50:
+        if instances.first(self) and message.prev_index > 50:
             message = replace(message, entries=[(data + b"\0", index, term) for data, index, term in message.entries])
         return take(self, message)
 
@@ -97,19 +94,18 @@ def corrupt_entries_on_one_follower(patch: Patch) -> None:
 
 
 def truncate_one_entry_too_many(patch: Patch) -> None:
-    """The record of a cut names the entry before the first that conflicts."""
     cut = WriteAheadLog.truncate
     patch.setattr(WriteAheadLog, "truncate", lambda self, index, term_before: cut(self, index - 1, term_before))
 
 
-# --- state
+# --- State machine
 
 
 def diverge_on_one_peer(patch: Patch) -> None:
-    apply, numbered = StateMachine.apply, FirstInstance()
+    apply, instances = StateMachine.apply, FirstInstance()
 
     def apply_late(self: StateMachine, index: int, term: int, entry: bytes) -> Any:
-        if index > 40 and numbered.first(self):
+        if index > 40 and instances.first(self):
             self._store.now.elapsed += 1
         return apply(self, index, term, entry)
 
@@ -127,20 +123,19 @@ def omit_sessions_from_hash(patch: Patch) -> None:
 
 
 def reverse_events_on_one_peer(patch: Patch) -> None:
-    """One peer tells the events of an entry in another order."""
-    publish, numbered = Reactor.publish, FirstInstance()
+    publish, instances = Reactor.publish, FirstInstance()
 
     def publish_backwards(self: Reactor, index: int, events: Sequence[Event]) -> None:
-        publish(self, index, events[::-1] if numbered.first(self) else events)
+        publish(self, index, events[::-1] if instances.first(self) else events)
 
     patch.setattr(Reactor, "publish", publish_backwards)
 
 
-# --- attempts and results
+# --- Attempts and results
 
 
 def requeue_from_live_session(patch: Patch) -> None:
-    """A renewal puts back what the session holds, as if it had ended."""
+    """Make a session renewal requeue a running task as if the session had expired."""
     renew = leases.renew
 
     def renew_emptied(store: Store, command: RenewSession) -> Applied:
@@ -153,28 +148,26 @@ def requeue_from_live_session(patch: Patch) -> None:
 
 
 def report_false_divergence(patch: Patch) -> None:
-    """One peer does, without a reason."""
-    applied, numbered = DivergenceDetector.on_applied, FirstInstance()
+    applied, instances = DivergenceDetector.on_applied, FirstInstance()
 
-    def mistaken(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
+    def patched(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, before, index, machine)
-        if index == 100 and numbered.first(self):
+        if index == 100 and instances.first(self):
             self._quarantine("a slip")
 
-    patch.setattr(DivergenceDetector, "on_applied", mistaken)
+    patch.setattr(DivergenceDetector, "on_applied", patched)
 
 
-# --- answers
+# --- Responses
 
 
 def ignore_idempotency_keys(patch: Patch) -> None:
-    """In the state, in history and among tasks submitted together."""
     patch.setattr(submit, "_first_with_key", always(None))
     patch.setattr(history, "_find_by_key", always(None))
 
 
 def reply_before_apply(patch: Patch) -> None:
-    """Sent to the leader is told as done."""
+    """Report a submission as successful as soon as it is sent to the leader."""
     sent = Proposer.mark_sent
 
     def sent_and_done(self: Proposer, pending: PendingOp, now: float) -> None:
@@ -188,7 +181,7 @@ def reply_before_apply(patch: Patch) -> None:
 
 
 def acknowledge_late_cancel(patch: Patch) -> None:
-    """A cancellation that comes too late is told as done."""
+    """Report success for cancelling a task that has already ended."""
     cancel = attempts.cancel
 
     def cancel_anything(store: Store, command: Cancel) -> Applied:
@@ -199,7 +192,6 @@ def acknowledge_late_cancel(patch: Patch) -> None:
 
 
 def reply_twice(patch: Patch) -> None:
-    """What was answered is answered again when it is applied once more."""
     applied = Proposer.on_applied
 
     def applied_twice(self: Proposer, number: int, outcome: Applied, index: int) -> None:
@@ -211,57 +203,53 @@ def reply_twice(patch: Patch) -> None:
     patch.setattr(Proposer, "on_applied", applied_twice)
 
 
-# --- going on
+# --- Liveness
 
 
 def wake_only_first_waiter(patch: Patch) -> None:
-    """Of several tasks that end in one entry, who waits for the second is forgotten."""
+    """Wake waiters only for the first event of each entry."""
     wake = Reactor._wake
     patch.setattr(Reactor, "_wake", lambda self, events: wake(self, events[:1]))
 
 
 def skip_waiters_on_snapshot_install(patch: Patch) -> None:
-    """Whoever waits is not looked for in an installed snapshot."""
     patch.setattr(Reactor, "awaited_tasks", always([]))
 
 
 def never_claim_retries(patch: Patch) -> None:
-    """A task that was tried once is left to others, and they leave it too."""
     choose = Planner.choose
     patch.setattr(Planner, "choose", lambda self, *rest: [task for task in choose(self, *rest) if not task.attempt])
 
 
 def stop_applying_on_one_peer(patch: Patch) -> None:
-    may_apply, numbered = Peer.can_apply, FirstInstance()
+    may_apply, instances = Peer.can_apply, FirstInstance()
 
     def can_apply(self: Peer) -> bool:
-        return may_apply(self) and not (numbered.first(self) and self.machine.index > 60)
+        return may_apply(self) and not (instances.first(self) and self.machine.index > 60)
 
     patch.setattr(Peer, "can_apply", can_apply)
 
 
 def skew_history_timestamps(patch: Patch) -> None:
-    """One peer writes down when it heard of an end, not when it was."""
-    append, numbered = SimHistory.append, FirstInstance()
+    append, instances = SimHistory.append, FirstInstance()
 
     def append_late(self: SimHistory, index: int, rows: Sequence[Task]) -> None:
         append(
             self,
             index,
-            [replace(row, ended_stamp=row.ended_stamp + 1) for row in rows] if numbered.first(self) else rows,
+            [replace(row, ended_stamp=row.ended_stamp + 1) for row in rows] if instances.first(self) else rows,
         )
 
     patch.setattr(SimHistory, "append", append_late)
 
 
-# --- scheduling
+# --- Scheduling
 
 
 def serve_namespaces_alphabetically(patch: Patch) -> None:
-    """Between namespaces it is the first by name that is drawn, and again, until it has nothing more."""
 
-    def drawn(self: Any, keys_of: Callable[[Any], Any], _weight_of: object) -> Any:
+    def in_name_order(self: Any, keys_of: Callable[[Any], Any], _weight_of: object) -> Any:
         for name in sorted(self.members):
             yield from keys_of(self.members[name])
 
-    patch.setattr(fair_share.FairScheduler, "iter_keys", drawn)
+    patch.setattr(fair_share.FairScheduler, "iter_keys", in_name_order)

@@ -1,4 +1,4 @@
-"""Who still trusts to hold something, where several entries are applied in one step."""
+"""Tests of the mutual exclusion checker when one step applies several grants."""
 
 import pytest
 
@@ -17,27 +17,27 @@ def grant(session: str, fence: int) -> LockEvent:
 
 
 def check_grants(*granted: str) -> None:
-    """At a step that told of these grants; by then the program s2 believes in the first of its own."""
-    story, parties = MergedEventLog(ProgressTracker()), CoordinationRecord()
+    """Check a step with these grants, after which client s2 assumes that its first grant is still valid."""
+    event_log, record = MergedEventLog(ProgressTracker()), CoordinationRecord()
     for session in ("s1", "s2"):
-        wish = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
-        wish.assumes_held = lambda session=session: session == "s2"  # type: ignore[misc]  # mypy: default of a lambda
-        wish.fences = [granted.index(session) + 1]
-        parties.add_acquisition(wish)
-    story.new = [IndexedEvent(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
-    MutualExclusion(story, parties).step(World(1).hosts["a"])
+        acquisition = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
+        acquisition.assumes_held = lambda session=session: session == "s2"  # type: ignore[misc]  # lambda default
+        acquisition.fences = [granted.index(session) + 1]
+        record.add_acquisition(acquisition)
+    event_log.new = [IndexedEvent(60 + n, 0, grant(session, n)) for n, session in enumerate(granted, 1)]
+    MutualExclusion(event_log, record).step(World(1).hosts["a"])
 
 
-def test_whoever_was_given_it_by_a_later_entry_of_the_same_step_may_believe_so() -> None:
-    """The turn of the first was over before its peer could apply the grant: replication had been held up."""
+def test_holder_granted_later_in_same_step_is_allowed() -> None:
+    """Delayed replication can let the first hold expire before its peer applies the grant."""
     check_grants("s1", "s2")
 
 
-def test_whoever_was_given_it_before_must_not() -> None:
+def test_earlier_holder_that_still_assumes_ownership_is_a_violation() -> None:
     with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
         check_grants("s2", "s1")
 
 
-def test_a_later_grant_does_not_excuse_who_still_trusts_an_earlier_one() -> None:
+def test_later_grant_does_not_excuse_stale_ownership() -> None:
     with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
         check_grants("s2", "s1", "s2")

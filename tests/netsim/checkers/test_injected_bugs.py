@@ -1,7 +1,6 @@
-"""Every checker is seen to catch a mistake, and to say nothing of a sound run.
+"""Tests that every checker detects an injected bug and accepts a correct run.
 
-Law: a checker that cannot fire checks nothing. Each row plants one mistake, plays one scenario with all checkers in
-place, and demands that the named checker is the one that raises.
+Each case injects one bug, runs one scenario with all checkers, and requires the named checker to fail first.
 """
 
 import re
@@ -53,7 +52,7 @@ from tests.netsim.checkers import bugs
 
 
 def repeat_fault(do: str, on: str, at: tuple[float, ...], for_s: float) -> tuple[Fault, ...]:
-    return tuple(Fault(at=each, do=do, on=(on,), for_s=for_s) for each in at)
+    return tuple(Fault(at=start, do=do, on=(on,), for_s=for_s) for start in at)
 
 
 QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
@@ -185,8 +184,8 @@ ONE_ELECTION = replace(
     ONE_LOCK,
     name="candidates of one election freeze in office",
     operations=tuple(
-        replace(each, ask=replace(each.ask, kind="election")) if isinstance(each.ask, LockParams) else each
-        for each in ONE_LOCK.operations
+        replace(start, ask=replace(start.ask, kind="election")) if isinstance(start.ask, LockParams) else start
+        for start in ONE_LOCK.operations
     ),
 )
 ISLANDS = Scenario(
@@ -346,7 +345,7 @@ DIRECTED = {
     "deeds_accounted": "skip_offline_result_dedup",
     "healing_order": "merge_without_version_check",
 }
-"""By checker, a mutant that shows only when frames are held back at the right moment."""
+"""Checkers whose mutant is detected only by a directed scenario that delays specific frames."""
 
 
 COORDINATION_CHECKERS = {
@@ -358,76 +357,70 @@ COORDINATION_CHECKERS = {
 
 @pytest.fixture(autouse=True)
 def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Mistakes that keep a run from settling are waited for less than users wait; sound runs settle all the same."""
+    """Shorten the settling timeout, so that liveness bugs fail sooner."""
     monkeypatch.setattr("quorate.netsim.runner.play.SETTLE_WITHIN_S", 25.0)
 
 
-@pytest.mark.parametrize("planted", INJECTED_BUGS, ids=lambda p: f"{p.checker}-{p.bug.__name__}")
-def test_the_named_checker_raises_when_its_promise_is_broken(
-    planted: InjectedBug, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Not just some checker: the one that says what went wrong."""
-    planted.bug(monkeypatch)
-    violation = play(planted.scenario).violation
+@pytest.mark.parametrize("injected", INJECTED_BUGS, ids=lambda p: f"{p.checker}-{p.bug.__name__}")
+def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatch: pytest.MonkeyPatch) -> None:
+    injected.bug(monkeypatch)
+    violation = play(injected.scenario).violation
     assert violation is not None, "nobody noticed"
-    assert violation.check == planted.checker, str(violation)
+    assert violation.check == injected.checker, str(violation)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
-def test_all_checkers_are_silent_on_a_sound_run(scenario: Scenario) -> None:
-    """What raises above raises because of the mistake."""
+def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     outcome = play(scenario)
     assert outcome.violation is None
     assert outcome.report.accepted > 0
-    never = {name for name, looks in outcome.report.checks.items() if not looks}
-    works = any(operation.do in COORDINATION_OPERATIONS for operation in expand_load(scenario).operations)
-    assert never == (set() if works else COORDINATION_CHECKERS), (
+    unused = {name for name, count in outcome.report.checks.items() if not count}
+    has_coordination = any(operation.do in COORDINATION_OPERATIONS for operation in expand_load(scenario).operations)
+    assert unused == (set() if has_coordination else COORDINATION_CHECKERS), (
         "only who watches programs has nothing to see without them"
     )
 
 
-def test_stale_writes_are_tried_and_all_of_them_refused() -> None:
-    """Promise 3: a holder that froze for longer than its session lasts writes when it goes on."""
+def test_stale_writes_are_attempted_and_rejected() -> None:
+    """Guarantee 3: a lock holder freezes until its session expires and then writes."""
     outcome = play(ONE_LOCK)
     assert outcome.violation is None
     assert outcome.report.stale_writes >= 3
 
 
-def test_every_standard_checker_has_a_planted_mistake() -> None:
-    planted = {planted.checker for planted in INJECTED_BUGS} | DIRECTED.keys()
-    assert {checker.name for checker in all_checkers(World(1), ClientRecord())} == planted
+def test_every_checker_has_an_injected_bug() -> None:
+    injected = {injected.checker for injected in INJECTED_BUGS} | DIRECTED.keys()
+    assert {checker.name for checker in all_checkers(World(1), ClientRecord())} == injected
 
 
-def test_the_table_of_the_docs_names_each_checker_with_its_mistakes() -> None:
+def test_docs_list_every_checker_with_its_bugs() -> None:
     guide = (Path(__file__).parents[3] / "docs" / "testing.md").read_text("utf-8")
     rows = re.findall(r"^\| (`[^|]*) \| [^|]* \| (`[^|]*) \|$", guide, re.MULTILINE)
-    told = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", broken)) for names, broken in rows}
-    planted = [(planted.checker, planted.bug.__name__) for planted in INJECTED_BUGS] + list(DIRECTED.items())
+    documented = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", bugs)) for names, bugs in rows}
+    injected = [(injected.checker, injected.bug.__name__) for injected in INJECTED_BUGS] + list(DIRECTED.items())
     for checker in all_checkers(World(1), ClientRecord()):
-        (names,) = [names for names in told if checker.name in names]
-        assert told[names] == {mistake for name, mistake in planted if name in names}, checker.name
+        (names,) = [names for names in documented if checker.name in names]
+        assert documented[names] == {bug for name, bug in injected if name in names}, checker.name
 
 
 @pytest.mark.parametrize("checker", DIRECTED)
-def test_what_no_load_brings_about_is_seen_in_a_directed_scenario(checker: str) -> None:
-    """As above."""
+def test_directed_scenario_triggers_checker(checker: str) -> None:
     assert catch(DIRECTED[checker]).check == checker
 
 
-def test_a_mistake_is_told_at_the_moment_it_can_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Safety is not left to the end: it is where the run stands that helps to find the cause."""
+def test_safety_violation_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     replication.commit_without_quorum(monkeypatch)
     violation = play(QUIET).violation
     assert violation is not None
     assert violation.at < 2.0
 
 
-def test_a_read_answered_from_a_state_that_lags_is_seen() -> None:
-    """The point it was given may be right and the replica not yet there."""
-    story, record = MergedEventLog(ProgressTracker()), ClientRecord()
-    story.accepted[TaskId("T")] = 7
+def test_read_from_lagging_replica_is_detected() -> None:
+    """The read index is correct, but the replica has not applied it yet."""
+    event_log, record = MergedEventLog(ProgressTracker()), ClientRecord()
+    event_log.accepted[TaskId("T")] = 7
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
     read = record.begin_read("b")
     record.end_read(read, 9, 6)
     with pytest.raises(Violation, match="answered from a state at 6; entry 7 was acknowledged"):
-        ReadsSeeAcknowledged(story, record).end()
+        ReadsSeeAcknowledged(event_log, record).end()

@@ -1,0 +1,1 @@
+"""Tests of Quorate's behavior in simulated clusters."""

@@ -1,4 +1,4 @@
-"""Single moments of a cluster's life that random runs seldom meet, each with the law it might break."""
+"""Tests of edge cases that random simulations rarely reach."""
 
 import msgspec
 import pytest
@@ -16,19 +16,18 @@ from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, runn
 
 
 def submit_tasks(world: World, peer_id: str, tasks: list[NewTask], deadline_s: float = 10.0) -> ReplyRecorder:
-    asked = ReplyRecorder()
+    reply = ReplyRecorder()
     peer = running(world, peer_id)
-    peer.submit(tasks, peer.now() + deadline_s, asked)
+    peer.submit(tasks, peer.now() + deadline_s, reply)
     world.wake(peer_id)
-    return asked
+    return reply
 
 
 def held_task(peer: Peer, *, args: bytes = b"{}") -> NewTask:
     return NewTask(id=peer.new_id(), handler="sim.work", args=args, held=True)
 
 
-def test_a_leader_goes_on_taking_operations_while_it_writes_a_snapshot() -> None:
-    """The slices of a snapshot and the entries share the flushes: neither waits for the end of the other."""
+def test_leader_accepts_writes_while_writing_snapshot() -> None:
     world = cluster()
     leader = leader_id(world)
     peer = running(world, leader)
@@ -41,17 +40,16 @@ def test_a_leader_goes_on_taking_operations_while_it_writes_a_snapshot() -> None
     peer.raft.snapshot_now()
     world.wake(leader)
     world.run(0.1)
-    asked = submit_tasks(world, leader, [held_task(peer)])
-    assert world.run_until(lambda: asked.answered, 0.3)
+    reply = submit_tasks(world, leader, [held_task(peer)])
+    assert world.run_until(lambda: reply.answered, 0.3)
     assert peer.raft.counters["snapshots_taken"] == taken, "the snapshot was over at once: this shows nothing"
 
 
-@pytest.mark.parametrize("who", ["leader", "follower"])
-def test_a_read_takes_a_round_trip_and_waits_for_no_heartbeat(who: str) -> None:
-    """On an idle cluster nothing else would step the peer."""
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_read_takes_one_round_trip_without_waiting_for_heartbeat(role: str) -> None:
     world = cluster(seed=5)
     leader = leader_id(world)
-    reader = leader if who == "leader" else others(world, leader)[0]
+    reader = leader if role == "leader" else others(world, leader)[0]
     for _ in range(5):
         world.run(0.05)
         seen: list[int | None] = []
@@ -61,8 +59,7 @@ def test_a_read_takes_a_round_trip_and_waits_for_no_heartbeat(who: str) -> None:
         assert world.run_until(lambda seen=seen: bool(seen), 0.01)  # type: ignore[misc]
 
 
-def test_what_a_peer_says_of_itself_while_a_renewal_is_under_way_is_told_too() -> None:
-    """A handler registered at that moment would otherwise never be offered, and its tasks would wait for ever."""
+def test_handler_registered_during_session_renewal_is_advertised() -> None:
     world = cluster()
     world.network.delay_s = (0.02, 0.03)
     peer_id = others(world, leader_id(world))[0]
@@ -78,12 +75,12 @@ def test_what_a_peer_says_of_itself_while_a_renewal_is_under_way_is_told_too() -
     assert world.run_until(lambda: "new.handler" in peer.machine.handlers, 5.0)
 
 
-def test_a_task_whose_earlier_attempt_still_has_its_thread_is_not_claimed_by_the_same_peer() -> None:
-    """Claiming it only to hand it back would fill the log for as long as the handler hogs its thread."""
+def test_peer_does_not_reclaim_task_while_its_earlier_attempt_still_runs() -> None:
+    """Repeatedly claiming and requeuing the task would flood the log."""
     world = cluster(peers=1)
     work = workers_of(world, "a")
     work.run_s, work.failure_rate = (60.0, 60.0), 0.0
-    work.cancel = lambda *_attempt: None  # type: ignore[method-assign]  # a handler that heeds nothing
+    work.cancel = lambda *_attempt: None  # type: ignore[method-assign]  # the handler ignores cancellation
     peer = running(world, "a")
     task = NewTask(
         id=peer.new_id(), handler="sim.work", args=b"{}", timeout_ms=1_000, retry=Retry(max=3, schedule=(0.1,))
@@ -94,18 +91,17 @@ def test_a_task_whose_earlier_attempt_still_has_its_thread_is_not_claimed_by_the
     assert world.run_until(lambda: peer.machine.tasks[task.id].attempt == 2, 60.0), "the thread was free again"
 
 
-def test_a_leader_that_hands_over_sleeps_though_a_timer_is_due() -> None:
-    """Nothing can be proposed until the handover is over; asking for the next step at once would burn the processor."""
+def test_due_timer_causes_no_busy_loop_during_leadership_transfer() -> None:
     world = cluster()
     leader = leader_id(world)
-    machine, peer = world.hosts[leader], running(world, leader)
-    due = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", not_before_ms=machine.clock.wall_ms() + 300)
+    host, peer = world.hosts[leader], running(world, leader)
+    due = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", not_before_ms=host.clock.wall_ms() + 300)
     assert wait_for_reply(world, submit_tasks(world, leader, [due]))
     steps = 0
 
     def count(stepped: SimHost) -> None:
         nonlocal steps
-        steps += stepped is machine
+        steps += stepped is host
 
     world.watchers.append(count)
     with world.partition(others(world, leader)[0]):
@@ -117,21 +113,21 @@ def test_a_leader_that_hands_over_sleeps_though_a_timer_is_due() -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [16 * 1024 * 1024 - 4_000, 17 * 1024 * 1024])
-@pytest.mark.parametrize("who", ["leader", "follower"])
-def test_what_is_too_large_for_the_log_is_refused_by_name_and_stops_no_peer(who: str, size_bytes: int) -> None:
-    """A request may be small and the results of the ended tasks that it depends on large: it is one operation."""
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_oversized_command_is_rejected_and_peer_keeps_running(role: str, size_bytes: int) -> None:
+    """Even a small request can produce a large command, because it includes the results of finished dependencies."""
     world = cluster()
     leader = leader_id(world)
-    asker = leader if who == "leader" else others(world, leader)[0]
-    asked = submit_tasks(world, asker, [held_task(running(world, asker), args=b"x" * size_bytes)])
-    assert wait_for_reply(world, asked)
-    assert isinstance(asked.outcome, Refused)
-    assert asked.outcome.reason == "too_large"
-    assert wait_for_reply(world, submit_tasks(world, asker, [held_task(running(world, asker))]))
+    via = leader if role == "leader" else others(world, leader)[0]
+    reply = submit_tasks(world, via, [held_task(running(world, via), args=b"x" * size_bytes)])
+    assert wait_for_reply(world, reply)
+    assert isinstance(reply.outcome, Refused)
+    assert reply.outcome.reason == "too_large"
+    assert wait_for_reply(world, submit_tasks(world, via, [held_task(running(world, via))]))
 
 
 def run_until_archived(world: World, peer_id: str, task: NewTask, state: State = State.SUCCEEDED) -> None:
-    """Submitted, ended, and known to history alone."""
+    """Submit a task and run until it has ended and exists only in history."""
     assert wait_for_reply(world, submit_tasks(world, peer_id, [task]))
     peer = running(world, peer_id)
     assert world.run_until(lambda: (found := peer.find(task.id)) is not None and found.state is state, 10.0)
@@ -139,8 +135,7 @@ def run_until_archived(world: World, peer_id: str, task: NewTask, state: State =
     assert task.id not in peer.machine.tombstones
 
 
-def test_a_result_asked_of_a_repetition_is_that_of_the_first_however_long_ago() -> None:
-    """The id minted for the repetition never becomes a task: whatever names it must name the first one."""
+def test_reference_to_deduplicated_task_resolves_to_original() -> None:
     world = cluster()
     workers_of(world, "a").failure_rate = workers_of(world, "b").failure_rate = workers_of(world, "c").failure_rate = (
         0.0
@@ -151,16 +146,15 @@ def test_a_result_asked_of_a_repetition_is_that_of_the_first_however_long_ago() 
     repeated = msgspec.structs.replace(first, id=peer.new_id())
     args = b'{"x":{"$result":"%s"}}' % repeated.id.encode()
     after = NewTask(id=peer.new_id(), handler="sim.work", args=args, after=(repeated.id,), held=True)
-    asked = submit_tasks(world, "a", [repeated, after])
-    assert wait_for_reply(world, asked)
-    assert asked.outcome == Done([first.id, after.id])
+    reply = submit_tasks(world, "a", [repeated, after])
+    assert wait_for_reply(world, reply)
+    assert reply.outcome == Done([first.id, after.id])
     taken = peer.machine.tasks[after.id]
     assert taken.after == (first.id,)
     assert taken.args == b'{"x":{"$result":"%s"}}' % first.id.encode()
 
 
-def test_a_failed_task_that_somebody_depends_on_can_be_retried_though_only_history_has_its_record() -> None:
-    """The state then knows its end, as the dependant's submitter told it, and no more."""
+def test_failed_dependency_can_be_retried_from_history() -> None:
     world = cluster()
     for peer_id in world.ids:
         workers_of(world, peer_id).failure_rate = 1.0
@@ -171,15 +165,14 @@ def test_a_failed_task_that_somebody_depends_on_can_be_retried_though_only_histo
         id=peer.new_id(), handler="sim.work", args=b"{}", after=(failed.id,), run_after_failure=True, held=True
     )
     assert wait_for_reply(world, submit_tasks(world, "a", [dependant]))
-    asked = ReplyRecorder()
-    peer.retry(failed.id, peer.now() + 5.0, asked)
+    reply = ReplyRecorder()
+    peer.retry(failed.id, peer.now() + 5.0, reply)
     world.wake("a")
-    assert wait_for_reply(world, asked)
-    assert asked.outcome == Done([failed.id])
+    assert wait_for_reply(world, reply)
+    assert reply.outcome == Done([failed.id])
 
 
-def test_a_task_may_depend_on_one_just_acknowledged_elsewhere_though_this_replica_lags() -> None:
-    """Not knowing it yet is no reason to say that it does not exist."""
+def test_lagging_peer_accepts_dependency_acknowledged_elsewhere() -> None:
     world = cluster()
     leader = leader_id(world)
     lagging, other = others(world, leader)
@@ -189,30 +182,30 @@ def test_a_task_may_depend_on_one_just_acknowledged_elsewhere_though_this_replic
     assert running(world, lagging).find(first.id) is None, "it does not lag: this shows nothing"
     peer = running(world, lagging)
     dependant = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(first.id,))
-    asked = submit_tasks(world, lagging, [dependant])
+    reply = submit_tasks(world, lagging, [dependant])
     world.run(0.05)
     world.network.unblock(leader, lagging)
-    assert wait_for_reply(world, asked)
-    assert asked.outcome == Done([dependant.id])
+    assert wait_for_reply(world, reply)
+    assert reply.outcome == Done([dependant.id])
 
 
-def test_a_dependency_that_never_was_is_refused_by_name() -> None:
+def test_unknown_dependency_is_rejected_with_its_id() -> None:
     world = cluster()
     for peer_id in world.ids:
         peer = running(world, peer_id)
-        never = peer.new_id()
-        asked = submit_tasks(
-            world, peer_id, [NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(never,))]
+        unknown_id = peer.new_id()
+        reply = submit_tasks(
+            world, peer_id, [NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(unknown_id,))]
         )
-        assert wait_for_reply(world, asked)
-        assert isinstance(asked.outcome, Refused)
-        assert (asked.outcome.reason, asked.outcome.field) == ("unknown_dependency", "after")
-        assert never in asked.outcome.detail
+        assert wait_for_reply(world, reply)
+        assert isinstance(reply.outcome, Refused)
+        assert (reply.outcome.reason, reply.outcome.field) == ("unknown_dependency", "after")
+        assert unknown_id in reply.outcome.detail
 
 
 @pytest.mark.parametrize("same", [True, False])
-def test_a_staged_task_under_a_key_of_long_ago_is_no_second_task(same: bool) -> None:
-    """Only history knows the key by then; the same contents are the first task, others are refused."""
+def test_staged_task_is_deduplicated_against_history(same: bool) -> None:
+    """The same content maps to the original task, and different content is rejected."""
     world = cluster()
     for peer_id in world.ids:
         workers_of(world, peer_id).failure_rate = 0.0
@@ -228,22 +221,22 @@ def test_a_staged_task_under_a_key_of_long_ago_is_no_second_task(same: bool) -> 
     peer.on_work_done(parent.id, peer.machine.tasks[parent.id].fence, Succeeded(b"1", (staged,)))
     world.wake("a")
     world.run(1.0)
-    told = peer.find(parent.id)
-    assert told is not None
+    record = peer.find(parent.id)
+    assert record is not None
     assert peer.find(staged.id) is None
     if same:
-        assert told.state is State.SUCCEEDED
+        assert record.state is State.SUCCEEDED
     else:
-        assert told.error is not None
-        assert (told.error.type, told.error.code) == ("StagedRefused", "key_reused")
+        assert record.error is not None
+        assert (record.error.type, record.error.code) == ("StagedRefused", "key_reused")
 
 
 @pytest.mark.parametrize("up", [3, 2])
-def test_a_peer_whose_wall_clock_is_an_hour_ahead_stamps_nothing_when_it_is_elected(up: int) -> None:
-    """A stamp is for ever: what is to start in an hour would start now. Of two that differ, the one behind leads."""
+def test_leader_with_fast_wall_clock_does_not_advance_timestamps(up: int) -> None:
+    """Timestamps never decrease, so one wrong timestamp would start all delayed tasks early."""
     world = cluster(seed=2)
     leader = leader_id(world)
-    ahead, right = others(world, leader)
+    ahead, correct = others(world, leader)
     world.hosts[ahead].clock.wall_offset_ms = 3_600_000
     world.run(2.0)
     if up == 2:
@@ -255,7 +248,7 @@ def test_a_peer_whose_wall_clock_is_an_hour_ahead_stamps_nothing_when_it_is_elec
             running(world, elected).raft.transfer(ahead)
             world.wake(elected)
         world.run(2.0)
-    late_ms = wall_ms_of(running(world, right).machine.stamp) - world.hosts[right].clock.wall_ms()
+    late_ms = wall_ms_of(running(world, correct).machine.stamp) - world.hosts[correct].clock.wall_ms()
     assert late_ms < 1_000
     assert leader_id(world) != ahead
-    assert wait_for_reply(world, submit_tasks(world, right, [held_task(running(world, right))]))
+    assert wait_for_reply(world, submit_tasks(world, correct, [held_task(running(world, correct))]))

@@ -1,4 +1,4 @@
-"""The key of a group makes one group while history knows its first task, however soon the group is forgotten."""
+"""Tests that a group's idempotency key stays in use while history contains the group's first task."""
 
 import pytest
 
@@ -12,25 +12,25 @@ from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, leade
 TOMBSTONES_EXPIRED_S = 60.0
 
 
-def submit_group(world: World, at: str, digest: bytes = b"1") -> tuple[ReplyRecorder, TaskId]:
-    """A group of one task, under the key `once`; and the id that its task would have."""
-    peer = running(world, at)
+def submit_group(world: World, peer_id: str, digest: bytes = b"1") -> tuple[ReplyRecorder, TaskId]:
+    """Submit a group of one task with the key `once`. Returns the reply and the proposed task ID."""
+    peer = running(world, peer_id)
     group, task = peer.new_id(), peer.new_id()
-    asked = ReplyRecorder()
+    reply = ReplyRecorder()
     new = NewGroup(group, "parallel", key="once", digest=digest)
     tasks = [NewTask(task, "sim.work", b"{}", options=TaskOptions(group=group))]
-    peer.groups.submit(new, tasks, (), peer.now() + 10.0, asked)
-    world.wake(at)
-    assert wait_for_reply(world, asked)
-    return asked, task
+    peer.groups.submit(new, tasks, (), peer.now() + 10.0, reply)
+    world.wake(peer_id)
+    assert wait_for_reply(world, reply)
+    return reply, task
 
 
-def reason(asked: ReplyRecorder) -> str:
-    assert isinstance(asked.outcome, Refused), asked.outcome
-    return asked.outcome.reason
+def reason(reply: ReplyRecorder) -> str:
+    assert isinstance(reply.outcome, Refused), reply.outcome
+    return reply.outcome.reason
 
 
-def test_a_key_of_a_forgotten_group_is_refused_by_every_peer_until_its_first_task_is_forgotten(
+def test_key_of_expired_group_is_rejected_until_its_first_task_is_purged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)
@@ -38,22 +38,22 @@ def test_a_key_of_a_forgotten_group_is_refused_by_every_peer_until_its_first_tas
     first, task = submit_group(world, leader_id(world))
     assert world.run_until(ended_everywhere(world, task), 30.0)
     world.run(TOMBSTONES_EXPIRED_S)
-    for at in world.ids:
-        assert running(world, at).machine.groups.get(first.task) is None
-        again, _ = submit_group(world, at)
+    for peer_id in world.ids:
+        assert running(world, peer_id).machine.groups.get(first.task) is None
+        again, _ = submit_group(world, peer_id)
         assert reason(again) == "group_forgotten"
         assert isinstance(again.outcome, Refused)
         assert task in again.outcome.detail
-        other, _ = submit_group(world, at, b"2")
+        other, _ = submit_group(world, peer_id, b"2")
         assert reason(other) == "key_reused"
     leader = running(world, leader_id(world))
     record = leader.find(task)
     assert record is not None
-    forgotten = ReplyRecorder()
-    leader.propose(PurgeTasks(((task, record.end_seq),), leader.machine.index), leader.now() + 10.0, forgotten)
+    purged = ReplyRecorder()
+    leader.propose(PurgeTasks(((task, record.end_seq),), leader.machine.index), leader.now() + 10.0, purged)
     world.wake(leader.id)
-    assert wait_for_reply(world, forgotten)
-    assert forgotten.outcome == Done([""])
+    assert wait_for_reply(world, purged)
+    assert purged.outcome == Done([""])
     world.run(1.0)
     second, _ = submit_group(world, leader_id(world), b"2")
     assert second.task != first.task

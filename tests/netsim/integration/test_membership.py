@@ -1,4 +1,4 @@
-"""Whole peers that come and go: what they run, what they hold."""
+"""Tests of adding, removing and replacing cluster members."""
 
 from msgspec.structs import replace
 
@@ -26,16 +26,15 @@ def cluster_with_six_spares() -> World:
     return world
 
 
-def change(world: World, at: str, peer: str, role: Role | None) -> ReplyRecorder:
-    asked = ReplyRecorder()
-    running(world, at).membership.change(ConfChange(peer, role), running(world, at).now() + 10.0, asked)
-    world.wake(at)
-    assert wait_for_reply(world, asked)
-    return asked
+def change(world: World, via: str, peer: str, role: Role | None) -> ReplyRecorder:
+    reply = ReplyRecorder()
+    running(world, via).membership.change(ConfChange(peer, role), running(world, via).now() + 10.0, reply)
+    world.wake(via)
+    assert wait_for_reply(world, reply)
+    return reply
 
 
-def test_peers_without_a_vote_run_tasks_and_answer_for_all_of_them() -> None:
-    """Asked for at any peer, one that is outside and one that is not the leader among them."""
+def test_nonvoters_accept_and_run_tasks() -> None:
     world = cluster_with_six_spares()
     spares = world.ids[3:]
     for peer in spares:
@@ -44,12 +43,12 @@ def test_peers_without_a_vote_run_tasks_and_answer_for_all_of_them() -> None:
     tasks: list[TaskId] = []
     for _ in range(10):
         for peer in world.ids:
-            asked = submit(world, peer)
-            assert wait_for_reply(world, asked)
-            tasks.append(asked.task)
+            reply = submit(world, peer)
+            assert wait_for_reply(world, reply)
+            tasks.append(reply.task)
     for task in tasks:
         assert world.run_until(ended_everywhere(world, task), 20.0)
-    assert {ran.peer for ran in world.finished_attempts} & set(spares), "none of them ran anything"
+    assert {finished.peer for finished in world.finished_attempts} & set(spares), "none of them ran anything"
     status = running(world, "i").status()
     assert {member.id: member.role for member in status.members} == {
         peer: "voter" if peer in world.initial_voters else "nonvoter" for peer in world.ids
@@ -57,7 +56,7 @@ def test_peers_without_a_vote_run_tasks_and_answer_for_all_of_them() -> None:
     assert set(status.voters) == set(world.initial_voters)
 
 
-def test_a_peer_that_belongs_to_no_cluster_yet_tells_how_it_is() -> None:
+def test_peer_reports_status_before_cluster_forms() -> None:
     world = World(7)
     world.start("a")
     world.run(1.0)
@@ -66,33 +65,33 @@ def test_a_peer_that_belongs_to_no_cluster_yet_tells_how_it_is() -> None:
     assert status.checks["quorum"].detail == "leader unknown, never heard"
 
 
-def test_a_removed_peer_runs_nothing_more_and_what_it_ran_is_run_by_others() -> None:
+def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:
     world = cluster_with_six_spares()
     world.run(2.0)
-    gone = next(peer for peer in world.initial_voters if peer != leader_id(world))
-    asked = submit(world, gone)
-    assert wait_for_reply(world, asked)
-    assert isinstance(change(world, gone, gone, None).outcome, Done)
-    assert world.run_until(lambda: running(world, gone).raft.removed, 5.0)
+    removed = next(peer for peer in world.initial_voters if peer != leader_id(world))
+    reply = submit(world, removed)
+    assert wait_for_reply(world, reply)
+    assert isinstance(change(world, removed, removed, None).outcome, Done)
+    assert world.run_until(lambda: running(world, removed).raft.removed, 5.0)
     world.run(10.0)
-    assert not has_session(world, gone)
-    assert not running(world, gone).status().checks["member"].ok
-    left = [peer for peer in world.initial_voters if peer != gone]
-    found = running(world, left[0]).find(asked.task)
+    assert not has_session(world, removed)
+    assert not running(world, removed).status().checks["member"].ok
+    remaining = [peer for peer in world.initial_voters if peer != removed]
+    found = running(world, remaining[0]).find(reply.task)
     assert found is not None
     assert str(found.state) == "succeeded"
-    late, began = submit(world, gone, deadline_s=10.0), world.now
+    late, started_at = submit(world, removed, deadline_s=10.0), world.now
     assert wait_for_reply(world, late)
     assert isinstance(late.outcome, Refused)
-    assert world.now - began < 0.5, "whoever asks a removed peer is told at once, and not when his time is up"
-    began = world.now
-    assert not isinstance(change(world, gone, gone, "voter").outcome, Done)
-    assert world.now - began < 0.5, "nor does he wait who wants to take it back there"
-    again = change(world, left[0], gone, None)
+    assert world.now - started_at < 0.5, "whoever asks a removed peer is told at once, and not when his time is up"
+    started_at = world.now
+    assert not isinstance(change(world, removed, removed, "voter").outcome, Done)
+    assert world.now - started_at < 0.5, "nor does he wait who wants to take it back there"
+    again = change(world, remaining[0], removed, None)
     assert isinstance(again.outcome, Refused)
     assert again.outcome.reason == "unknown_peer"
     leader, paused = leader_id(world), ReplyRecorder()
-    staying = running(world, next(peer for peer in left if peer != leader))
+    staying = running(world, next(peer for peer in remaining if peer != leader))
     staying.propose(Pause("peer", leader), staying.now() + 5.0, paused)
     world.wake(staying.id)
     assert wait_for_reply(world, paused)
@@ -100,19 +99,18 @@ def test_a_removed_peer_runs_nothing_more_and_what_it_ran_is_run_by_others() -> 
     assert world.run_until(lambda: not staying.machine.pauses, 10.0), "another of its id would be kept from work"
 
 
-def test_without_a_majority_a_change_is_refused_or_unknown_and_never_said_to_be_done() -> None:
+def test_membership_change_without_quorum_never_succeeds() -> None:
     world = cluster_with_six_spares()
     world.run(2.0)
     leader = leader_id(world)
     for peer in world.initial_voters:
         if peer != leader:
             world.kill(peer)
-    asked = change(world, leader, "d", "nonvoter")
-    assert not isinstance(asked.outcome, Done)
+    reply = change(world, leader, "d", "nonvoter")
+    assert not isinstance(reply.outcome, Done)
 
 
-def test_a_voter_that_is_away_for_long_is_replaced_and_then_another_may_fail() -> None:
-    """Off by default; who was away follows without a vote when it is back."""
+def test_offline_voter_is_replaced_and_returns_as_learner() -> None:
     world = World(6, conditions=Conditions(peers=4, spares=1))
     settings = world.settings_of
     world.settings_of = lambda peer: replace(settings(peer), replace_voter_after_s=8.0)
@@ -121,17 +119,17 @@ def test_a_voter_that_is_away_for_long_is_replaced_and_then_another_may_fail() -
     assert world.run_until(lambda: all(has_session(world, peer) for peer in world.initial_voters), 15.0)
     assert isinstance(change(world, "b", "d", "nonvoter").outcome, Done)
     assert world.run_until(lambda: has_session(world, "d"), 10.0)
-    away, other = [peer for peer in world.initial_voters if peer != leader_id(world)]
-    world.kill(away)
+    offline, other = [peer for peer in world.initial_voters if peer != leader_id(world)]
+    world.kill(offline)
     world.run(10.0)
-    assert away in running(world, other).raft.voters, "its session has not been away for so long yet"
-    voters = {*world.ids} - {away}
+    assert offline in running(world, other).raft.voters, "its session has not been away for so long yet"
+    voters = {*world.ids} - {offline}
     assert world.run_until(lambda: set(running(world, other).raft.voters) == voters, 10.0)
     world.kill(other)
-    asked = submit(world, "d")
-    assert wait_for_reply(world, asked)
-    assert isinstance(asked.outcome, Done)
-    world.start(away)
-    assert world.run_until(lambda: has_session(world, away), 15.0)
-    assert running(world, away).raft.role == "learner"
-    assert away not in running(world, "d").raft.voters
+    reply = submit(world, "d")
+    assert wait_for_reply(world, reply)
+    assert isinstance(reply.outcome, Done)
+    world.start(offline)
+    assert world.run_until(lambda: has_session(world, offline), 15.0)
+    assert running(world, offline).raft.role == "learner"
+    assert offline not in running(world, "d").raft.voters

@@ -1,4 +1,4 @@
-"""Three peers place tasks: only where they may, never more than there is, whatever strategies the peers have."""
+"""Tests of placement constraints, resource limits and placement strategies in a cluster of three peers."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -30,28 +30,28 @@ def describe_with_gpus(world: World, peer_id: str) -> None:
     describe(world, peer_id, region=REGIONS[peer_id], resources={"gpu": GPUS[peer_id]})
 
 
-def submit(world: World, through: str, count: int, **terms: Any) -> list[TaskId]:
-    peer = running(world, through)
+def submit(world: World, via: str, count: int, **options: Any) -> list[TaskId]:
+    peer = running(world, via)
     tasks = [
-        NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", options=TaskOptions(**terms) if terms else None)
+        NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", options=TaskOptions(**options) if options else None)
         for _ in range(count)
     ]
-    asked = ReplyRecorder()
-    peer.submit(tasks, peer.now() + 10.0, asked)
-    world.wake(through)
-    assert wait_for_reply(world, asked)
+    reply = ReplyRecorder()
+    peer.submit(tasks, peer.now() + 10.0, reply)
+    world.wake(via)
+    assert wait_for_reply(world, reply)
     return [task.id for task in tasks]
 
 
 class PlacementObserver:
-    """Every attempt that any peer saw begin, and what each peer held at each step."""
+    """Records where attempts start, and checks after each step that no peer is over capacity."""
 
     def __init__(self, world: World) -> None:
         self.started_on: dict[TaskId, set[str]] = {}
         self._world = world
         for peer_id in world.ids:
             self._follow(running(world, peer_id))
-        world.watchers.append(lambda _machine: self._check_capacity())
+        world.watchers.append(lambda _host: self._check_capacity())
 
     def _follow(self, peer: Peer) -> None:
         follow: Callable[[Sequence[object]], None] = peer.attempts.on_events  # type: ignore[assignment]
@@ -62,7 +62,7 @@ class PlacementObserver:
                     self.started_on.setdefault(event.task, set()).add(event.peer)
             follow(events)
 
-        peer.attempts.on_events = noted  # type: ignore[method-assign]  # a tap that lets everything pass
+        peer.attempts.on_events = noted  # type: ignore[method-assign]  # a pass-through spy
 
     def _check_capacity(self) -> None:
         for peer_id in self._world.ids:
@@ -72,12 +72,12 @@ class PlacementObserver:
                 assert held <= session.info.resources.get("gpu", 0), f"{at} was given more than it has"
 
 
-def test_a_task_only_ever_runs_where_it_may_and_no_peer_is_given_more_than_it_has() -> None:
+def test_placement_respects_constraints_and_capacity() -> None:
     world = cluster()
     for peer_id in world.ids:
         describe_with_gpus(world, peer_id)
     world.run(1.0)
-    watched = PlacementObserver(world)
+    observer = PlacementObserver(world)
     tasks = submit(world, "c", 30, where=IN_EU, requires={"gpu": 1_000})
     free = submit(world, "a", 30, requires={"gpu": 2_000})
     world.kill("b")
@@ -87,10 +87,10 @@ def test_a_task_only_ever_runs_where_it_may_and_no_peer_is_given_more_than_it_ha
     describe_with_gpus(world, "b")
     assert world.run_until(lambda: all(ended_everywhere(world, task)() for task in tasks + free), 240.0)
     for task in tasks:
-        assert watched.started_on[task] <= {"a", "b"}, "it ran outside its region"
+        assert observer.started_on[task] <= {"a", "b"}, "it ran outside its region"
     for task in free:
-        assert watched.started_on[task] <= {"b", "c"}, "it ran where there is not enough"
-    assert all(not machine.machine.held_by(peer) for machine in peers(world) for peer in world.ids)
+        assert observer.started_on[task] <= {"b", "c"}, "it ran where there is not enough"
+    assert all(not replica.machine.held_by(peer) for replica in peers(world) for peer in world.ids)
 
 
 def has_session(world: World, peer_id: str) -> bool:
@@ -102,7 +102,7 @@ def peers(world: World) -> list[Peer]:
     return [running(world, peer_id) for peer_id in world.ids]
 
 
-def test_no_suitable_peer_ends_when_a_suitable_one_joins() -> None:
+def test_unplaceable_task_runs_when_suitable_peer_appears() -> None:
     world = cluster()
     (task,) = submit(world, "a", 1, where=IN_EU)
     world.run(5.0)
@@ -121,18 +121,18 @@ def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights
     raise RuntimeError("a bug of a plug-in")
 
 
-def test_peers_with_different_plug_ins_never_differ_in_state_and_everything_runs() -> None:
-    """Each has another strategy under the same name, and another default; one of them raises."""
-    placings = {
+def test_different_placement_plugins_do_not_cause_divergence() -> None:
+    """The peers have different defaults and different plugins with the same name. One plugin raises."""
+    strategies = {
         "a": PlacementPolicy("mine", plugins={"mine": last_name}),
         "b": PlacementPolicy("load", plugins={"mine": broken}),
         "c": PlacementPolicy("round-robin", Weights(1.0, 0.0, 0.0)),
     }
     world = cluster()
-    for peer_id, placing in placings.items():
+    for peer_id, config in strategies.items():
         describe_with_gpus(world, peer_id)
         planner = running(world, peer_id).attempts.planner
-        planner._policy = placing
+        planner._policy = config
     world.run(1.0)
     tasks = [
         task
@@ -144,8 +144,7 @@ def test_peers_with_different_plug_ins_never_differ_in_state_and_everything_runs
     assert len({peer.machine.state_hash for peer in peers(world)}) == 1
 
 
-def test_a_task_that_needs_a_whole_peer_runs_though_small_ones_never_cease() -> None:
-    """Each second there come more small ones than can run; the large one stands behind the first of them."""
+def test_large_task_is_not_starved_by_small_tasks() -> None:
     world = cluster()
     for peer_id in world.ids:
         describe(world, peer_id, resources={"gpu": 4_000})

@@ -1,4 +1,4 @@
-"""Forgetting ended tasks is the same on every peer: through kills, restarts, snapshots, and after an absence."""
+"""Tests that purges reach every peer despite crashes, restarts and snapshots."""
 
 from msgspec.json import encode
 
@@ -22,43 +22,42 @@ def start_cluster(seed: int) -> World:
 
 
 def run_task(world: World, peer: str, *, key: str = "") -> TaskId:
-    asked = submit(world, peer, key=key, digest=b"1" if key else b"")
-    assert world.run_until(lambda: asked.answered, 10.0)
-    assert world.run_until(ended_everywhere(world, asked.task), 30.0)
-    return asked.task
+    reply = submit(world, peer, key=key, digest=b"1" if key else b"")
+    assert world.run_until(lambda: reply.answered, 10.0)
+    assert world.run_until(ended_everywhere(world, reply.task), 30.0)
+    return reply.task
 
 
-def purge(world: World, at: str, tasks: list[TaskId]) -> None:
-    peer = running(world, at)
+def purge(world: World, peer_id: str, tasks: list[TaskId]) -> None:
+    peer = running(world, peer_id)
     found = [peer.find(task) for task in tasks]
-    asked = ReplyRecorder()
+    reply = ReplyRecorder()
     named = tuple((task.id, task.end_seq) for task in found if task is not None)
-    peer.propose(PurgeTasks(named, peer.machine.index), peer.now() + 10.0, asked)
-    world.wake(at)
-    assert world.run_until(lambda: asked.answered, 15.0)
-    assert asked.outcome == Done([""] * len(tasks)), asked.outcome
+    peer.propose(PurgeTasks(named, peer.machine.index), peer.now() + 10.0, reply)
+    world.wake(peer_id)
+    assert world.run_until(lambda: reply.answered, 15.0)
+    assert reply.outcome == Done([""] * len(tasks)), reply.outcome
 
 
 def finds(world: World, peer: str, tasks: list[TaskId]) -> list[bool]:
-    """By the peer as it answers, which is what its disk has by then."""
+    """Return, for each task, whether the peer can find it."""
     return [running(world, peer).find(task) is not None for task in tasks]
 
 
-def test_a_peer_that_was_away_forgets_what_was_forgotten_meanwhile() -> None:
-    """It comes back to a snapshot: the entry that said so is in nobody's log any more."""
+def test_offline_peer_learns_of_purge_from_snapshot() -> None:
     world = start_cluster(61)
-    away = others(world, leader_id(world))[0]
+    offline = others(world, leader_id(world))[0]
     tasks = [run_task(world, leader_id(world), key=f"k{n}") for n in range(4)]
     world.run(1.0)
-    world.kill(away)
+    world.kill(offline)
     purge(world, leader_id(world), tasks[1:3])
     for _ in range(12):
-        asked = submit(world, leader_id(world), held=True)
-        assert world.run_until(lambda asked=asked: asked.answered, 10.0)  # type: ignore[misc]  # mypy: default of a lambda
+        reply = submit(world, leader_id(world), held=True)
+        assert world.run_until(lambda reply=reply: reply.answered, 10.0)  # type: ignore[misc]  # lambda default
         world.run(2.0)
-    world.start(away)
+    world.start(offline)
     assert world.run_until(
-        lambda: running(world, away).machine.index >= running(world, leader_id(world)).raft.commit_index, 20.0
+        lambda: running(world, offline).machine.index >= running(world, leader_id(world)).raft.commit_index, 20.0
     )
     world.run(3.0)
     for peer in world.ids:
@@ -67,8 +66,7 @@ def test_a_peer_that_was_away_forgets_what_was_forgotten_meanwhile() -> None:
     assert len({running(world, peer).machine.state_hash for peer in world.ids}) == 1
 
 
-def test_it_is_still_forgotten_when_all_have_started_again_from_what_they_had() -> None:
-    """A kill right behind the answer: a history that had not yet done it is told again."""
+def test_purge_survives_immediate_restart_of_all_peers() -> None:
     world = start_cluster(62)
     tasks = [run_task(world, leader_id(world)) for _ in range(3)]
     world.run(30.0)
@@ -84,28 +82,27 @@ def test_it_is_still_forgotten_when_all_have_started_again_from_what_they_had() 
         assert running(world, peer).history_complete
 
 
-def test_the_key_of_a_forgotten_task_makes_a_new_one_at_any_peer() -> None:
-    """As if it had never been used, also where nobody remembers the first by a stub."""
+def test_key_of_purged_task_can_be_reused_on_any_peer() -> None:
     world = start_cluster(63)
     first = run_task(world, leader_id(world), key="once")
     world.run(40.0)
     purge(world, leader_id(world), [first])
     world.run(1.0)
-    asked = [submit(world, peer, key="once", digest=b"2", held=True) for peer in world.ids]
-    assert world.run_until(lambda: all(one.answered for one in asked), 15.0)
-    (second,) = {one.task for one in asked}
+    replies = [submit(world, peer, key="once", digest=b"2", held=True) for peer in world.ids]
+    assert world.run_until(lambda: all(reply.answered for reply in replies), 15.0)
+    (second,) = {reply.task for reply in replies}
     assert second != first
 
 
-def test_a_task_that_was_tried_again_is_forgotten_with_all_its_ends() -> None:
-    """A peer that was away since the first of them must not take that one for the last."""
+def test_purge_removes_all_history_rows_of_retried_task() -> None:
+    """A peer that saw only the first failure must not keep that row as the task's final state."""
     world = start_cluster(64)
-    away = others(world, leader_id(world))[0]
-    first = submit(world, away, key="once", digest=b"1", args=encode(HandlerBehavior(0.01, failures=1)))
+    offline = others(world, leader_id(world))[0]
+    first = submit(world, offline, key="once", digest=b"1", args=encode(HandlerBehavior(0.01, failures=1)))
     assert world.run_until(lambda: first.answered, 10.0)
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
     world.run(1.0)
-    world.kill(away)
+    world.kill(offline)
     leader = running(world, leader_id(world))
     again = ReplyRecorder()
     leader.retry(first.task, leader.now() + 10.0, again)
@@ -115,11 +112,11 @@ def test_a_task_that_was_tried_again_is_forgotten_with_all_its_ends() -> None:
     assert world.run_until(lambda: first.task in leader.machine.tombstones, 30.0)
     purge(world, leader.id, [first.task])
     for _ in range(12):
-        asked = submit(world, leader_id(world), held=True)
-        assert world.run_until(asked.is_answered, 10.0)
+        reply = submit(world, leader_id(world), held=True)
+        assert world.run_until(reply.is_answered, 10.0)
         world.run(2.0)
-    world.start(away)
-    assert world.run_until(lambda: running(world, away).machine.index >= leader.raft.commit_index, 20.0)
+    world.start(offline)
+    assert world.run_until(lambda: running(world, offline).machine.index >= leader.raft.commit_index, 20.0)
     world.run(3.0)
     for peer in world.ids:
         assert finds(world, peer, [first.task]) == [False], peer

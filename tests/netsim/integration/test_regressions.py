@@ -1,4 +1,4 @@
-"""Mistakes of our own that seeds of the simulator found, each kept as the moment that shows it."""
+"""Regression tests for bugs that the simulator found."""
 
 from collections.abc import Mapping
 
@@ -36,54 +36,51 @@ from tests.netsim.cluster import (
 )
 
 
-def test_a_wiped_peer_is_never_given_the_answers_of_its_earlier_life() -> None:
-    """It has forgotten how often it lived and under which numbers; the state has not."""
+def test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation() -> None:
     world = cluster(seed=20)
     wiped = others(world, leader_id(world))[0]
     earlier = running(world, wiped).proposer.incarnation
     before = [submit(world, wiped, held=True) for _ in range(30)]
-    assert world.run_until(lambda: all(asked.answered for asked in before), 10.0)
+    assert world.run_until(lambda: all(reply.answered for reply in before), 10.0)
     world.wipe(wiped)
     peer = world.start(wiped)
     assert peer.proposer.incarnation > earlier
     after = [submit(world, wiped, held=True) for _ in range(30)]
-    assert world.run_until(lambda: all(asked.answered for asked in after), 10.0)
-    assert not {asked.task for asked in before} & {asked.task for asked in after}
+    assert world.run_until(lambda: all(reply.answered for reply in after), 10.0)
+    assert not {reply.task for reply in before} & {reply.task for reply in after}
 
 
-def test_peers_that_start_from_snapshots_report_no_hash_of_a_mark_they_have_not_crossed(
+def test_restart_from_snapshot_reports_no_false_divergence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each would tell another state's hash for the same mark, and equal peers would quarantine each other."""
+    """A peer must not report a state hash for a comparison index that it skipped by loading a snapshot."""
     monkeypatch.setattr(divergence, "COMPARE_INTERVAL", 40)
     world = World(21)
     world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", snapshot_entries=15)
     for peer in world.ids:
         world.start(peer)
-    for turn in range(6):
+    for n in range(6):
         world.run(4.0)
-        world.kill(world.ids[turn % 3])
+        world.kill(world.ids[n % 3])
         world.run(1.5)
-        world.start(world.ids[turn % 3])
+        world.start(world.ids[n % 3])
     world.run(10.0)
     assert all(running(world, peer).divergence.latest[0] >= 40 for peer in world.ids), "no mark was crossed"
     assert [running(world, peer).divergence.quarantined for peer in world.ids] == ["", "", ""]
 
 
-def test_a_task_is_running_when_its_submission_is_answered_on_an_idle_cluster() -> None:
-    """The claim that travels with a submission stays behind it: two commits from request to result, not three."""
+def test_idle_cluster_claims_task_together_with_its_submission() -> None:
+    """This makes a task take two commits from request to result instead of three."""
     world = cluster(seed=22)
     for peer_id in world.ids:
-        asked = submit(world, peer_id)
-        assert world.run_until(asked.is_answered, 5.0)
+        reply = submit(world, peer_id)
+        assert world.run_until(reply.is_answered, 5.0)
         assert running(world, peer_id).attempts.held == 1, f"{peer_id} was told of its task before it had claimed it"
         world.run(2.0)
 
 
-def test_a_repetition_answered_from_history_tells_an_index_at_which_the_task_is_there() -> None:
-    """After a restart the state begins at a snapshot, and history knows what has ended since: an answer out of it
-    reflects more than the state does.
-    """
+def test_duplicate_answered_from_history_returns_index_that_includes_task() -> None:
+    """After a restart, history can be ahead of the state machine, which starts from a snapshot."""
     world = cluster(seed=24, peers=1)
     first = submit(world, "a", key="k", digest=b"d" * 16)
     assert wait_for_reply(world, first)
@@ -99,7 +96,7 @@ def test_a_repetition_answered_from_history_tells_an_index_at_which_the_task_is_
 
 
 class RecordingWorkers:
-    """`ports.Work` that only remembers."""
+    """A worker port that only records which tasks were started."""
 
     def __init__(self) -> None:
         self.tasks: list[TaskId] = []
@@ -127,12 +124,12 @@ class NoIsland:
     def is_continued(self, _task: TaskId, _fence: int) -> bool:
         return False
 
-    def on_work_done(self, _task: TaskId, _fence: int, _ending: AttemptOutcome) -> bool:
+    def on_work_done(self, _task: TaskId, _fence: int, _outcome: AttemptOutcome) -> bool:
         return False
 
 
 class FakePeer:
-    """Of the attempts of peer a, incarnation 1, with a trusted session."""
+    """The dependencies of attempt tracking on peer a, with incarnation 1 and a valid session."""
 
     serving = True
     history_complete = True
@@ -178,8 +175,7 @@ def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManag
     return attempts, peer
 
 
-def test_an_attempt_granted_inside_a_snapshot_is_started_though_another_completion_is_on_its_way() -> None:
-    """Completions are remembered one by one: what is being reported is not started again, everything else is."""
+def test_attempt_granted_in_snapshot_starts_while_another_result_is_pending() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -192,8 +188,8 @@ def test_an_attempt_granted_inside_a_snapshot_is_started_though_another_completi
     assert work.tasks == [id_of(1), id_of(2)]
 
 
-def test_what_ended_while_nobody_led_for_hours_or_the_peer_was_no_member_is_told_afterwards() -> None:
-    """The cluster took it for running, until its time was up: with no timeout for ever."""
+def test_result_is_proposed_again_after_its_proposal_expires() -> None:
+    """Otherwise a task without a timeout would appear to run forever after a long outage."""
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -210,8 +206,7 @@ def _starts(event: Event, task: TaskId) -> bool:
     return isinstance(event, TaskEvent) and (event.kind, event.task) == ("running", task)
 
 
-def test_a_peer_that_lags_does_not_answer_for_a_key_whose_task_was_forgotten() -> None:
-    """Its history still has the task: who submits anew would be told that it is there already, and it is gone."""
+def test_lagging_peer_does_not_deduplicate_against_purged_task() -> None:
     world = cluster(seed=24)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -224,13 +219,13 @@ def test_a_peer_that_lags_does_not_answer_for_a_key_whose_task_was_forgotten() -
         world.network.block(other, lagging)
     world.run(0.5)
     leader = next(peer for peer in others(world, lagging) if running(world, peer).raft.role == "leader")
-    peer, forgotten = running(world, leader), ReplyRecorder()
+    peer, purged = running(world, leader), ReplyRecorder()
     found = peer.find(first.task)
     assert found is not None
-    peer.propose(PurgeTasks(((first.task, found.end_seq),), peer.machine.index), peer.now() + 10.0, forgotten)
+    peer.propose(PurgeTasks(((first.task, found.end_seq),), peer.machine.index), peer.now() + 10.0, purged)
     world.wake(leader)
-    assert wait_for_reply(world, forgotten)
-    assert forgotten.outcome == Done([""])
+    assert wait_for_reply(world, purged)
+    assert purged.outcome == Done([""])
     again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
     world.run(1.0)
     assert not again.answered, again.outcome
@@ -241,8 +236,7 @@ def test_a_peer_that_lags_does_not_answer_for_a_key_whose_task_was_forgotten() -
     assert again.task != first.task
 
 
-def test_what_an_attempt_stages_at_a_peer_that_lags_is_not_taken_for_a_task_that_was_forgotten() -> None:
-    """The same for tasks with keys that are committed with a result: the new one would not have been made."""
+def test_lagging_peer_does_not_deduplicate_staged_task_against_purged_task() -> None:
     world = cluster(seed=25)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -259,14 +253,14 @@ def test_what_an_attempt_stages_at_a_peer_that_lags_is_not_taken_for_a_task_that
     assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
     for other in others(world, lagging):
         world.network.block(other, lagging)
-    forgetting, forgotten = running(world, leader), ReplyRecorder()
-    found = forgetting.find(first.task)
+    leader_peer, purged = running(world, leader), ReplyRecorder()
+    found = leader_peer.find(first.task)
     assert found is not None
-    forgetting.propose(
-        PurgeTasks(((first.task, found.end_seq),), forgetting.machine.index), forgetting.now() + 2.0, forgotten
+    leader_peer.propose(
+        PurgeTasks(((first.task, found.end_seq),), leader_peer.machine.index), leader_peer.now() + 2.0, purged
     )
     world.wake(leader)
-    assert wait_for_reply(world, forgotten, 2.0)
+    assert wait_for_reply(world, purged, 2.0)
     staged = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", key="k", digest=b"1")
     peer.on_work_done(parent.task, peer.machine.tasks[parent.task].fence, Succeeded(b"1", (staged,)))
     world.wake(lagging)
@@ -274,12 +268,11 @@ def test_what_an_attempt_stages_at_a_peer_that_lags_is_not_taken_for_a_task_that
     for other in others(world, lagging):
         world.network.unblock(other, lagging)
     assert world.run_until(ended_everywhere(world, parent.task), 20.0)
-    assert forgetting.find(staged.id) is not None
+    assert leader_peer.find(staged.id) is not None
 
 
-def test_a_key_is_not_used_twice_because_the_peer_that_is_asked_lags() -> None:
-    """Its state still knows the task that has ended, and left it to the cluster's to say so; that has forgotten it
-    meanwhile, and only history knows. After a cut of twenty seconds an order was there twice."""
+def test_lagging_peer_deduplicates_after_leader_dropped_tombstone() -> None:
+    """The lagging peer still has the tombstone, but it cannot rely on the leader to detect the duplicate."""
     world = cluster(seed=26)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -292,34 +285,34 @@ def test_a_key_is_not_used_twice_because_the_peer_that_is_asked_lags() -> None:
         assert first.task not in running(world, leader).machine.tombstones
         again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
         world.run(0.1)
-        done_here = NewTask(TaskId("z" * 26), "sim.work", b"{}", key="k", digest=b"1")
-        met = find_finished(running(world, lagging), done_here.id, done_here)
-        assert met is not None, "what an island has done under that key would be new to the cluster"
-        assert met.id == first.task
+        offline_task = NewTask(TaskId("z" * 26), "sim.work", b"{}", key="k", digest=b"1")
+        found = find_finished(running(world, lagging), offline_task.id, offline_task)
+        assert found is not None, "what an island has done under that key would be new to the cluster"
+        assert found.id == first.task
     assert wait_for_reply(world, again, 20.0)
     assert again.task == first.task
 
 
-def test_who_was_just_elected_does_not_take_itself_for_cut_off() -> None:
-    """On an island it would begin work without the log; to clients it would say that it reaches nobody."""
+def test_new_leader_does_not_consider_itself_isolated() -> None:
     world = cluster(peers=5)
     world.kill(leader_id(world))
     isolated_s: list[float] = []
     world.watchers.append(
-        lambda one: isolated_s.append(one.peer.isolated_s) if one.peer is not None and one.peer.raft.leading else None
+        lambda host: (
+            isolated_s.append(host.peer.isolated_s) if host.peer is not None and host.peer.raft.leading else None
+        )
     )
     world.run(4.0)
     assert 0.0 < max(isolated_s) < 1.0
 
 
-def test_programs_beside_a_cut_off_peer_are_each_answered_in_their_own_time() -> None:
-    """Whose life sign came while another was under way waited for the most patient of those it was then sent with."""
+def test_batched_keepalives_time_out_at_their_own_deadlines() -> None:
     world = cluster(seed=23)
     peer = running(world, "a")
     late: dict[str, float] = {}
 
-    def renew(session: str, patience_s: float) -> None:
-        deadline = peer.now() + patience_s
+    def renew(session: str, timeout_s: float) -> None:
+        deadline = peer.now() + timeout_s
         peer.keepalives.renew(session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline}))
         world.wake("a")
 
@@ -332,12 +325,11 @@ def test_programs_beside_a_cut_off_peer_are_each_answered_in_their_own_time() ->
     assert max(late.values()) < 0.1
 
 
-def test_hasty_programs_cost_patient_ones_no_renewal_where_disks_are_slow() -> None:
-    """What they shared was given up at the first of their deadlines, each time just before it was committed."""
+def test_short_keepalive_deadline_does_not_abort_batched_keepalives() -> None:
     world = cluster(seed=23)
     peer = running(world, others(world, leader_id(world))[0])
-    for machine in world.hosts.values():
-        machine.disk.flush_s = (0.45, 0.45)
+    for host in world.hosts.values():
+        host.disk.flush_s = (0.45, 0.45)
     answered_at: list[int] = []
     for number in range(25):
         peer.keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)

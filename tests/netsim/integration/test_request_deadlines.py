@@ -1,4 +1,4 @@
-"""Whatever a peer is asked and whatever is broken, it answers by the deadline, and sleeps when nothing can be done."""
+"""Tests that a peer without a quorum answers every request by its deadline and does not busy-loop."""
 
 from collections.abc import Callable
 from functools import partial
@@ -16,53 +16,55 @@ from tests.netsim.cluster import cluster, leader_id, others, running
 UNKNOWN_TASK = TaskId("01JXT21QCB66F4DEZ7EA6K8QEZ")
 TOLERANCE_S = 0.1
 STEPS_PER_S = 400
-"""A cluster with little to do takes some sixty."""
+"""A mostly idle cluster runs about 60 steps per second."""
 TIMEOUTS_S = (2.0, 0.7, 4.0)
 
 Reply = Callable[..., None]
 REQUESTS: dict[str, Callable[[Peer, float, Reply], object]] = {
-    "submit": lambda peer, until, reply: peer.submit([NewTask(peer.new_id(), "sim.work", b"{}")], until, reply),
-    "submit after an unknown one": lambda peer, until, reply: peer.submit(
-        [NewTask(peer.new_id(), "sim.work", b"{}", after=(UNKNOWN_TASK,))], until, reply
+    "submit": lambda peer, deadline, reply: peer.submit([NewTask(peer.new_id(), "sim.work", b"{}")], deadline, reply),
+    "submit after an unknown one": lambda peer, deadline, reply: peer.submit(
+        [NewTask(peer.new_id(), "sim.work", b"{}", after=(UNKNOWN_TASK,))], deadline, reply
     ),
-    "cancel": lambda peer, until, reply: peer.propose(Cancel(UNKNOWN_TASK), until, reply),
-    "retry": lambda peer, until, reply: peer.retry(UNKNOWN_TASK, until, reply),
-    "read": lambda peer, until, reply: peer.read(until, reply),
-    "renew a session": lambda peer, until, reply: peer.keepalives.renew("s", until, reply),
-    "change a member": lambda peer, until, reply: peer.membership.change(ConfChange("c", "nonvoter"), until, reply),
-    "hand on": lambda peer, until, reply: peer.transfers.request("", until, reply),
-    "raise the level": lambda peer, until, reply: peer.upgrades.raise_level(0, until, reply),
+    "cancel": lambda peer, deadline, reply: peer.propose(Cancel(UNKNOWN_TASK), deadline, reply),
+    "retry": lambda peer, deadline, reply: peer.retry(UNKNOWN_TASK, deadline, reply),
+    "read": lambda peer, deadline, reply: peer.read(deadline, reply),
+    "renew a session": lambda peer, deadline, reply: peer.keepalives.renew("s", deadline, reply),
+    "change a member": lambda peer, deadline, reply: peer.membership.change(
+        ConfChange("c", "nonvoter"), deadline, reply
+    ),
+    "hand on": lambda peer, deadline, reply: peer.transfers.request("", deadline, reply),
+    "raise the level": lambda peer, deadline, reply: peer.upgrades.raise_level(0, deadline, reply),
 }
 
 
-@pytest.mark.parametrize("who", ["leader", "follower"])
-@pytest.mark.parametrize("trouble", ["partition", "one_way", "half_open", "stall", "others freeze", "others kill"])
-def test_everything_is_answered_in_time_and_nobody_is_kept_busy(trouble: str, who: str) -> None:
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("fault", ["partition", "one_way", "half_open", "stall", "others freeze", "others kill"])
+def test_requests_meet_deadline_without_busy_loop(fault: str, role: str) -> None:
     world = cluster(seed=31)
     leader = leader_id(world)
-    me = leader if who == "leader" else others(world, leader)[0]
-    peer = running(world, me)
-    everybody_else = trouble.startswith("others ")
-    struck = tuple(others(world, me)) if everybody_else else (me,)
-    world.inject(Fault(at=0.0, do=trouble.removeprefix("others "), on=struck))
+    peer_id = leader if role == "leader" else others(world, leader)[0]
+    peer = running(world, peer_id)
+    affects_others = fault.startswith("others ")
+    targets = tuple(others(world, peer_id)) if affects_others else (peer_id,)
+    world.inject(Fault(at=0.0, do=fault.removeprefix("others "), on=targets))
     late: dict[tuple[str, int], float] = {}
 
-    def answered(what: tuple[str, int], until: float, *_answer: object) -> None:
-        assert what not in late, "answered twice"
-        late[what] = peer.now() - until
+    def answered(request: tuple[str, int], deadline: float, *_response: object) -> None:
+        assert request not in late, "answered twice"
+        late[request] = peer.now() - deadline
 
-    most = world.steps + STEPS_PER_S * (max(TIMEOUTS_S) + 1.5)
+    max_steps = world.steps + STEPS_PER_S * (max(TIMEOUTS_S) + 1.5)
 
-    def look(machine: SimHost) -> None:
-        assert world.steps < most, f"{machine.id} does not sleep"
+    def check_steps(host: SimHost) -> None:
+        assert world.steps < max_steps, f"{host.id} does not sleep"
 
-    world.watchers.append(look)
-    for turn, patience_s in enumerate(TIMEOUTS_S):
-        for name, ask in REQUESTS.items():
-            until = peer.now() + patience_s
-            ask(peer, until, partial(answered, (name, turn), until))
-        world.wake(me)
+    world.watchers.append(check_steps)
+    for batch, timeout_s in enumerate(TIMEOUTS_S):
+        for name, send in REQUESTS.items():
+            deadline = peer.now() + timeout_s
+            send(peer, deadline, partial(answered, (name, batch), deadline))
+        world.wake(peer_id)
         world.run(0.5)
     world.run(max(TIMEOUTS_S))
     assert len(late) == len(REQUESTS) * len(TIMEOUTS_S)
-    assert max(late.values()) < TOLERANCE_S, max(late, key=lambda what: late[what])
+    assert max(late.values()) < TOLERANCE_S, max(late, key=lambda request: late[request])

@@ -1,4 +1,4 @@
-"""Sagas on a whole cluster in a virtual world: peers stop half-way, and what was begun is finished."""
+"""Tests that a saga finishes compensating after peers crash."""
 
 import pytest
 
@@ -13,20 +13,20 @@ LONG = b'{"run_s":1.0,"failures":0}'
 
 
 def submit_saga(world: World, peer_id: str) -> TaskId:
-    """Two steps that succeed and one that fails; each compensation takes a second."""
+    """Submit a saga whose third step fails. Each compensation takes one second."""
     peer = running(world, peer_id)
     group = peer.new_id()
     ids = [peer.new_id() for _ in range(STEPS)]
     tasks = []
     for n, task in enumerate(ids):
         args = b'{"run_s":0.05,"failures":%d}' % (99 if n == STEPS - 1 else 0)
-        terms = TaskOptions(group=group, stage="step", compensate=Compensation("sim.work", LONG, (task,)))
-        tasks.append(NewTask(task, "sim.work", args, after=tuple(ids[n - 1 : n]) if n else (), options=terms))
-    asked = ReplyRecorder()
-    peer.groups.submit(NewGroup(group, "saga"), tasks, (), peer.now() + 10.0, asked)
+        options = TaskOptions(group=group, stage="step", compensate=Compensation("sim.work", LONG, (task,)))
+        tasks.append(NewTask(task, "sim.work", args, after=tuple(ids[n - 1 : n]) if n else (), options=options))
+    reply = ReplyRecorder()
+    peer.groups.submit(NewGroup(group, "saga"), tasks, (), peer.now() + 10.0, reply)
     world.wake(peer_id)
-    assert wait_for_reply(world, asked)
-    assert asked.task == group
+    assert wait_for_reply(world, reply)
+    assert reply.task == group
     return group
 
 
@@ -46,7 +46,7 @@ def is_compensated(world: World, group: TaskId) -> bool:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_saga_whose_leader_dies_while_it_is_undone_is_undone(seed: int) -> None:
+def test_compensation_completes_after_leader_crash(seed: int) -> None:
     world = cluster(seed)
     leader = leader_id(world)
     group = submit_saga(world, others(world, leader)[0])
@@ -58,7 +58,7 @@ def test_a_saga_whose_leader_dies_while_it_is_undone_is_undone(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_saga_of_which_every_peer_stops_half_way_goes_on_where_it_was(seed: int) -> None:
+def test_compensation_resumes_after_full_restart(seed: int) -> None:
     world = cluster(seed)
     group = submit_saga(world, world.ids[0])
     assert world.run_until(lambda: phase_at(world, leader_id(world), group) == "undoing", 20.0)

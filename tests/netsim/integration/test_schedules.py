@@ -1,4 +1,4 @@
-"""Promise 8 in a whole cluster: leaders die, wall clocks jump, tables of time zones differ."""
+"""Tests of schedules (guarantee 8) under leader failures, clock jumps and differing time zone databases."""
 
 from collections import Counter
 from datetime import timedelta, timezone, tzinfo
@@ -36,12 +36,12 @@ TEMPLATE = NewTask(TaskId(""), "sim.work", b"{}")
 
 
 def propose(world: World, peer_id: str, command: Command) -> Done:
-    asked, peer = ReplyRecorder(), running(world, peer_id)
-    peer.propose(command, peer.now() + 10.0, asked)
+    reply, peer = ReplyRecorder(), running(world, peer_id)
+    peer.propose(command, peer.now() + 10.0, reply)
     world.wake(peer_id)
-    assert wait_for_reply(world, asked, 11.0)
-    assert isinstance(asked.outcome, Done), asked.outcome
-    return asked.outcome
+    assert wait_for_reply(world, reply, 11.0)
+    assert isinstance(reply.outcome, Done), reply.outcome
+    return reply.outcome
 
 
 def create_schedule(
@@ -54,13 +54,13 @@ def create_schedule(
     window_ms: int = 3_600_000,
     jitter_ms: int = 0,
 ) -> None:
-    asked = ScheduleSpec(rule, zone, TEMPLATE, jitter_ms, overlap, catch_up, window_ms)
+    spec = ScheduleSpec(rule, zone, TEMPLATE, jitter_ms, overlap, catch_up, window_ms)
     leader = leader_id(world)
     table = world.hosts[leader].zones(zone)
     assert table is not None
     first_ms = next_ms(parse_rule(rule), table, world.hosts[leader].clock.wall_ms())
     assert first_ms is not None
-    propose(world, leader, SetSchedule("default", "beat", asked, first_ms))
+    propose(world, leader, SetSchedule("default", "beat", spec, first_ms))
 
 
 def schedule_at(world: World, peer_id: str) -> ScheduleRecord:
@@ -70,12 +70,12 @@ def schedule_at(world: World, peer_id: str) -> ScheduleRecord:
 
 
 def created_tasks(world: World, peer_id: str) -> list[Task]:
-    """Every task of the schedule, live or ended, as one peer knows them."""
+    """Return all live and finished tasks of the schedule, as seen by one peer."""
     peer = running(world, peer_id)
     known = {task.id: task for task in peer.machine.tasks.values()}
-    for stub in peer.machine.tombstones.values():
-        if stub.record is not None:
-            known[stub.id] = stub.record
+    for tombstone in peer.machine.tombstones.values():
+        if tombstone.record is not None:
+            known[tombstone.id] = tombstone.record
     history = world.hosts[peer_id].history
     for row in history.rows_between(0, peer.machine.end_seq, 1 << 30):
         known.setdefault(row.id, row)
@@ -91,8 +91,7 @@ def all_up(world: World) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_promise_8_an_occasion_creates_one_task_though_leaders_die_at_every_one_of_them(seed: int) -> None:
-    """A leader is killed as each occasion comes; none is lost, none comes twice."""
+def test_guarantee_8_occurrence_fires_once_despite_leader_crashes(seed: int) -> None:
     world = cluster(seed=20 + seed)
     create_schedule(world, "every 10s")
     for _ in range(6):
@@ -113,9 +112,8 @@ def test_promise_8_an_occasion_creates_one_task_though_leaders_die_at_every_one_
 
 
 @pytest.mark.parametrize("jump_ms", [45_000, -45_000])
-def test_promise_8_an_occasion_creates_one_task_though_wall_clocks_jump(jump_ms: int) -> None:
-    """Of one peer, which then must not lead, and of all at once: what was is not again, what was passed over is caught
-    up."""
+def test_guarantee_8_occurrence_fires_once_despite_clock_jumps(jump_ms: int) -> None:
+    """First the leader's wall clock jumps, and then all wall clocks jump together."""
     world = cluster(seed=31)
     create_schedule(world, "every 10s")
     world.run(25.0)
@@ -131,8 +129,7 @@ def test_promise_8_an_occasion_creates_one_task_though_wall_clocks_jump(jump_ms:
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
 
 
-def test_promise_8_an_occasion_creates_one_task_though_everything_restarts() -> None:
-    """All peers are down for a minute and a half: what was missed is caught up, once each."""
+def test_guarantee_8_occurrence_fires_once_despite_full_restart() -> None:
     world = cluster(seed=32)
     create_schedule(world, "every 10s")
     world.run(15.0)
@@ -148,7 +145,7 @@ def test_promise_8_an_occasion_creates_one_task_though_everything_restarts() -> 
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000))
 
 
-def test_without_catching_up_what_nobody_could_fire_is_counted_and_left() -> None:
+def test_missed_occurrences_are_counted_and_skipped_without_catch_up() -> None:
     world = cluster(seed=33)
     create_schedule(world, "every 10s", catch_up="none")
     world.run(15.0)
@@ -169,8 +166,8 @@ def fixed_offset_zone(hours: int) -> tzinfo:
     return timezone(timedelta(hours=hours))
 
 
-def test_peers_with_different_tables_of_time_zones_have_equal_states() -> None:
-    """What follows an occasion is data: whoever leads reckons by its own table, and all have what it said."""
+def test_different_time_zone_databases_do_not_cause_divergence() -> None:
+    """Only the leader computes the next occurrence, and it replicates the result."""
     world = cluster(seed=34)
     for hours, peer in enumerate(world.ids):
         tables = {"Test/Zone": fixed_offset_zone(hours)}
@@ -195,7 +192,7 @@ def test_peers_with_different_tables_of_time_zones_have_equal_states() -> None:
     assert len({running(world, peer).machine.state_hash for peer in world.ids}) == 1
 
 
-def test_a_leader_that_does_not_know_the_zone_says_so_in_the_schedule() -> None:
+def test_schedule_reports_time_zone_unknown_to_leader() -> None:
     world = cluster(seed=35)
     leader = leader_id(world)
     world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
@@ -207,7 +204,7 @@ def test_a_leader_that_does_not_know_the_zone_says_so_in_the_schedule() -> None:
     assert len(occurrences(world, leader)) == 1
 
 
-def test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion() -> None:
+def test_new_leader_that_knows_time_zone_catches_up() -> None:
     world = cluster(seed=35)
     leader = leader_id(world)
     world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
@@ -222,14 +219,14 @@ def test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion() -> 
     assert leader_id(world) == leader, "the same leader does not know it still"
     assert len(occurrences(world, leader)) == 1
     world.kill(leader)
-    heir = others(world, leader)[0]
-    assert world.run_until(lambda: len(occurrences(world, heir)) >= 4, 100.0)
-    seen = occurrences(world, heir)
+    successor = others(world, leader)[0]
+    assert world.run_until(lambda: len(occurrences(world, successor)) >= 4, 100.0)
+    seen = occurrences(world, successor)
     assert seen == list(range(seen[0], seen[-1] + 1, 60_000)), "what was missed meanwhile is caught up, each once"
-    assert schedule_at(world, heir).problem == ""
+    assert schedule_at(world, successor).problem == ""
 
 
-def test_nothing_fires_while_paused_and_what_comes_after_goes_on() -> None:
+def test_paused_schedule_fires_only_after_resume() -> None:
     world = cluster(seed=36)
     create_schedule(world, "every 10s")
     world.run(15.0)
@@ -247,7 +244,7 @@ def test_nothing_fires_while_paused_and_what_comes_after_goes_on() -> None:
     assert after[len(before)] == resume_ms
 
 
-def test_a_task_of_an_occasion_waits_out_its_jitter_and_never_begins_before_the_occasion() -> None:
+def test_jitter_delays_task_and_never_starts_it_early() -> None:
     world = cluster(seed=37)
     create_schedule(world, "every 10s", jitter_ms=5_000)
     world.run(80.0)
@@ -262,7 +259,7 @@ def test_a_task_of_an_occasion_waits_out_its_jitter_and_never_begins_before_the_
     assert len(waits) > 1, "all began at once: there is no jitter"
 
 
-def test_queued_occasions_run_one_after_the_other() -> None:
+def test_queued_occurrences_run_sequentially() -> None:
     world = cluster(seed=38)
     for peer in world.ids:
         workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (12.0, 13.0), 0.0
@@ -277,24 +274,23 @@ def test_queued_occasions_run_one_after_the_other() -> None:
     assert schedule_at(world, leader).last_ms > WALL_START_MS
 
 
-def test_schedules_that_are_refused_keep_no_others_from_their_occasions() -> None:
-    """A tenant's namespace is closed, and it has more schedules than are proposed at once: they wait, nobody else
-    does. When it is open again, what was missed is caught up."""
+def test_rejected_schedules_do_not_block_other_schedules() -> None:
+    """A closed namespace has more due schedules than fit in one batch. They catch up when it reopens."""
     world = cluster(seed=33)
     leader = leader_id(world)
-    asked = ScheduleSpec("every 10s", "UTC", TEMPLATE, 0, "allow", "all", 3_600_000)
+    spec = ScheduleSpec("every 10s", "UTC", TEMPLATE, 0, "allow", "all", 3_600_000)
     first_ms = world.hosts[leader].clock.wall_ms() + 10_000
     for number in range(MAX_IN_FLIGHT + 20):
-        propose(world, leader, SetSchedule("shut", f"n{number}", asked, first_ms))
+        propose(world, leader, SetSchedule("shut", f"n{number}", spec, first_ms))
     propose(world, leader, SetNamespace("shut", closed=True))
     create_schedule(world, "every 10s")
     world.run(65.0)
     seen = occurrences(world, leader_id(world))
     assert len(seen) >= 4
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
-    recurring = running(world, leader_id(world)).machine.schedules
-    assert {schedule.fired for schedule in recurring.in_namespace("shut")} == {0}
+    schedules = running(world, leader_id(world)).machine.schedules
+    assert {schedule.fired for schedule in schedules.in_namespace("shut")} == {0}
     propose(world, leader_id(world), SetNamespace("shut"))
     world.run(MAX_BACKOFF_S + 5.0)
-    recurring = running(world, leader_id(world)).machine.schedules
-    assert min(schedule.fired for schedule in recurring.in_namespace("shut")) > 0
+    schedules = running(world, leader_id(world)).machine.schedules
+    assert min(schedule.fired for schedule in schedules.in_namespace("shut")) > 0

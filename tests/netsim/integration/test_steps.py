@@ -1,4 +1,4 @@
-"""Few steps: what can be done in the step in which it is asked is not put off to another."""
+"""Tests that a peer handles input in the next step and otherwise stays idle."""
 
 from collections.abc import Callable
 
@@ -20,8 +20,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
 
 
-def test_a_read_at_a_follower_is_on_its_way_with_the_step_it_came_in() -> None:
-    """One turn of its loop, not two, before the leader hears of it."""
+def test_follower_forwards_read_in_same_step() -> None:
     stage = ScenarioCluster(99)
     follower = stage.others(stage.leader())[0]
     stage.run(1.0)
@@ -35,70 +34,67 @@ def test_a_read_at_a_follower_is_on_its_way_with_the_step_it_came_in() -> None:
 
     tap.rule = note
     peer = stage.peer(follower)
-    told: list[int | None] = []
-    peer.read(peer.now() + 5.0, told.append)
+    replies: list[int | None] = []
+    peer.read(peer.now() + 5.0, replies.append)
     peer.step()
     assert sent == [follower]
     stage.world.wake(follower)
-    stage.run_until(lambda: bool(told), 1.0, "the read is answered")
-    assert told[0] is not None
+    stage.run_until(lambda: bool(replies), 1.0, "the read is answered")
+    assert replies[0] is not None
 
 
-def test_what_cannot_be_told_to_anybody_keeps_nobody_busy() -> None:
-    """A peer whose leader is out of reach waits for the connection, and does not try every few milliseconds."""
+def test_unreachable_leader_causes_no_busy_loop() -> None:
     stage = ScenarioCluster(100)
     leader = stage.leader()
-    alone = stage.others(leader)[0]
-    with stage.partition(alone):
+    isolated = stage.others(leader)[0]
+    with stage.partition(isolated):
         stage.run(5.0)
-        peer = stage.peer(alone)
+        peer = stage.peer(isolated)
         assert peer.raft.leader is not None
         assert not peer.raft.is_reachable(peer.raft.leader)
         steps: list[str] = []
-        stage.world.watchers.append(lambda machine: steps.append(machine.id))
-        asked = stage.submit(alone, deadline_s=2.0)
+        stage.world.watchers.append(lambda host: steps.append(host.id))
+        reply = stage.submit(isolated, deadline_s=2.0)
         stage.run(1.9)
-        assert not asked.answered()
-        assert steps.count(alone) < 50
-    stage.run_until(asked.answered, 5.0, "it is answered")
+        assert not reply.answered()
+        assert steps.count(isolated) < 50
+    stage.run_until(reply.answered, 5.0, "it is answered")
 
 
 def ignore(_outcome: Outcome, _index: int) -> None:
-    """Nobody waits for the answer."""
+    """Ignore the reply."""
 
 
 def digest_of(profile: str) -> str:
-    """What happened, event by event, in a few seconds of that profile."""
+    """Return the digest of a short run of a profile."""
     outcome = play(generate_scenario(1, replace(PROFILES[profile], seconds=2.0)))
     assert outcome.violation is None
     return outcome.report.digest
 
 
 def disable_idle_checks(patch: Patcher) -> None:
-    """No part of a peer is passed over in any step."""
+    """Make every step run all of the peer's components, including idle ones."""
     step = Peer.step
 
-    def thorough(self: Peer) -> None:
+    def full_step(self: Peer) -> None:
         self.ticker.request_tick()
         self.leading.on_connection_change()
         self.attempts.busy, self.proposer.due = True, NOW
         step(self)
 
-    patch.setattr(Peer, "step", thorough)
+    patch.setattr(Peer, "step", full_step)
 
 
 @pytest.mark.parametrize("profile", ["islands", "members", "versions"])
-def test_whoever_is_not_asked_in_a_step_had_nothing_to_do(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Most parts of a peer are passed over in most steps. Not one event is another, or comes at another time, when all
-    are asked always: nobody sleeps through his moment, and to be asked in vain is harmless."""
+def test_skipping_idle_components_does_not_change_run(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     before = digest_of(profile)
     disable_idle_checks(monkeypatch)
     assert digest_of(profile) == before
 
 
 @pytest.mark.parametrize("name", ["history_fetched_from_another", "frozen_worker_returns", "work_on_an_island"])
-def test_nor_had_he_where_a_peer_was_away_for_long(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a few seconds do not bring: a snapshot installed, a gap in history, a session lost, work without the log."""
+def test_skipping_idle_components_does_not_change_long_outages(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These scenarios cover snapshot installs, history backfill, session loss and offline execution."""
     scenario = load_scenario(SCENARIOS_DIR / f"{name}.yaml")
     before = play(scenario).report.digest
     disable_idle_checks(monkeypatch)
@@ -112,22 +108,21 @@ RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
     "a wish for another member": lambda peer: peer.membership.change(
         ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore
     ),
-    "a wish for a copy": lambda peer: peer.backups.request(peer.now() + 9.0, lambda _copy: None),
+    "a wish for a copy": lambda peer: peer.backups.request(peer.now() + 9.0, lambda _backup: None),
 }
 
 
-@pytest.mark.parametrize("gift", RARE_INPUTS)
-def test_whoever_is_given_something_sees_to_it_with_the_next_step(gift: str) -> None:
-    """Rare inputs, which the profiles above do not bring: their parts would sleep for up to a second."""
+@pytest.mark.parametrize("name", RARE_INPUTS)
+def test_rare_input_wakes_its_component(name: str) -> None:
+    """The profiles do not generate these inputs. A missing wake-up would delay them by up to one second."""
     stage = ScenarioCluster(101)
     peer = stage.peer(stage.others(stage.leader())[0])
     stage.run_until(lambda: peer.ticker.due > peer.now(), 5.0, "none of the parts has anything to do")
-    RARE_INPUTS[gift](peer)
+    RARE_INPUTS[name](peer)
     assert peer.ticker.due <= peer.now()
 
 
-def test_a_part_that_nobody_calls_in_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The comparison above is worth something."""
+def test_digest_comparison_detects_missing_wakeup(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ticker, "request_tick", lambda _self: None)
     before = digest_of("islands")
     monkeypatch.undo()
@@ -135,20 +130,19 @@ def test_a_part_that_nobody_calls_in_is_noticed(monkeypatch: pytest.MonkeyPatch)
     assert digest_of("islands") != before
 
 
-def test_a_leader_that_was_asked_to_hand_on_and_lost_the_others_keeps_nobody_busy() -> None:
-    """It leads no more, nobody else can be asked, and until the deadline there is nothing to do about it."""
+def test_pending_transfer_on_partitioned_leader_causes_no_busy_loop() -> None:
     stage = ScenarioCluster(101)
     leader = stage.leader()
     peer = stage.peer(leader)
-    answers: list[Outcome] = []
+    outcomes: list[Outcome] = []
     with stage.partition(leader):
-        peer.transfers.request("", peer.now() + 5.0, lambda outcome, _index: answers.append(outcome))
+        peer.transfers.request("", peer.now() + 5.0, lambda outcome, _index: outcomes.append(outcome))
         stage.world.wake(leader)
         steps: list[str] = []
-        stage.world.watchers.append(lambda machine: steps.append(machine.id))
+        stage.world.watchers.append(lambda host: steps.append(host.id))
         stage.run(4.5)
         assert peer.raft.leader is None
-        assert not answers
+        assert not outcomes
         assert steps.count(leader) < 200
         stage.run(1.0)
-        assert isinstance(answers[0], Unknown)
+        assert isinstance(outcomes[0], Unknown)

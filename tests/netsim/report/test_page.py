@@ -1,4 +1,4 @@
-"""The page of a run: complete in itself, and nothing in a run can become markup or code."""
+"""Tests of the HTML report."""
 
 import json
 import re
@@ -15,13 +15,13 @@ from quorate.netsim.runner import loader
 from quorate.netsim.runner.failures import RecordedRun, record_run
 from quorate.netsim.scenario.trace import TraceEvent
 
-SCENARIOS = Path(loader.__file__).parent / "scenarios"
+SCENARIOS = Path(loader.__file__).parents[1] / "scenarios"
 VOID = {"meta", "input", "br", "link", "img"}
 EVIL = '</script><script>alert("x")</script><!--data-->&amp;'
 
 
 class Outline(HTMLParser):
-    """Tags that are open, ids, and what is referred to."""
+    """Collects the open tags, element IDs and external references of a page."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,11 +49,11 @@ class Outline(HTMLParser):
 
 
 def outline(text: str) -> Outline:
-    read = Outline()
-    read.feed(text)
-    read.close()
-    assert not read.open, f"never ended: {read.open}"
-    return read
+    parsed = Outline()
+    parsed.feed(text)
+    parsed.close()
+    assert not parsed.open, f"never ended: {parsed.open}"
+    return parsed
 
 
 @pytest.fixture(scope="module")
@@ -66,56 +66,62 @@ def text(told: RecordedRun) -> str:
     return render_page("old leader", ["a", "b", "c"], told.events, {"seed": "4"}, told.transcript)
 
 
-def test_the_page_is_well_formed_and_refers_to_nothing_outside_itself(text: str) -> None:
-    read = outline(text)
-    assert read.references == []
-    assert len(read.ids) == len(set(read.ids))
+def test_page_is_well_formed_and_self_contained(text: str) -> None:
+    parsed = outline(text)
+    assert parsed.references == []
+    assert len(parsed.ids) == len(set(parsed.ids))
     assert not re.search(r"url\(|@import|https?://(?!www\.w3\.org/2000/svg)", text)
 
 
-def test_every_element_the_program_asks_for_is_there(text: str) -> None:
-    asked = set(re.findall(r'byId\("([a-z-]+)"\)', text))
-    assert asked
-    assert asked <= set(outline(text).ids)
+def test_page_has_every_element_that_its_script_uses(text: str) -> None:
+    referenced = set(re.findall(r'byId\("([a-z-]+)"\)', text))
+    assert referenced
+    assert referenced <= set(outline(text).ids)
 
 
-def test_the_run_is_told_in_words_too(text: str, told: RecordedRun) -> None:
+def test_page_includes_transcript(text: str, told: RecordedRun) -> None:
     assert told.transcript.splitlines()[3].strip() in text
     assert "<noscript>" in text
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="nothing here can read JavaScript")
-def test_the_program_is_javascript(text: str, tmp_path: Path) -> None:
-    program = tmp_path / "page.js"
-    program.write_text(text.rpartition("<script>")[2].partition("</script>")[0])
-    ran = subprocess.run(["node", "--check", str(program)], capture_output=True, text=True, check=False)
-    assert ran.returncode == 0, ran.stderr
+def test_script_is_valid_javascript(text: str, tmp_path: Path) -> None:
+    script = tmp_path / "page.js"
+    script.write_text(text.rpartition("<script>")[2].partition("</script>")[0])
+    finished = subprocess.run(["node", "--check", str(script)], capture_output=True, text=True, check=False)
+    assert finished.returncode == 0, finished.stderr
 
 
-def test_nothing_of_a_run_becomes_markup_or_code() -> None:
+def test_page_escapes_text_from_the_run() -> None:
     events = [
         TraceEvent(0.0, "start", "a", {}),
         TraceEvent(1.0, "invoke", "a", {"n": 1, "do": EVIL, "key": EVIL}),
         TraceEvent(2.0, "violation", "", {"check": EVIL, "text": EVIL}),
     ]
-    read = outline(render_page(EVIL, ["a"], events, {EVIL: EVIL}, EVIL))
-    assert read.scripts == 2
-    assert json.loads(read.data)["title"] == EVIL
+    parsed = outline(render_page(EVIL, ["a"], events, {EVIL: EVIL}, EVIL))
+    assert parsed.scripts == 2
+    assert json.loads(parsed.data)["title"] == EVIL
 
 
-def test_what_is_drawn_is_what_happened(told: RecordedRun) -> None:
-    drawing = build_chart("t", ["a", "b", "c"], told.events, {})
-    leaders = [(span.peer, span.term) for span in drawing.spans if span.kind == "leader"]
+def test_chart_matches_trace(told: RecordedRun) -> None:
+    chart = build_chart("t", ["a", "b", "c"], told.events, {})
+    leaders = [(span.peer, span.term) for span in chart.spans if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]
-    (cut,) = drawing.faults
-    assert (cut.kind, cut.on, cut.to, cut.since, cut.until) == ("partition", ("b",), ("a", "c"), 2.0, 8.0)
-    assert {one.outcome for one in drawing.asked} == {"done", "ok", "unknown", "no_quorum"}
-    assert len(drawing.tasks) == 4
-    assert drawing.messages
-    assert drawing.violation is None
+    (partition,) = chart.faults
+    assert (partition.kind, partition.on, partition.to, partition.since, partition.until) == (
+        "partition",
+        ("b",),
+        ("a", "c"),
+        2.0,
+        8.0,
+    )
+    assert {request.outcome for request in chart.asked} == {"done", "ok", "unknown", "no_quorum"}
+    assert len(chart.tasks) == 4
+    assert chart.messages
+    assert chart.violation is None
 
 
-def test_bars_that_overlap_have_rows_of_their_own() -> None:
+def test_overlapping_bars_get_separate_rows() -> None:
     def attempt(at: float, kind: str, fence: int) -> TraceEvent:
         return TraceEvent(at, kind, "a", {"task": "T", "fence": fence, "how": "succeeded"})
 
@@ -127,16 +133,16 @@ def test_bars_that_overlap_have_rows_of_their_own() -> None:
         TraceEvent(4.0, "kill", "a", {}),
         TraceEvent(9.0, "settled", "", {}),
     ]
-    drawing = build_chart("t", ["a"], events, {})
-    assert [(task.row, task.until, task.kind) for task in drawing.tasks] == [
+    chart = build_chart("t", ["a"], events, {})
+    assert [(task.row, task.until, task.kind) for task in chart.tasks] == [
         (0, 3.0, "succeeded"),
         (1, 4.0, "killed"),
         (0, 4.0, "killed"),
     ]
-    assert drawing.task_rows == {"a": 2}
+    assert chart.task_rows == {"a": 2}
 
 
-def test_a_peer_that_is_off_or_frozen_is_drawn_so_until_it_is_back() -> None:
+def test_chart_shows_peer_as_down_or_frozen_until_it_resumes() -> None:
     events = [
         TraceEvent(0.0, "start", "a", {}),
         TraceEvent(1.0, "kill", "a", {}),

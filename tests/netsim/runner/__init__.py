@@ -1,0 +1,1 @@
+"""Tests of generating, loading, running and shrinking scenarios."""

@@ -1,4 +1,4 @@
-"""Features meet in crossed profiles that no other profile brings together."""
+"""Tests of the `crossed` profile, which combines other profiles."""
 
 import pytest
 
@@ -12,20 +12,20 @@ from quorate.netsim.world.faults.registry import FAULT_KINDS
 CROSSED = PROFILES["crossed"]
 
 
-def test_every_kind_of_work_meets_every_kind_of_fault() -> None:
-    met: set[tuple[str, str]] = set()
+def test_every_workload_is_combined_with_every_fault() -> None:
+    covered: set[tuple[str, str]] = set()
     for seed in range(1_500):
         scenario = generate_scenario(seed, CROSSED)
         assert scenario.load is not None
-        met.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
-    assert not {(work, kind) for work in GENERATORS for kind in FAULT_KINDS} - met
+        covered.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
+    assert not {(work, kind) for work in GENERATORS for kind in FAULT_KINDS} - covered
 
 
-def test_a_cross_has_what_each_parent_needs_and_the_first_decides() -> None:
-    cross = combine_profiles(CROSSED, [PROFILES[name] for name in ("narrow", "members", "overload")])
-    assert (cross.peers, cross.conditions.spares) == (PROFILES["members"].peers, 2)
-    assert cross.conditions.pending_ops == PROFILES["narrow"].conditions.pending_ops
-    assert {"member", "overload"} <= set(cross.always)
+def test_combined_profile_merges_parents_and_prefers_the_first() -> None:
+    combined = combine_profiles(CROSSED, [PROFILES[name] for name in ("narrow", "members", "overload")])
+    assert (combined.peers, combined.conditions.spares) == (PROFILES["members"].peers, 2)
+    assert combined.conditions.pending_ops == PROFILES["narrow"].conditions.pending_ops
+    assert {"member", "overload"} <= set(combined.always)
 
 
 FALSE_ALARMS = {
@@ -39,9 +39,9 @@ FALSE_ALARMS = {
     "a region lacks a version": 3014,
     "five peers die with one task": 3024,
 }
-"""Mistakes of the simulator itself, and the seed that showed each."""
+"""Situations that are prone to false positives in the checkers, each with a seed that produces it."""
 
 
-@pytest.mark.parametrize("what", FALSE_ALARMS)
-def test_no_promise_is_said_to_be_broken_where(what: str) -> None:
-    run(FALSE_ALARMS[what], CROSSED)
+@pytest.mark.parametrize("case", FALSE_ALARMS)
+def test_checkers_report_no_false_positive(case: str) -> None:
+    run(FALSE_ALARMS[case], CROSSED)

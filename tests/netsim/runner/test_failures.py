@@ -1,4 +1,4 @@
-"""What is made of a bad run: a small scenario in a file that alone repeats it."""
+"""Tests of minimizing a failing run to a scenario file."""
 
 from pathlib import Path
 
@@ -26,28 +26,28 @@ def faked(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("faked")
-def test_the_file_repeats_what_was_broken_with_less(tmp_path: Path) -> None:
+def test_minimized_file_reproduces_failure(tmp_path: Path) -> None:
     found = minimize_failure(BAD, "plain-9", tmp_path / "failures")
     assert found is not None
-    again = loader.load_scenario(found.file)
-    assert [fault.do for fault in again.faults] == ["kill"]
-    assert [operation.do for operation in again.operations] == ["submit"]
-    assert (again.load, again.seed, again.name) == (None, 9, "plain-9")
-    told = record_run(again)
-    assert (told.check, told.failed, told.digest) == ("kept", True, found.run.digest)
+    loaded = loader.load_scenario(found.file)
+    assert [fault.do for fault in loaded.faults] == ["kill"]
+    assert [operation.do for operation in loaded.operations] == ["submit"]
+    assert (loaded.load, loaded.seed, loaded.name) == (None, 9, "plain-9")
+    run = record_run(loaded)
+    assert (run.check, run.failed, run.digest) == ("kept", True, found.run.digest)
     head = found.file.read_text().splitlines()[:3]
     assert "kept: somebody was killed" in head[0]
     assert f"quorate netsim replay {found.file}" in head[2]
-    assert "VIOLATION of kept" in told.transcript
+    assert "VIOLATION of kept" in run.transcript
 
 
-def test_what_is_left_of_a_run_can_still_be_played(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without its region the task could never end: that would look like the bug, and be a mistake of the scenario."""
+def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Removing the task's region would make it unschedulable, which would look like the original bug."""
 
     def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
-        placed = any(isinstance(each.flow, TaskFlow) and each.flow.wants for each in scenario.operations)
-        sound = fake_play.play(Scenario(), trace=trace)
-        return RunOutcome(sound.report, Violation("tasks_end", "it has not ended", 1.0) if placed else None)
+        placed = any(isinstance(operation.flow, TaskFlow) and operation.flow.wants for operation in scenario.operations)
+        passing = fake_play.play(Scenario(), trace=trace)
+        return RunOutcome(passing.report, Violation("tasks_end", "it has not ended", 1.0) if placed else None)
 
     monkeypatch.setattr(failures, "play", play)
     conditions = Conditions(regions={"east": ("a",), "west": ("b", "c")}, resources={"a": {"gpu": 1}}, peers=3)
@@ -59,18 +59,18 @@ def test_what_is_left_of_a_run_can_still_be_played(tmp_path: Path, monkeypatch: 
 
 
 @pytest.mark.usefixtures("faked")
-def test_a_run_that_breaks_nothing_makes_no_file(tmp_path: Path) -> None:
+def test_passing_run_writes_no_file(tmp_path: Path) -> None:
     assert minimize_failure(Scenario(), "plain-1", tmp_path / "failures") is None
     assert not (tmp_path / "failures").exists()
 
 
-def test_an_error_of_the_simulator_is_told_with_what_happened_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_exception_keeps_preceding_trace(monkeypatch: pytest.MonkeyPatch) -> None:
     def fails(scenario: Scenario, *, trace: Trace | None = None) -> None:
         if trace is not None:
             trace.record(1.0, "kill", "a")
         raise ZeroDivisionError("by zero")
 
     monkeypatch.setattr(failures, "play", fails)
-    told = record_run(Scenario(operations=(Operation(at=1.0, do="read"),)))
-    assert (told.check, told.failed, told.at) == ("error", True, 1.0)
-    assert told.transcript.splitlines()[-1].strip() == "1.000  VIOLATION of error: ZeroDivisionError: by zero"
+    run = record_run(Scenario(operations=(Operation(at=1.0, do="read"),)))
+    assert (run.check, run.failed, run.at) == ("error", True, 1.0)
+    assert run.transcript.splitlines()[-1].strip() == "1.000  VIOLATION of error: ZeroDivisionError: by zero"

@@ -1,4 +1,4 @@
-"""Scenario files: strict to read, and written as what they were."""
+"""Tests of loading, validating and saving scenario files."""
 
 from pathlib import Path
 
@@ -50,33 +50,32 @@ EVERYTHING = Scenario(
     [EVERYTHING, Scenario(), Scenario(conditions=replace(Conditions(), peers=3))],
     ids=["everything", "nothing", "usual"],
 )
-def test_what_is_written_is_read_again_as_the_same(scenario: Scenario) -> None:
+def test_scenario_round_trips_through_yaml(scenario: Scenario) -> None:
     assert parse_scenario(dump_scenario(scenario, ("a note\nof two lines",))) == scenario
 
 
 @pytest.mark.parametrize("profile", sorted(PROFILES))
-def test_what_a_seed_draws_is_within_the_bounds_of_a_file(profile: str) -> None:
-    """Otherwise what a failing seed is made into could not be played again."""
+def test_generated_scenarios_are_valid_files(profile: str) -> None:
     for seed in range(5):
         scenario = generate_scenario(seed, PROFILES[profile])
         assert parse_scenario(dump_scenario(scenario)) == scenario
         assert next(find_problems(expand_load(scenario)), None) is None
 
 
-def test_each_fault_and_each_operation_is_one_line() -> None:
+def test_dump_uses_one_line_per_fault_and_operation() -> None:
     lines = dump_scenario(EVERYTHING).splitlines()
     assert "  - {at: 2.0, do: partition, on: [leader], for_s: 3.0}" in lines
     assert sum(line.startswith("  - ") for line in lines) == 5
 
 
-def test_a_word_that_looks_like_a_switch_stays_a_word() -> None:
+def test_on_and_no_are_strings_not_booleans() -> None:
     assert parse_scenario(
         "faults:\n  - {at: 1, do: kill, on: [a]}\noperations: [{at: 1, do: read, key: no}]"
     ) == Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operation(at=1.0, do="read", key="no"),))
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "field", "said"),
+    ("text", "line", "field", "message"),
     [
         ("", 1, "", "an empty file"),
         ("- 1", 1, "", "no mapping at the top"),
@@ -171,15 +170,15 @@ def test_a_word_that_looks_like_a_switch_stays_a_word() -> None:
         ("? [a]\n: 1", 1, "", "expected a word"),
     ],
 )
-def test_what_is_wrong_is_refused_with_its_line_and_field(text: str, line: int, field: str, said: str) -> None:
-    with pytest.raises(ScenarioError) as refused:
+def test_invalid_scenario_reports_line_and_field(text: str, line: int, field: str, message: str) -> None:
+    with pytest.raises(ScenarioError) as raised:
         parse_scenario(text, "f.yaml")
-    assert (refused.value.line, refused.value.field) == (line, field)
-    assert str(refused.value).startswith(f"f.yaml, line {line}: ")
-    assert said in str(refused.value)
+    assert (raised.value.line, raised.value.field) == (line, field)
+    assert str(raised.value).startswith(f"f.yaml, line {line}: ")
+    assert message in str(raised.value)
 
 
-def test_a_small_file_cannot_become_a_large_one() -> None:
+def test_deep_nesting_is_rejected() -> None:
     deep = "conditions: " + "{a: " * 100 + "1" + "}" * 100
     with pytest.raises(ScenarioError, match="nested too deeply"):
         parse_scenario(deep)
@@ -187,9 +186,7 @@ def test_a_small_file_cannot_become_a_large_one() -> None:
         parse_scenario("conditions: " + "[" * 100_000)
 
 
-def test_a_file_that_is_no_scenario_is_refused_before_it_is_parsed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_oversized_or_non_utf8_file_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "big.yaml"
     monkeypatch.setattr(plain_yaml, "MAX_TEXT_BYTES", 100)
     file.write_bytes(b"#" * 101)
@@ -200,7 +197,7 @@ def test_a_file_that_is_no_scenario_is_refused_before_it_is_parsed(
         load_scenario(file)
 
 
-def test_a_file_is_read_with_its_name_in_errors(tmp_path: Path) -> None:
+def test_error_includes_file_name(tmp_path: Path) -> None:
     file = tmp_path / "s.yaml"
     file.write_text(loader.dump_scenario(EVERYTHING))
     assert load_scenario(file) == EVERYTHING

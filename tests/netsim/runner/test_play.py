@@ -1,4 +1,4 @@
-"""A run is its scenario, on every machine; what breaks in it is told, not raised."""
+"""Tests that runs are deterministic and report failures in their outcome."""
 
 import os
 import shutil
@@ -33,15 +33,13 @@ def digest_in(python: str, hash_seed: str) -> str:
     return done.stdout.strip()
 
 
-def test_a_run_does_not_depend_on_the_order_of_hashes() -> None:
-    """The seed of Python's hashes differs from process to process; the run does not."""
+def test_digest_is_independent_of_hash_seed() -> None:
     digests = {digest_in(sys.executable, hash_seed) for hash_seed in ("0", "1", "4711")}
     assert digests == {run(7, SHORT).digest}
 
 
 @pytest.mark.parametrize("python", OTHERS)
-def test_a_run_does_not_depend_on_the_version_of_python(python: str) -> None:
-    """Where another version is at hand that has what the cluster needs."""
+def test_digest_is_independent_of_python_version(python: str) -> None:
     found = shutil.which(python)
     needed = [found or python, "-c", "import msgspec, pysyncobj, sortedcontainers"]
     if found is None or subprocess.run(needed, capture_output=True, check=False).returncode:
@@ -51,34 +49,32 @@ def test_a_run_does_not_depend_on_the_version_of_python(python: str) -> None:
     assert done.stdout.strip() == run(7, SHORT).digest
 
 
-def test_keeping_events_and_messages_changes_nothing() -> None:
-    """What is shown of a run is the run that failed."""
+def test_storing_trace_does_not_change_digest() -> None:
     quiet = play(generate_scenario(3, SHORT)).report.digest
     trace = Trace(keep=True, messages=True)
     assert play(generate_scenario(3, SHORT), trace=trace).report.digest == quiet
     assert {"start", "role", "commit", "fault", "invoke", "told", "attempt", "message"} <= {
         e.kind for e in trace.events
     }
-    assert all(one.at <= other.at for one, other in pairwise(trace.events))
+    assert all(event.at <= other.at for event, other in pairwise(trace.events))
 
 
-def test_a_load_expands_to_the_same_operations_and_plays_as_they_do() -> None:
+def test_expanded_load_produces_same_run() -> None:
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)
     assert expand_load(expand_load(scenario)) == expand_load(scenario)
     assert play(scenario).report.digest == play(expand_load(scenario)).report.digest
 
 
-def test_seeds_draw_different_mixes_of_faults() -> None:
-    """What one seed leaves out gives the rest room to go further."""
+def test_seeds_generate_different_fault_mixes() -> None:
     mixes = {
         frozenset(fault.do for fault in generate_scenario(seed, PROFILES["anything"]).faults) for seed in range(20)
     }
     assert len(mixes) > 15
 
 
-def test_leaving_a_fault_out_leaves_the_others_what_they_were() -> None:
-    """Each draws its small print from a stream of its own: shrinking depends on it."""
+def test_removing_one_fault_does_not_change_others() -> None:
+    """Each fault has its own random stream. Shrinking depends on this."""
     jump = Fault(at=1.0, do="clock_jump", on=("a",))
     other = Fault(at=1.0, do="clock_jump", on=("b",))
 
@@ -91,13 +87,12 @@ def test_leaving_a_fault_out_leaves_the_others_what_they_were() -> None:
     assert offset(jump, other) == offset(other) != 0
 
 
-def test_what_a_watcher_finds_is_the_outcome() -> None:
-    """With the moment and the check that saw it; the report tells how far the run came."""
+def test_watcher_violation_stops_run_and_is_returned() -> None:
 
     def observe(world: World) -> None:
-        def watch(machine: SimHost) -> None:
+        def watch(host: SimHost) -> None:
             if world.now > 1.0:
-                raise Violation("planted", f"{machine.id} was looked at")
+                raise Violation("planted", f"{host.id} was looked at")
 
         world.watchers.append(watch)
 
@@ -108,14 +103,14 @@ def test_what_a_watcher_finds_is_the_outcome() -> None:
     assert outcome.report.virtual_s < 2.0
 
 
-def test_an_exception_inside_a_peer_is_a_violation_with_the_place_it_came_from() -> None:
+def test_peer_exception_becomes_violation_with_traceback() -> None:
     def observe(world: World) -> None:
-        def ruin() -> None:
+        def break_peer() -> None:
             peer = world.running("a")
             assert peer is not None
-            peer.reads = None  # type: ignore[assignment]  # this is what makes it fail
+            peer.reads = None  # type: ignore[assignment]  # causes the exception
 
-        world.after(1.0, ruin)
+        world.after(1.0, break_peer)
 
     outcome = play(generate_scenario(1, SHORT), observers=(observe,))
     assert outcome.violation is not None
@@ -124,24 +119,22 @@ def test_an_exception_inside_a_peer_is_a_violation_with_the_place_it_came_from()
     assert "peer.py" in outcome.violation.text
 
 
-def test_run_raises_what_play_tells() -> None:
+def test_run_raises_violation() -> None:
     impossible = replace(SHORT, conditions=replace(SHORT.conditions, flush_s=(40.0, 40.0)), faults={"drop": 1.0})
     with pytest.raises(Violation, match=r"progress|letters_kept"):
         run(1, impossible)
 
 
-def test_operations_of_every_kind_are_answered() -> None:
-    """Nobody is left waiting, whatever was asked."""
+def test_every_task_operation_is_answered() -> None:
     kinds = ("cancel", "retry", "look", "read", "list")
-    operations = tuple(Operation(at=3.0 + place / 10, do=do, key="k") for place, do in enumerate(kinds))
+    operations = tuple(Operation(at=3.0 + position / 10, do=do, key="k") for position, do in enumerate(kinds))
     scenario = Scenario(seed=1, seconds=4.0, operations=(Operation(at=1.5, do="submit", via="a", key="k"), *operations))
     outcome = play(scenario)
     assert outcome.violation is None
     assert outcome.report.operations == len(operations) + 1
 
 
-def test_what_a_process_had_in_its_hands_ends_with_it() -> None:
-    """A handler of a killed process has no effect any more, and nothing is found to have succeeded there."""
+def test_attempts_die_with_their_process() -> None:
     scenario = Scenario(
         name="killed at work",
         seed=1,
@@ -154,7 +147,7 @@ def test_what_a_process_had_in_its_hands_ends_with_it() -> None:
     trace = Trace(keep=True)
     outcome = play(scenario, trace=trace)
     assert outcome.violation is None
-    begun = [event for event in trace.events if event.kind == "attempt" and event.at < 2.5]
-    over = {event.fields["fence"] for event in trace.events if event.kind == "attempt_over"}
-    assert len(begun) == 12
-    assert not over & {event.fields["fence"] for event in begun}
+    started = [event for event in trace.events if event.kind == "attempt" and event.at < 2.5]
+    finished = {event.fields["fence"] for event in trace.events if event.kind == "attempt_over"}
+    assert len(started) == 12
+    assert not finished & {event.fields["fence"] for event in started}

@@ -1,4 +1,4 @@
-"""A failing scenario is made small and still fails with the same check."""
+"""Tests of shrinking a failing scenario."""
 
 from collections.abc import Callable
 
@@ -37,7 +37,6 @@ LARGE = Scenario(
         for n in range(200)
     ),
 )
-"""Larger than any failure of it needs."""
 
 
 def leaves(flow: Flow | None) -> list[TaskFlow]:
@@ -53,7 +52,7 @@ def needs_two_faults_and_one_failing_task(scenario: Scenario) -> bool:
     )
 
 
-def test_only_what_the_failure_needs_is_left() -> None:
+def test_shrink_keeps_only_what_the_failure_needs() -> None:
     small = shrink(LARGE, needs_two_faults_and_one_failing_task, runs=2_000)
     assert small.finished
     found = small.scenario
@@ -65,7 +64,7 @@ def test_only_what_the_failure_needs_is_left() -> None:
     assert all(fault.at == round(fault.at) for fault in found.faults)
 
 
-def test_nothing_is_kept_that_was_not_seen_to_fail() -> None:
+def test_result_is_last_candidate_that_failed() -> None:
     seen = []
 
     def fails(scenario: Scenario) -> bool:
@@ -79,7 +78,7 @@ def test_nothing_is_kept_that_was_not_seen_to_fail() -> None:
     assert len(small.scenario.faults) == 3
 
 
-def test_the_same_scenario_is_made_small_in_the_same_way() -> None:
+def test_shrink_is_deterministic() -> None:
     def once() -> list[Scenario]:
         tried: list[Scenario] = []
 
@@ -96,7 +95,7 @@ def test_the_same_scenario_is_made_small_in_the_same_way() -> None:
 
 
 @pytest.mark.parametrize("runs", [0, 1, 10])
-def test_an_allowance_is_kept_and_the_best_so_far_is_given(runs: int) -> None:
+def test_exhausted_budget_returns_best_candidate(runs: int) -> None:
     played = []
 
     def fails(scenario: Scenario) -> bool:
@@ -108,21 +107,21 @@ def test_an_allowance_is_kept_and_the_best_so_far_is_given(runs: int) -> None:
     assert needs_two_faults_and_one_failing_task(small.scenario)
 
 
-def test_a_clock_may_end_it() -> None:
+def test_should_continue_stops_search() -> None:
     assert shrink(LARGE, always, should_continue=lambda: False).scenario == LARGE
 
 
-def test_a_failure_that_needs_nothing_is_made_of_nothing() -> None:
+def test_unconditional_failure_shrinks_to_empty_scenario() -> None:
     small = shrink(LARGE, always).scenario
     assert (small.faults, small.operations, small.load, small.conditions) == ((), (), None, Conditions(peers=1))
 
 
-def test_what_cannot_be_smaller_stays_as_it_is() -> None:
-    only: Callable[[Scenario], bool] = lambda scenario: scenario == LARGE  # noqa: E731  # a law in one line
+def test_minimal_scenario_is_unchanged() -> None:
+    only: Callable[[Scenario], bool] = lambda scenario: scenario == LARGE  # noqa: E731
     assert shrink(LARGE, only, runs=3_000).scenario == LARGE
 
 
-def test_a_peer_that_is_spoken_of_goes_only_with_what_speaks_of_it() -> None:
+def test_peer_targeted_by_required_fault_is_kept() -> None:
     five = replace(LARGE, faults=(Fault(at=1.0, do="kill", on=("e",)),), operations=(), load=None)
     small = shrink(five, lambda scenario: any(fault.on == ("e",) for fault in scenario.faults))
     assert small.scenario.conditions.peers == 5

@@ -1,4 +1,4 @@
-"""Fault points in a world: counted by name, and a kill armed at one strikes there, once."""
+"""Tests of counting and arming failpoints."""
 
 from collections import Counter
 
@@ -20,7 +20,7 @@ class _Machine:
     armed: str | None = None
 
 
-def test_a_point_is_counted_each_time() -> None:
+def test_every_hit_is_counted() -> None:
     world = _World()
     points = SimFailpoints(world, _Machine())
     points.hit("journal.append")
@@ -28,18 +28,18 @@ def test_a_point_is_counted_each_time() -> None:
     assert world.reached == {"journal.append": 2}
 
 
-def test_an_armed_kill_strikes_at_its_point_and_only_once() -> None:
-    machine = _Machine()
-    points = SimFailpoints(_World(), machine)
-    machine.armed = "journal.rotate"
+def test_armed_failpoint_kills_once() -> None:
+    host = _Machine()
+    points = SimFailpoints(_World(), host)
+    host.armed = "journal.rotate"
     points.hit("journal.append")
     with pytest.raises(Killed, match=r"b was killed at journal\.rotate"):
         points.hit("journal.rotate")
     points.hit("journal.rotate")
-    assert machine.armed is None
+    assert host.armed is None
 
 
-def test_no_handler_of_ordinary_errors_survives_a_kill() -> None:
+def test_except_exception_does_not_catch_kill() -> None:
     assert not issubclass(Killed, Exception)
 
 
@@ -48,16 +48,14 @@ def test_no_handler_of_ordinary_errors_survives_a_kill() -> None:
     [Create("f", 1), Write("f", 0, b"x"), Sync("f"), Rename("f", "g"), Remove("g")],
     ids=lambda op: type(op).__name__,
 )
-def test_every_operation_of_a_disk_is_a_point(op: Create | Write | Sync | Rename | Remove) -> None:
+def test_every_disk_operation_is_a_failpoint(op: Create | Write | Sync | Rename | Remove) -> None:
     world = _World()
     SimFailpoints(world, _Machine()).before_disk_op(op)
     assert world.reached == {DISK_FAILPOINTS[type(op)]: 1}
 
 
-def test_scenario_files_reach_every_point() -> None:
-    """Some are reached only after the state has forgotten what ended, or after a thousand entries: longer than drawn
-    runs last.
-    """
+def test_scenario_files_reach_every_failpoint() -> None:
+    """Some failpoints need expired tombstones or 1,000 entries, which random runs are too short to reach."""
     reached: Counter[str] = Counter()
     for job in soak.scenario_jobs(0):
         outcome = play(job.build_scenario())

@@ -1,4 +1,4 @@
-"""Each kind of fault does what its name says, is over when it is over, and adds up with others."""
+"""Tests that each fault has its documented effect, ends cleanly and combines with other faults."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -23,8 +23,7 @@ TO = ("partial", "one_way", "drop", "half_open", "stall", "slow_link", "leftover
 
 
 @pytest.mark.parametrize("do", sorted(FAULT_KINDS))
-def test_a_cluster_survives_each_kind_alone(do: str) -> None:
-    """It strikes, is over, and everything ends as it should."""
+def test_cluster_survives_each_fault_kind(do: str) -> None:
     amount = AMOUNTS.get(do)
     on, to = PEERS.get(do, ("b",)), ("c",) if do in TO else ()
     fault = Fault(at=2.5, do=do, on=on, to=to, for_s=1.0, amount=amount)
@@ -35,7 +34,7 @@ def test_a_cluster_survives_each_kind_alone(do: str) -> None:
     assert outcome.report.faults == {do: 1}
 
 
-def test_a_link_cut_twice_is_open_when_both_cuts_are_over() -> None:
+def test_link_stays_blocked_until_overlapping_partitions_end() -> None:
     world = cluster()
     link = world.network.links["a", "b"]
     with world.partition("a"):
@@ -46,7 +45,7 @@ def test_a_link_cut_twice_is_open_when_both_cuts_are_over() -> None:
     assert not any(link.blocked for link in world.network.links.values())
 
 
-def test_a_peer_kept_down_twice_is_up_when_both_are_over() -> None:
+def test_peer_stays_down_until_overlapping_kills_end() -> None:
     world = cluster()
     with world.down("a"):
         with world.down("a"):
@@ -56,25 +55,25 @@ def test_a_peer_kept_down_twice_is_up_when_both_are_over() -> None:
     assert world.running("a") is not None
 
 
-def test_what_heals_everything_ends_what_has_no_end_of_its_own() -> None:
+def test_heal_everything_ends_faults_without_duration() -> None:
     world = cluster()
     for do in ("partition", "freeze", "clock_jump", "disk_slow", "clock_rate", "slow_link", "stall"):
         assert world.inject(Fault(at=0.0, do=do, on=("a",))) is not None
     world.heal_everything()
-    machine = world.hosts["a"]
-    assert not machine.frozen
-    assert (machine.clock.wall_offset_ms, machine.clock.rate, machine.disk.added_s) == (0, 1.0, [])
+    host = world.hosts["a"]
+    assert not host.frozen
+    assert (host.clock.wall_offset_ms, host.clock.rate, host.disk.added_s) == (0, 1.0, [])
     links = world.network.links.values()
     assert not any(link.blocked or link.stalled or link.added_s for link in links)
 
 
-def test_a_partial_cut_leaves_the_third_with_both() -> None:
+def test_partial_partition_blocks_only_one_pair() -> None:
     world = cluster()
     with world.partial("a", "b"):
         assert {pair for pair, link in world.network.links.items() if link.blocked} == {("a", "b"), ("b", "a")}
 
 
-def test_a_stalled_link_gives_out_what_it_held_in_order_and_drops_nothing() -> None:
+def test_stalled_link_buffers_frames_and_keeps_connection() -> None:
     world = cluster()
     leader = leader_id(world)
     follower = others(world, leader)[0]
@@ -88,22 +87,21 @@ def test_a_stalled_link_gives_out_what_it_held_in_order_and_drops_nothing() -> N
     assert world.network.dropped_connections == dropped
 
 
-def test_a_half_open_connection_swallows_what_is_sent() -> None:
-    """The sender believes in it: nobody tells it otherwise until the end."""
+def test_half_open_connection_silently_drops_frames() -> None:
     world = cluster()
     leader = leader_id(world)
     follower = others(world, leader)[0]
     with world.with_fault(Fault(at=0.0, do="half_open", on=(leader,), to=(follower,))):
         world.run(0.01)
-        heard = running(world, follower).raft.last_index
-        asked = submit(world, leader, held=True)
+        last_index = running(world, follower).raft.last_index
+        reply = submit(world, leader, held=True)
         world.run(0.3)
-        assert wait_for_reply(world, asked)
-        assert running(world, follower).raft.last_index == heard
-    assert world.run_until(lambda: running(world, follower).raft.last_index > heard, 5.0)
+        assert wait_for_reply(world, reply)
+        assert running(world, follower).raft.last_index == last_index
+    assert world.run_until(lambda: running(world, follower).raft.last_index > last_index, 5.0)
 
 
-def test_leftovers_of_an_old_connection_arrive_beside_the_frames_of_the_new_one(
+def test_stale_frames_arrive_after_reconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = cluster()
@@ -114,12 +112,12 @@ def test_leftovers_of_an_old_connection_arrive_beside_the_frames_of_the_new_one(
     arrived: list[bool] = []
     deliver = world.network._deliver
 
-    def look_and_deliver(at: SimLink, by: SimConnection, frame: bytes) -> None:
+    def record_and_deliver(at: SimLink, by: SimConnection, frame: bytes) -> None:
         if at is link:
             arrived.append(by is old)
         deliver(at, by, frame)
 
-    monkeypatch.setattr(world.network, "_deliver", look_and_deliver)
+    monkeypatch.setattr(world.network, "_deliver", record_and_deliver)
     world.inject(Fault(at=0.0, do="leftovers", on=(leader,), to=(follower,), amount=0.5))
     world.run(2.0)
     assert link.connection is not old
@@ -127,7 +125,7 @@ def test_leftovers_of_an_old_connection_arrive_beside_the_frames_of_the_new_one(
 
 
 @pytest.mark.parametrize("point", ["flush.submit", "journal.append", "apply.before", "disk.write", "send.append"])
-def test_a_process_dies_at_the_point_it_is_armed_at_and_comes_back(point: str) -> None:
+def test_peer_dies_at_armed_failpoint_and_restarts(point: str) -> None:
     world = cluster(seed=2)
     victim = leader_id(world)
     world.inject(Fault(at=0.0, do="kill_at", on=(victim,), amount=point))
@@ -138,19 +136,18 @@ def test_a_process_dies_at_the_point_it_is_armed_at_and_comes_back(point: str) -
     assert point in FAILPOINTS or point.startswith("disk.")
 
 
-def test_a_peer_short_of_space_refuses_submissions_and_goes_on() -> None:
+def test_peer_with_low_disk_space_rejects_submissions_and_keeps_running() -> None:
     world = cluster()
     with world.with_fault(Fault(at=0.0, do="disk_full", on=("a",), amount="floor")):
-        asked = submit(world, "a")
-        assert wait_for_reply(world, asked)
-        assert isinstance(asked.outcome, Refused)
-        assert asked.outcome.reason == "disk_full"
+        reply = submit(world, "a")
+        assert wait_for_reply(world, reply)
+        assert isinstance(reply.outcome, Refused)
+        assert reply.outcome.reason == "disk_full"
         assert wait_for_reply(world, submit(world, "b"))
     assert wait_for_reply(world, submit(world, "a"))
 
 
-def test_bits_that_rot_are_noticed_and_the_peer_comes_back_with_an_empty_disk() -> None:
-    """Never served: it refuses its folder, and an operator gives it another as soon as the others can spare it."""
+def test_peer_detects_bit_rot_and_rejoins_with_empty_disk() -> None:
     refused = 0
     for seed in range(12):
         world = cluster(seed)
@@ -165,8 +162,8 @@ def test_bits_that_rot_are_noticed_and_the_peer_comes_back_with_an_empty_disk() 
     assert refused >= 6
 
 
-def test_a_disk_is_lost_only_while_all_others_run_and_vote() -> None:
-    """Otherwise what a majority had flushed would be gone, which no cluster survives."""
+def test_wipe_is_skipped_unless_all_other_voters_are_running() -> None:
+    """Otherwise the fault could destroy a majority of the copies, which no cluster survives."""
     world = cluster()
     with world.down("a"):
         assert world.inject(Fault(at=0.0, do="wipe", on=("b",))) is None
@@ -174,28 +171,26 @@ def test_a_disk_is_lost_only_while_all_others_run_and_vote() -> None:
     assert alone.inject(Fault(at=0.0, do="wipe", on=("a",))) is None
 
 
-# --- conditions
+# --- Conditions
 
 
-def test_frames_between_regions_take_the_distance_longer() -> None:
-    """And those within a region do not."""
+def test_region_delay_applies_only_between_regions() -> None:
     regions = {"east": ("a", "b"), "west": ("c",)}
     world = World(1, conditions=Conditions(regions=regions, region_delay_s={"east-west": 0.08}))
     far = {pair for pair, link in world.network.links.items() if link.distance_s == 0.08}
     assert far == {("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")}
 
 
-def test_a_cluster_survives_a_network_that_loses_doubles_and_overtakes() -> None:
-    """It is built for connections that keep order; what it does without is slow, and still true."""
+def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
     conditions = Conditions(datagrams=True, delay_s=(0.001, 0.01))
     outcome = play(Scenario(seed=3, seconds=5.0, load=Load(rate=10.0), conditions=conditions))
     assert outcome.violation is None
     assert outcome.report.accepted > 0
 
 
-def test_a_process_that_takes_its_time_sees_to_all_that_came_meanwhile_in_one_step() -> None:
-    def steps(turn_s: float) -> int:
-        scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(turn_s=turn_s))
+def test_step_delay_batches_input_into_fewer_steps() -> None:
+    def steps(step_delay_s: float) -> int:
+        scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(turn_s=step_delay_s))
         worlds: list[World] = []
         assert play(scenario, observers=[worlds.append]).violation is None
         return worlds[0].steps
@@ -203,7 +198,7 @@ def test_a_process_that_takes_its_time_sees_to_all_that_came_meanwhile_in_one_st
     assert steps(0.005) < 0.8 * steps(0.0)
 
 
-# --- disks
+# --- Disks
 
 
 def written(disk: SimDisk) -> SimFile:
@@ -211,7 +206,7 @@ def written(disk: SimDisk) -> SimFile:
 
 
 def disk_with_unsynced(size: int) -> SimDisk:
-    """One file, its making durable, with one un-synced write of ones."""
+    """Create a disk with one durable file that has one unsynced write."""
     disk = SimDisk(_now, SeededEntropy("disk"))
     disk.files["f"] = file = SimFile(size)
     file.name_synced = True
@@ -223,15 +218,14 @@ def _now(delay_s: float, call: Callable[..., None], *args: Any) -> None:
     call(*args)
 
 
-def test_power_loss_takes_unsynced_sectors_one_by_one() -> None:
-    """Whole sectors, in no order: some of them are there and some are not."""
+def test_power_loss_discards_unsynced_sectors_independently() -> None:
     disk = disk_with_unsynced(64 * SECTOR)
     disk.lose_power()
     sectors = {bytes(written(disk).data[at : at + SECTOR]) for at in range(0, 64 * SECTOR, SECTOR)}
     assert sectors == {b"\1" * SECTOR, bytes(SECTOR)}
 
 
-def test_a_torn_write_is_the_last_one_alone() -> None:
+def test_torn_write_damages_only_last_write() -> None:
     disk = disk_with_unsynced(8 * SECTOR)
     written(disk).data.extend(bytes(8 * SECTOR))
     written(disk).write(8 * SECTOR, b"\2" * (8 * SECTOR))
@@ -244,7 +238,7 @@ def test_a_torn_write_is_the_last_one_alone() -> None:
     }
 
 
-def test_a_finished_batch_makes_durable_what_it_touched_and_nothing_else() -> None:
+def test_batch_does_not_sync_unrelated_files() -> None:
     world = World(1)
     disk = world.hosts["a"].disk
     world.start("a")
@@ -255,8 +249,7 @@ def test_a_finished_batch_makes_durable_what_it_touched_and_nothing_else() -> No
     assert disk.files["other"].unsynced
 
 
-def test_every_kind_is_told_to_who_writes_scenarios() -> None:
-    """In the table of docs/testing.md, by the name that stands behind `do:`."""
+def test_docs_list_every_fault_kind() -> None:
     guide = (Path(__file__).parents[3] / "docs/testing.md").read_text("utf-8")
     table = guide.split("| `do:` |")[1].split("\n\n")[0]
     assert {kind for kind in FAULT_KINDS if f"`{kind}`" not in table} == set()
