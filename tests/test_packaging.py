@@ -110,7 +110,7 @@ def test_the_wheel_simulates_a_cluster_and_draws_it(installed: Path) -> None:
         "replay",
         "0",
         "--profile",
-        "alone",
+        "single",
         "--html",
         "run.html",
         cwd=installed,

@@ -17,7 +17,7 @@ from quorate.netsim.linearizability import validators
 from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, OperationSignature, SequentialModel
 from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, Value, format_value
 
-SUBMIT, LOOK, CANCEL, RETRY = "submit", "look", "cancel", "retry"
+SUBMIT, LOOK, CANCEL, RETRY = "submit", "get", "cancel", "retry"
 ALIVE = "alive"
 SUCCEEDED, FAILED, CANCELLED = "succeeded", "failed", "cancelled"
 TERMINAL_STATES = frozenset((SUCCEEDED, FAILED, CANCELLED))

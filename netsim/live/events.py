@@ -21,7 +21,7 @@ def _client_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
             invoked, "invoke", request.via, {**client_fields, "via": request.via, "do": request.do, "key": request.key}
         )
         yield TraceEvent(
-            ended, "told", request.via, {**client_fields, "outcome": request.outcome, "detail": request.words}
+            ended, "response", request.via, {**client_fields, "outcome": request.outcome, "detail": request.words}
         )
 
 

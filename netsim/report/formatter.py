@@ -20,7 +20,7 @@ EVENT_TEXT = {
     "refused": "{peer} refuses to start from what is on its disk",
     "heal": "everything heals: no fault is left, every peer runs",
     "settled": "all is settled: every request answered, every task ended, all replicas equal",
-    "cut": "more happened than is kept of one run; from here on only violations are told",
+    "truncated": "more happened than is kept of one run; from here on only violations are told",
 }
 """Templates for events that need only the peer's name."""
 
@@ -36,20 +36,20 @@ FAULT_TEXT = {
     "half_open": "{to} has forgotten its connections from {on}",
     "stall": "what {on} sends to {to} is held back",
     "slow_link": "links between {on} and {to} take longer",
-    "leftovers": "connections from {on} to {to} are reset; what was in them arrives late",
+    "stale_frames": "connections from {on} to {to} are reset; what was in them arrives late",
     "freeze": "{on} stopped (SIGSTOP)",
     "starve": "something else hogs the processor of {on}",
     "kill": "{on} down (kill -9)",
     "kill_at": "{on} is to die when it comes to {amount}",
     "power": "power of {on} fails",
     "power_at": "power of {on} is to fail when it comes to {amount}",
-    "torn": "power of {on} fails in the middle of a write",
-    "everybody_kill": "all peers are killed at once",
-    "everybody_power": "the whole site loses power",
-    "rolling": "rolling restart of {on}",
-    "twice": "{on} killed, and again while it comes back",
+    "torn_write": "power of {on} fails in the middle of a write",
+    "kill_all": "all peers are killed at once",
+    "power_all": "the whole site loses power",
+    "rolling_restart": "rolling restart of {on}",
+    "kill_twice": "{on} killed, and again while it comes back",
     "version": "another version is installed on {on}",
-    "handover": "the leader is asked to hand over",
+    "transfer": "the leader is asked to hand over",
     "member": "{on} is to be in the cluster as: {amount}",
     "overload": "a burst of submissions to {on}",
     "wipe": "the disk of {on} is lost",
@@ -69,8 +69,8 @@ AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
     "version": ", which knows feature levels up to {:g}",
     "starve": ", every turn comes {:g} s late",
-    "leftovers": " by {:g} s",
-    "rolling": ", {:g} s each",
+    "stale_frames": " by {:g} s",
+    "rolling_restart": ", {:g} s each",
     "overload": ", {:g} of them",
     "bit_rot": ", {:g} of them",
     "disk_slow": " by {:g} s",
@@ -80,26 +80,26 @@ AMOUNT_TEXT = {
 }
 """Suffixes for faults with a numeric amount."""
 CONTROL_TEXT = {
-    "recur": "run {key} on a schedule",
-    "stop_recurring": "drop the schedule {key}",
-    "pause_recurring": "pause the schedule {key}",
-    "resume_recurring": "resume the schedule {key}",
+    "set_schedule": "run {key} on a schedule",
+    "delete_schedule": "drop the schedule {key}",
+    "pause_schedule": "pause the schedule {key}",
+    "resume_schedule": "resume the schedule {key}",
     "trigger": "run {key} now, beside its schedule",
-    "tenant": "give the namespace {key} other limits",
+    "set_namespace": "give the namespace {key} other limits",
     "prioritize": "change the priority of {key}",
     "group": "begin the group {key}",
     "cancel_group": "cancel the group {key}",
     "retry_group": "try the group {key} again",
     "close_group": "close the group {key}",
-    "fill_bag": "put more into the bag of {key}",
+    "add_items": "put more into the bag of {key}",
     "resume_saga": "go on undoing the saga {key}",
     "resolve_saga": "take the saga {key} for undone by hand",
-    "keep": "keep a value as {key}",
-    "recall": "tell the value {key}",
+    "kv_put": "keep a value as {key}",
+    "kv_get": "tell the value {key}",
     "roll_out": "try version 2 of {key}",
     "promote": "give version 2 of {key} to all",
     "roll_back": "take version 2 of {key} back",
-    "put": "take in {key}, whatever it reaches",
+    "submit_outbox": "take in {key}, whatever it reaches",
 }
 """Templates for control operations. The default is the operation's name followed by its key."""
 SHORT_ID_LENGTH = 8
@@ -123,7 +123,7 @@ class EventFormatter:
                 self._requests[str(event.fields.get("n"))] = event.fields
             if event.kind == "fault":
                 self.targets[str(event.fields.get("n"))] = roles.targets_of(event)
-            if event.kind == "told" and event.fields.get("outcome") == "done" and event.fields.get("detail"):
+            if event.kind == "response" and event.fields.get("outcome") == "done" and event.fields.get("detail"):
                 self._names.setdefault(str(event.fields["detail"]), str(event.fields.get("client", "")))
         self._formatters: dict[str, Callable[[TraceEvent], str]] = {
             "start": self._start,
@@ -136,13 +136,13 @@ class EventFormatter:
             "fault_over": lambda event: f"over: {self.describe_fault(event.fields)}",
             "invoke": self.describe_request,
             "control": self._control,
-            "told": self._response,
+            "response": self._response,
             "attempt": lambda event: f"{event.peer} runs {self.describe_task(event.fields)}",
             "attempt_over": lambda event: (
                 f"{self.describe_task(event.fields)} on {event.peer}: its handler {_attempt_outcome(event)}"
             ),
-            "follow": lambda event: f"somebody follows the events of {event.peer} after {event.fields.get('after')}",
-            "program": lambda event: f"program {event.fields.get('name', '?')} {event.fields.get('does', '')}",
+            "subscribe": lambda event: f"somebody follows the events of {event.peer} after {event.fields.get('after')}",
+            "client": lambda event: f"program {event.fields.get('name', '?')} {event.fields.get('action', '')}",
             "message": lambda event: f"{event.peer} → {event.fields.get('to', '?')}: {event.fields.get('what', '?')}",
             "violation": lambda event: f"VIOLATION of {event.fields.get('check', '?')}: {event.fields.get('text', '')}",
         }

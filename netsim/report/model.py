@@ -88,17 +88,17 @@ class Chart(msgspec.Struct):
     facts: dict[str, str]
     peers: list[str]
     seconds: float
-    look_until: float
+    view_until: float
     """The end of the initial view, which hides the idle time after the cluster has settled."""
     spans: list[ChartSpan]
     marks: list[ChartMark]
     faults: list[ChartFault]
     tasks: list[ChartSpan]
     task_rows: dict[str, int]
-    asked: list[ChartRequest]
-    asked_rows: int
+    requests: list[ChartRequest]
+    request_rows: int
     messages: list[ChartMessage]
-    left_out: int
+    omitted: int
     """Number of messages and rows that were dropped because of the size limits."""
     rows: list[EventRow]
     violation: ChartViolation | None
@@ -121,16 +121,16 @@ def build_chart(title: str, peers: Sequence[str], events: Sequence[TraceEvent], 
         facts=facts,
         peers=list(peers),
         seconds=seconds,
-        look_until=_initial_view_end(events, seconds),
+        view_until=_initial_view_end(events, seconds),
         spans=list(_spans(peers, events, seconds, formatter)),
         marks=[ChartMark(e.peer, e.kind, e.at, formatter.describe(e)) for e in events if e.kind in MARKS],
         faults=list(_faults(events, seconds, formatter)),
         tasks=tasks,
         task_rows={peer: _assign_rows([task for task in tasks if task.peer == peer]) for peer in peers},
-        asked=requests,
-        asked_rows=_assign_rows(requests),
+        requests=requests,
+        request_rows=_assign_rows(requests),
         messages=messages[:MAX_MESSAGES],
-        left_out=max(0, len(messages) - MAX_MESSAGES) + max(0, len(rows) - MAX_ROWS),
+        omitted=max(0, len(messages) - MAX_MESSAGES) + max(0, len(rows) - MAX_ROWS),
         rows=rows[:MAX_ROWS],
         violation=next((_violation(e) for e in events if e.kind == "violation"), None),
     )
@@ -221,7 +221,7 @@ def _tasks(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatt
 def _requests(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter) -> Iterable[ChartRequest]:
     waiting: dict[str, ChartRequest] = {}
     for event in events:
-        if event.kind not in ("invoke", "told"):
+        if event.kind not in ("invoke", "response"):
             continue
         key = str(event.fields.get("n", event.fields.get("client", "")))
         if event.kind == "invoke":

@@ -59,5 +59,5 @@ def _summary(chart: Chart) -> str:
     leaderships = sum(span.kind == "leader" for span in chart.spans)
     return (
         f"{len(chart.peers)} peers: {leaderships} leaderships, "
-        f"{len(chart.faults)} faults, {len(chart.tasks)} attempts, {len(chart.asked)} requests."
+        f"{len(chart.faults)} faults, {len(chart.tasks)} attempts, {len(chart.requests)} requests."
     )

@@ -7,17 +7,17 @@ from quorate.netsim.scenario.trace import TraceEvent
 
 DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
 UP_EVENTS = ("start", "thaw")
-LINK_FAULTS = ("partition", "partial", "one_way", "drop", "half_open", "stall", "slow_link", "leftovers", "narrow")
+LINK_FAULTS = ("partition", "partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames", "narrow")
 """Fault kinds that affect the links between peers."""
 INSTANT_FAULTS = (
     "drop",
-    "leftovers",
-    "torn",
-    "everybody_kill",
-    "everybody_power",
-    "rolling",
-    "twice",
-    "handover",
+    "stale_frames",
+    "torn_write",
+    "kill_all",
+    "power_all",
+    "rolling_restart",
+    "kill_twice",
+    "transfer",
     "member",
     "overload",
     "kill_at",

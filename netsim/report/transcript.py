@@ -31,7 +31,7 @@ MAJOR_EVENTS = (
     "fault_over",
     "heal",
     "settled",
-    "cut",
+    "truncated",
     "violation",
 )
 """Event kinds that always appear. The election of a leader does too."""
@@ -60,7 +60,7 @@ def _lines(events: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:
         if _is_major(event) and not is_duplicate:
             yield _TranscriptLine(event.at, formatter.describe(event))
         previous = event
-    requests = [event for event in events if event.kind in ("invoke", "told")]
+    requests = [event for event in events if event.kind in ("invoke", "response")]
     if sum(event.kind == "invoke" for event in requests) <= MAX_LISTED_REQUESTS:
         yield from _list_requests(events, formatter)
     else:
@@ -68,7 +68,7 @@ def _lines(events: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:
     attempts = _attempts(events)
     if len(attempts) <= 2 * MAX_LISTED_ATTEMPTS:
         yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in attempts)
-    for kind in ("control", "program"):
+    for kind in ("control", "client"):
         selected = [event for event in events if event.kind == kind]
         if len(selected) <= MAX_LISTED_REQUESTS:
             yield from (_TranscriptLine(event.at, formatter.describe(event)) for event in selected)
@@ -109,7 +109,7 @@ def _attempts(events: Sequence[TraceEvent]) -> list[TraceEvent]:
 def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> Iterator[_TranscriptLine]:
     """Yield one line per request and response, or two lines if a major event separates them."""
     responses = {
-        str(event.fields.get("n")): (position, event) for position, event in enumerate(events) if event.kind == "told"
+        str(event.fields.get("n")): (position, event) for position, event in enumerate(events) if event.kind == "response"
     }
     for position, event in enumerate(events):
         if event.kind != "invoke":
@@ -141,7 +141,7 @@ def _summarize_requests(events: Sequence[TraceEvent], requests: Sequence[TraceEv
         while event is not None and event.at <= end:
             since = event.at if since is None else since
             until = event.at
-            if event.kind == "told":
+            if event.kind == "response":
                 outcome = str(event.fields.get("outcome"))
                 outcomes[OUTCOME_TEXT.get(outcome, outcome).replace("_", " ")] += 1
             event = next(waiting, None)

@@ -63,7 +63,7 @@ class JobResult(msgspec.Struct, frozen=True):
     virtual_s: float = 0.0
     real_s: float = 0.0
     faults: dict[str, int] = {}
-    points: dict[str, int] = {}
+    failpoints: dict[str, int] = {}
     checks: dict[str, int] = {}
 
     @property
@@ -101,7 +101,7 @@ def _to_result(job: CampaignJob, scenario: Scenario, outcome: RunOutcome, real_s
         virtual_s=report.virtual_s,
         real_s=real_s,
         faults=report.faults,
-        points=report.points,
+        failpoints=report.failpoints,
         checks=report.checks,
     )
 
@@ -135,8 +135,8 @@ class ProfileStats(msgspec.Struct):
     """Totals for one profile. `first_failed` is the first seed that failed."""
 
     seeds: int = 0
-    bad: int = 0
-    first_bad: int | None = None
+    failed: int = 0
+    first_failed: int | None = None
     virtual_s: float = 0.0
     real_s: float = 0.0
 
@@ -146,7 +146,7 @@ class CampaignStats(msgspec.Struct):
 
     profiles: dict[str, ProfileStats] = {}
     faults: dict[str, int] = {}
-    points: dict[str, int] = {}
+    failpoints: dict[str, int] = {}
     checks: dict[str, int] = {}
     violations: dict[str, int] = {}
 
@@ -156,12 +156,12 @@ class CampaignStats(msgspec.Struct):
         row.virtual_s += result.virtual_s
         row.real_s += result.real_s
         if result.failed:
-            row.bad += 1
-            row.first_bad = result.seed if row.first_bad is None else row.first_bad
+            row.failed += 1
+            row.first_failed = result.seed if row.first_failed is None else row.first_failed
             self.violations[result.check] = self.violations.get(result.check, 0) + 1
         for totals, counts in (
             (self.faults, result.faults),
-            (self.points, result.points),
+            (self.failpoints, result.failpoints),
             (self.checks, result.checks),
         ):
             for name, count in counts.items():
@@ -169,17 +169,19 @@ class CampaignStats(msgspec.Struct):
 
     @property
     def failed(self) -> int:
-        return sum(row.bad for row in self.profiles.values())
+        return sum(row.failed for row in self.profiles.values())
 
     def coverage_gaps(self) -> list[str]:
         """Return the fault kinds and failpoints that no run exercised."""
         kinds = [f"fault {kind}" for kind in FAULT_KINDS if not self.faults.get(kind)]
-        return kinds + [f"point {point}" for point in sorted(ALL_FAILPOINTS) if not self.points.get(point)]
+        return kinds + [f"point {point}" for point in sorted(ALL_FAILPOINTS) if not self.failpoints.get(point)]
 
 
 def empty_stats() -> CampaignStats:
     """Return statistics with a count of 0 for every known fault kind and failpoint."""
-    return CampaignStats(faults=dict.fromkeys(sorted(FAULT_KINDS), 0), points=dict.fromkeys(sorted(ALL_FAILPOINTS), 0))
+    return CampaignStats(
+        faults=dict.fromkeys(sorted(FAULT_KINDS), 0), failpoints=dict.fromkeys(sorted(ALL_FAILPOINTS), 0)
+    )
 
 
 def interleave_jobs(profiles: Sequence[str], seeds: range) -> Iterator[CampaignJob]:

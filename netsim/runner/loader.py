@@ -27,7 +27,7 @@ from quorate.netsim.scenario.scenario import (
 from quorate.scheduling.model.breaker import BreakerRule
 
 MAX_NOTE_LENGTH = 2_000
-FLOWS = ("task", "in_turn", "together")
+FLOWS = ("task", "sequence", "parallel")
 TYPE_HINTS = {
     "array": "write a list, as in [leader]",
     "float": "write a number",
@@ -42,8 +42,8 @@ _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
     "load": Load,
     "faults": Fault,
     "operations": Operation,
-    "wants": TaskOptionsSpec,
-    "acts": HandlerScript,
+    "options": TaskOptionsSpec,
+    "script": HandlerScript,
     "steps": GroupStepParams,
     "breaker": BreakerRule,
 }

@@ -45,7 +45,7 @@ class RunReport(msgspec.Struct, frozen=True, kw_only=True):
     stale_writes: int
     """Number of writes by former lock holders that fencing rejected."""
     faults: dict[str, int]
-    points: dict[str, int]
+    failpoints: dict[str, int]
     checks: dict[str, int]
 
 
@@ -121,7 +121,7 @@ def _report(world: World, scenario: Scenario, clients: SimClients, monitor: Inva
         attempts=len(world.finished_attempts),
         stale_writes=clients.record.coordination.stale_writes,
         faults=dict(sorted(world.injected.items())),
-        points=dict(sorted(world.reached.items())),
+        failpoints=dict(sorted(world.reached.items())),
         checks=monitor.check_counts(),
     )
 

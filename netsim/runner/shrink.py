@@ -181,8 +181,8 @@ def _lighter(load: Load, seconds: float) -> Iterator[Load]:
         if (rate := _rounded(load.rate * fraction)) > 0:
             yield replace(load, rate=rate)
         yield replace(load, until_s=_rounded(until_s * fraction))
-    if load.wants:
-        yield replace(load, wants=0.0)
+    if load.option_share:
+        yield replace(load, option_share=0.0)
     for kind in sorted(load.controls):
         yield replace(load, controls={name: rate for name, rate in load.controls.items() if name != kind})
 
@@ -217,10 +217,10 @@ def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
     yield None
     if isinstance(flow, TaskFlow):
         yield from _toward_default(flow, TaskFlow())
-        if flow.wants is not None:
-            yield from (replace(flow, wants=options) for options in _toward_default(flow.wants, TaskOptionsSpec()))
-        if flow.acts is not None:
-            yield from (replace(flow, acts=script) for script in _toward_default(flow.acts, HandlerScript()))
+        if flow.options is not None:
+            yield from (replace(flow, options=options) for options in _toward_default(flow.options, TaskOptionsSpec()))
+        if flow.script is not None:
+            yield from (replace(flow, script=script) for script in _toward_default(flow.script, HandlerScript()))
         return
     yield from flow.parts
     for n, part in enumerate(flow.parts):
@@ -233,8 +233,8 @@ def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
 
 def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
     for n, operation in enumerate(best.operations):
-        for params in _simpler_params(operation.ask):
-            yield replace(best, operations=_with(best.operations, n, replace(operation, ask=params)))
+        for params in _simpler_params(operation.params):
+            yield replace(best, operations=_with(best.operations, n, replace(operation, params=params)))
 
 
 def _simpler_params(params: OperationParams | None) -> Iterator[OperationParams | None]:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.runner.crossover import combine_profiles, pick_parents
 from quorate.netsim.runner.profiles import Profile
+from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
 from quorate.netsim.workload.dags import random_flow
 from quorate.netsim.workload.generators import add_task_options, generate_controls
@@ -29,7 +30,7 @@ OMIT_PROBABILITY = 0.35
 
 MIX = (
     ("submit", 0.40),
-    ("look", 0.22),
+    ("get", 0.22),
     ("read", 0.18),
     ("list", 0.05),
     ("twin", 0.06),
@@ -37,7 +38,7 @@ MIX = (
     ("retry", 0.03),
 )
 """The default share of each operation. `twin` sends one submission to two peers at once."""
-READS = frozenset({"look", "read", "list"})
+READS = frozenset({"get", "read", "list"})
 WAIT_PROBABILITY = 0.15
 """Probability that a client waits for a submitted task."""
 MAX_WAIT_DELAY_S = 1.5
@@ -69,20 +70,20 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "half_open": FaultRanges((0.2, 2.0), has_other_side=True),
     "stall": FaultRanges((0.05, 1.5), has_other_side=True),
     "slow_link": FaultRanges((0.3, 3.0), lambda rng: round(rng.between(0.02, 0.3), 3), has_other_side=True),
-    "leftovers": FaultRanges(None, lambda rng: round(rng.between(0.05, 0.8), 3), has_other_side=True),
+    "stale_frames": FaultRanges(None, lambda rng: round(rng.between(0.05, 0.8), 3), has_other_side=True),
     "freeze": FaultRanges((0.1, 6.0)),
     "starve": FaultRanges((1.0, 9.0), lambda rng: round(rng.between(0.05, 0.4), 3)),
     "kill": FaultRanges((0.0, 2.0)),
     "kill_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
     "power": FaultRanges((0.0, 2.0)),
     "power_at": FaultRanges((0.5, 5.0), lambda rng: _POINTS[rng.below(len(_POINTS))]),
-    "torn": FaultRanges((0.0, 2.0)),
-    "everybody_kill": FaultRanges((0.1, 2.0), is_cluster_wide=True),
-    "everybody_power": FaultRanges((0.1, 2.0), is_cluster_wide=True),
-    "rolling": FaultRanges((1.0, 4.0), lambda rng: round(rng.between(0.05, 0.8), 3), is_cluster_wide=True),
-    "twice": FaultRanges((0.5, 2.0), lambda rng: round(rng.between(0.01, 0.4), 3)),
+    "torn_write": FaultRanges((0.0, 2.0)),
+    "kill_all": FaultRanges((0.1, 2.0), is_cluster_wide=True),
+    "power_all": FaultRanges((0.1, 2.0), is_cluster_wide=True),
+    "rolling_restart": FaultRanges((1.0, 4.0), lambda rng: round(rng.between(0.05, 0.8), 3), is_cluster_wide=True),
+    "kill_twice": FaultRanges((0.5, 2.0), lambda rng: round(rng.between(0.01, 0.4), 3)),
     "version": FaultRanges((0.05, 1.0), lambda rng: float(NEWEST - rng.with_probability(0.35))),
-    "handover": FaultRanges(None, is_cluster_wide=True),
+    "transfer": FaultRanges(None, is_cluster_wide=True),
     "member": FaultRanges(None, lambda rng: ("voter", "voter", "nonvoter", "out")[rng.below(4)]),
     "overload": FaultRanges(None, lambda rng: float(20 + rng.below(180))),
     "wipe": FaultRanges((0.0, 1.0)),
@@ -97,7 +98,7 @@ FAULT_RANGES: dict[str, FaultRanges] = {
 
 def generate_scenario(seed: int, profile: Profile) -> Scenario:
     """Generate the scenario for a seed of a profile."""
-    rng = SeededEntropy(f"{seed} swarm {profile.name}")
+    rng = SeededEntropy(f"{seed} swarm {PROFILE_STREAMS.get(profile.name, profile.name)}")
     if profile.parent_count is not None:
         profile = combine_profiles(profile, pick_parents(rng, _random_int(rng, profile.parent_count)))
     peers = _random_int(rng, profile.peers)
@@ -107,7 +108,7 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         snapshot_entries=_random_int(rng, profile.snapshot_entries),
         keep_entries=_random_int(rng, profile.keep_entries),
         segment_bytes=_random_int(rng, profile.segment_bytes),
-        turn_s=round(rng.between(*profile.step_delay_s), 5),
+        step_delay_s=round(rng.between(*profile.step_delay_s), 5),
     )
     rate = round(rng.between(*profile.rate), 1)
     return Scenario(
@@ -115,7 +116,7 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         seed=seed,
         seconds=profile.seconds,
         conditions=conditions,
-        load=Load(rate=rate, reads=profile.reads, wants=profile.option_share, controls=profile.controls),
+        load=Load(rate=rate, reads=profile.reads, option_share=profile.option_share, controls=profile.controls),
         faults=_faults(rng, profile, peer_names(peers)),
     )
 
@@ -188,8 +189,8 @@ def expand_load(scenario: Scenario) -> Scenario:
     at, mix = FIRST_OPERATION_S, _mix(load.reads)
     while (at := at + rng.random() * 2.0 / load.rate) < until:
         generated += _operations(rng, mix, round(at, 4), keys, ids, scenario.conditions.run_s)
-    if load.wants:
-        generated = add_task_options(scenario, generated, load.wants)
+    if load.option_share:
+        generated = add_task_options(scenario, generated, load.option_share)
     generated += generate_controls(scenario, load.controls, ids, until)
     generated += _slow_operations(scenario, generated, until, ids)
     return replace(scenario, load=None, operations=(*scenario.operations, *generated))
@@ -201,7 +202,7 @@ def _slow_operations(
     """Generate subscribers and waiters from a separate random stream, so that they do not affect other operations."""
     rng = SeededEntropy(f"{scenario.seed} slow clients")
     slow = [
-        Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="follow", via=ids[rng.below(len(ids))])
+        Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="subscribe", via=ids[rng.below(len(ids))])
         for _ in range(rng.below(MAX_SUBSCRIBERS + 1))
     ]
     for operation in generated:

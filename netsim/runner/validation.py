@@ -58,31 +58,31 @@ OPERATIONS = (
     "cancel",
     "retry",
     "read",
-    "look",
+    "get",
     "list",
     "wait",
-    "follow",
+    "subscribe",
     *CONTROL_OPERATIONS,
     *OUTBOX_OPERATIONS,
     *COORDINATION_OPERATIONS,
 )
 PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
-    "recur": ScheduleParams,
-    "tenant": NamespaceParams,
+    "set_schedule": ScheduleParams,
+    "set_namespace": NamespaceParams,
     "group": GroupParams,
-    "keep": KvParams,
+    "kv_put": KvParams,
     "prioritize": PriorityParams,
     "roll_out": RolloutParams,
-    "hold": LockParams,
+    "acquire": LockParams,
     "arrive": BarrierParams,
     "count_down": LatchParams,
-    "ballot": VoteParams,
-    "pace": RateLimitParams,
-    "count": CounterParams,
-    "put": OutboxParams,
+    "vote": VoteParams,
+    "rate_limit": RateLimitParams,
+    "increment": CounterParams,
+    "submit_outbox": OutboxParams,
 }
 """The parameter type of each operation that takes parameters."""
-KEYLESS_OPERATIONS = frozenset({"read", "list", "follow"})
+KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe"})
 ROLES = ("leader", "follower", "all", "others")
 ANY_PEER = "any"
 
@@ -132,10 +132,10 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
         yield from _check_range(f"conditions.{name}", maximum, minimum, MAX_DELAY_S)
     yield from _check_range("conditions.history_flush_s", conditions.history_flush_s, 0.0, MAX_DELAY_S)
     yield from _check_range("conditions.deadline_s", conditions.deadline_s, 0.001, MAX_DELAY_S)
-    yield from _check_range("conditions.turn_s", conditions.turn_s, 0.0, MAX_DELAY_S)
-    yield from _check_range("conditions.leader_rest_s", conditions.leader_rest_s, 0.0, MAX_SECONDS)
+    yield from _check_range("conditions.step_delay_s", conditions.step_delay_s, 0.0, MAX_DELAY_S)
+    yield from _check_range("conditions.leader_min_tenure_s", conditions.leader_min_tenure_s, 0.0, MAX_SECONDS)
     yield from _check_range("conditions.drift", conditions.drift, 0.0, RATE_BOUND / 2)
-    yield from _check_range("conditions.first_level", conditions.first_level, OLDEST, NEWEST)
+    yield from _check_range("conditions.initial_level", conditions.initial_level, OLDEST, NEWEST)
     yield from _check_topology(conditions)
     for name in ("snapshot_entries", "keep_entries", "pending_ops", "segment_bytes", "events_kept"):
         yield from _check_range(f"conditions.{name}", getattr(conditions, name), 1, 1 << 40)
@@ -193,7 +193,7 @@ def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
     if load.until_s is not None:
         yield from _check_range("load.until_s", load.until_s, 0.0, MAX_SECONDS)
         seconds = min(seconds, load.until_s)
-    yield from _check_range("load.wants", load.wants, 0.0, 1.0)
+    yield from _check_range("load.option_share", load.option_share, 0.0, 1.0)
     for name, rate in load.controls.items():
         if name not in GENERATORS:
             yield ScenarioProblem(
@@ -252,17 +252,17 @@ def _check_operation(path: str, operation: Operation, conditions: Conditions) ->
     if operation.flow is not None:
         yield from _check_flow(f"{path}.flow", operation.flow, operation.do, conditions)
     expected = PARAMS_TYPES.get(operation.do)
-    if operation.ask is not None and not (expected and isinstance(operation.ask, expected)):
-        got = type(operation.ask).__name__.lower()
+    if operation.params is not None and not (expected and isinstance(operation.params, expected)):
+        got = type(operation.params).__name__.lower()
         hint = f"write one of type {expected.__name__.lower()}" if expected else "leave it out"
-        yield ScenarioProblem(f"{path}.ask", f"{operation.do} does not ask for {got}", hint)
+        yield ScenarioProblem(f"{path}.params", f"{operation.do} does not ask for {got}", hint)
 
 
 def _check_flow(path: str, flow: Flow, do: str, conditions: Conditions) -> Iterator[ScenarioProblem]:
     if do != "submit":
         yield ScenarioProblem(path, f"{do} submits nothing", "leave it out")
     yield from _check_parts(path, flow)
-    if not all(leaf.wants is None or _is_placeable(leaf.wants, conditions) for leaf in leaves(flow)):
+    if not all(leaf.options is None or _is_placeable(leaf.options, conditions) for leaf in leaves(flow)):
         yield ScenarioProblem(
             path, "a task wants a region and resources that no peer has", "ask for less, or change `conditions`"
         )

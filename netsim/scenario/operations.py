@@ -46,15 +46,15 @@ class TaskOptionsSpec(StrictSpec, frozen=True):
 
     queue: str = "default"
     throttle: str = ""
-    at_once: NonNegative = 0
+    concurrency: NonNegative = 0
     per_second: NonNegative = 0
     requires: dict[str, Thousandths] = {}
     regions: tuple[str, ...] = ()
     deadline_s: Seconds = 0.0
     at_deadline: DeadlineAction = "nothing"
-    total_s: Seconds = 0.0
-    handled: bool = False
-    handling_fails: NonNegative = 0
+    total_timeout_s: Seconds = 0.0
+    failure_handler: bool = False
+    failure_handler_failures: NonNegative = 0
 
 
 class HandlerScript(StrictSpec, frozen=True):
@@ -67,13 +67,13 @@ class HandlerScript(StrictSpec, frozen=True):
         stage_invalid: Whether to also stage a task that the cluster will reject.
     """
 
-    saves: NonNegative = 0
+    checkpoints: NonNegative = 0
     snoozes: NonNegative = 0
-    stages: NonNegative = 0
-    refused: bool = False
+    staged_tasks: NonNegative = 0
+    stage_invalid: bool = False
 
 
-class ScheduleParams(StrictSpec, frozen=True, tag="recurring"):
+class ScheduleParams(StrictSpec, frozen=True, tag="schedule"):
     """A schedule that creates a task every `every_s` seconds in a dedicated namespace."""
 
     every_s: Positive = 1
@@ -84,7 +84,7 @@ class ScheduleParams(StrictSpec, frozen=True, tag="recurring"):
     failures: NonNegative = 0
 
 
-class NamespaceParams(StrictSpec, frozen=True, tag="tenant"):
+class NamespaceParams(StrictSpec, frozen=True, tag="namespace"):
     """The weight and quotas of a namespace. A quota of 0 is unlimited."""
 
     weight: Positive = 1
@@ -103,7 +103,7 @@ class GroupStepParams(StrictSpec, frozen=True):
 
     run_s: Seconds = 0.01
     failures: NonNegative = 0
-    undo_fails: Annotated[int, Meta(ge=-1, le=10_000)] = -1
+    compensation_failures: Annotated[int, Meta(ge=-1, le=10_000)] = -1
     children: NonNegative = 0
 
 
@@ -119,23 +119,23 @@ class GroupParams(StrictSpec, frozen=True, tag="group"):
     mode: Mode = "parallel"
     steps: tuple[GroupStepParams, ...] = (GroupStepParams(),)
     items: NonNegative = 0
-    at_once: NonNegative = 0
+    concurrency: NonNegative = 0
     tolerance_percent: Percent = 0
     open: bool = False
 
 
-class KvParams(StrictSpec, frozen=True, tag="keep"):
+class KvParams(StrictSpec, frozen=True, tag="kv"):
     """A key-value write. A `value` of None deletes the key. `compare` makes the write a compare-and-set."""
 
     value: int | None = None
     compare: bool = False
 
 
-class PriorityParams(StrictSpec, frozen=True, tag="importance"):
+class PriorityParams(StrictSpec, frozen=True, tag="priority"):
     priority: Priority = 0
 
 
-class RolloutParams(StrictSpec, frozen=True, tag="trial"):
+class RolloutParams(StrictSpec, frozen=True, tag="rollout"):
     """A rollout of handler version 2 to a percentage of tasks.
 
     The cluster rolls back after `failures` failures if version 2 fails more often than version 1. A value of 0 disables
@@ -156,12 +156,12 @@ class SessionParams(StrictSpec, frozen=True):
     """
 
     ttl_s: Lifetime = 2.0
-    clock: ClockRateFactor = 1.0
-    stands_still_s: Seconds = 0.0
-    dies: bool = False
+    clock_rate: ClockRateFactor = 1.0
+    freeze_s: Seconds = 0.0
+    crashes: bool = False
 
 
-class LockParams(SessionParams, frozen=True, tag="hold"):
+class LockParams(SessionParams, frozen=True, tag="lock"):
     """A client that acquires a lock or similar primitive and writes to the resource that it protects.
 
     Attributes:
@@ -181,12 +181,12 @@ class LockParams(SessionParams, frozen=True, tag="hold"):
     priority: Priority = 0
     wait_s: Seconds = 600.0
     delay_s: Seconds = 0.0
-    turn_s: Seconds = 1.0
+    max_hold_s: Seconds = 1.0
     for_s: Seconds = 0.1
     times: Positive = 1
 
 
-class BarrierParams(SessionParams, frozen=True, tag="arrive"):
+class BarrierParams(SessionParams, frozen=True, tag="barrier"):
     """One of `parties` clients that meet at a barrier `rounds` times.
 
     A positive `inside_s` selects a double barrier. The party stays inside for that long and then leaves together with
@@ -196,20 +196,20 @@ class BarrierParams(SessionParams, frozen=True, tag="arrive"):
     party: str = "p1"
     parties: Positive = 2
     rounds: Positive = 1
-    patience_s: Seconds = 5.0
+    timeout_s: Seconds = 5.0
     on_death: Literal["break", "shrink"] = "break"
     inside_s: Seconds = 0.0
 
 
-class LatchParams(StrictSpec, frozen=True, tag="count_down"):
+class LatchParams(StrictSpec, frozen=True, tag="latch"):
     """A client that counts down a latch. If `party` is empty, the client waits for the latch instead."""
 
     party: str = ""
     parties: Positive = 2
-    patience_s: Seconds = 20.0
+    timeout_s: Seconds = 20.0
 
 
-class VoteParams(StrictSpec, frozen=True, tag="ballot"):
+class VoteParams(StrictSpec, frozen=True, tag="vote"):
     """One of `voters` clients, named v0, v1 and so on. Each proposes the same vote and casts a ballot.
 
     Attributes:
@@ -222,11 +222,11 @@ class VoteParams(StrictSpec, frozen=True, tag="ballot"):
     choice: Literal["yes", "no", "abstain"] = "yes"
     rule: Literal["majority", "weighted", "unanimous"] = "majority"
     veto: bool = False
-    patience_s: Seconds = 3.0
-    dies: bool = False
+    timeout_s: Seconds = 3.0
+    crashes: bool = False
 
 
-class RateLimitParams(StrictSpec, frozen=True, tag="pace"):
+class RateLimitParams(StrictSpec, frozen=True, tag="rate_limit"):
     """A client that acquires `times` permits in sequence from a limiter that allows `rate` permits per second."""
 
     rate: Positive = 5
@@ -234,13 +234,13 @@ class RateLimitParams(StrictSpec, frozen=True, tag="pace"):
     times: Positive = 3
 
 
-class CounterParams(StrictSpec, frozen=True, tag="count"):
+class CounterParams(StrictSpec, frozen=True, tag="counter"):
     """A counter increment. If `twice` is set, the same request goes to two peers at once."""
 
     twice: bool = False
 
 
-class OutboxParams(StrictSpec, frozen=True, tag="put"):
+class OutboxParams(StrictSpec, frozen=True, tag="outbox"):
     """A task that is submitted through a peer's outbox.
 
     Attributes:
@@ -251,8 +251,8 @@ class OutboxParams(StrictSpec, frozen=True, tag="put"):
 
     run_s: Seconds = 0.1
     failures: NonNegative = 0
-    run: bool = True
-    rule: OnConflict = "keep_majority"
+    run_offline: bool = True
+    on_conflict: OnConflict = "keep_majority"
     on_partition: OnPartition = "stop"
 
 

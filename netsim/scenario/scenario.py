@@ -36,7 +36,7 @@ class Conditions(_Data, frozen=True):
     delay_s: tuple[float, float] = (0.0001, 0.002)
     flush_s: tuple[float, float] = (0.0002, 0.001)
     run_s: tuple[float, float] = (0.001, 0.2)
-    turn_s: float = 0.0
+    step_delay_s: float = 0.0
     """Delay between an idle peer's first input and the step that processes all input received so far."""
     history_flush_s: float = 0.02
     deadline_s: float = 5.0
@@ -57,13 +57,13 @@ class Conditions(_Data, frozen=True):
     """The resources of each peer, in thousandths."""
     versions: dict[str, tuple[str, ...]] = {}
     """The handler versions installed on each peer. The default is version 1."""
-    leader_rest_s: float = 30.0
+    leader_min_tenure_s: float = 30.0
     """Minimum time for which a peer leads before an automatic leadership transfer."""
     leader_regions: tuple[str, ...] = ()
     """The preferred regions for the leader, in order of preference."""
     breaker: BreakerRule | None = None
     """The circuit breaker policy for all handlers."""
-    first_level: int = NEWEST
+    initial_level: int = NEWEST
     """The highest feature level that peers support at the start. Healing upgrades all peers to the newest level."""
     datagrams: bool = False
     """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
@@ -103,17 +103,17 @@ class TaskFlow(_Data, frozen=True, tag="task"):
     needs_success: bool = False
     namespace: str = "default"
     priority: Priority = 0
-    wants: TaskOptionsSpec | None = None
-    acts: HandlerScript | None = None
+    options: TaskOptionsSpec | None = None
+    script: HandlerScript | None = None
 
 
-class SequentialFlow(_Data, frozen=True, tag="in_turn"):
+class SequentialFlow(_Data, frozen=True, tag="sequence"):
     """A flow in which each part depends on the previous part."""
 
     parts: tuple["Flow", ...]
 
 
-class ParallelFlow(_Data, frozen=True, tag="together"):
+class ParallelFlow(_Data, frozen=True, tag="parallel"):
     """A flow whose parts run concurrently."""
 
     parts: tuple["Flow", ...]
@@ -141,14 +141,14 @@ class Operation(_Data, frozen=True):
     via: str = "any"
     key: str = ""
     flow: Flow | None = None
-    ask: OperationParams | None = None
+    params: OperationParams | None = None
 
 
 CONTROL_OPERATIONS = (
-    "recur", "stop_recurring", "pause_recurring", "resume_recurring", "trigger",
-    "tenant", "pause", "resume", "prioritize",
-    "group", "cancel_group", "retry_group", "close_group", "fill_bag", "resume_saga", "resolve_saga",
-    "keep", "recall", "forget",
+    "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger",
+    "set_namespace", "pause", "resume", "prioritize",
+    "group", "cancel_group", "retry_group", "close_group", "add_items", "resume_saga", "resolve_saga",
+    "kv_put", "kv_get", "purge",
     "roll_out", "promote", "roll_back",
 )  # fmt: skip
 """Operations that `ControlClient` sends.
@@ -157,9 +157,9 @@ The key of a pause is `<kind> <name>`, and that of a rollout is the handler.
 """
 
 
-OUTBOX_OPERATIONS = ("put",)
+OUTBOX_OPERATIONS = ("submit_outbox",)
 """Operations that a peer accepts even without a quorum."""
-COORDINATION_OPERATIONS = ("hold", "arrive", "count_down", "ballot", "pace", "count")
+COORDINATION_OPERATIONS = ("acquire", "arrive", "count_down", "vote", "rate_limit", "increment")
 """Operations on locks, barriers, latches, votes, rate limiters and counters. The key is the primitive's name."""
 
 
@@ -175,7 +175,7 @@ class Load(_Data, frozen=True):
     rate: float = 20.0
     reads: float | None = None
     until_s: float | None = None
-    wants: float = 0.0
+    option_share: float = 0.0
     """Fraction of tasks that get random options or a handler script."""
     controls: dict[str, float] = {}
     """Additional workloads: maps names in `GENERATORS` to invocations per virtual second."""

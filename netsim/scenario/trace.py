@@ -35,7 +35,7 @@ class Trace:
         if len(self.events) < MAX_EVENTS or kind == "violation":
             self.events.append(TraceEvent(at, kind, peer, fields))
         elif len(self.events) == MAX_EVENTS:
-            self.events.append(TraceEvent(at, "cut", "", {}))
+            self.events.append(TraceEvent(at, "truncated", "", {}))
 
     def update_digest(self, line: str) -> None:
         """Add a line to the digest without storing an event."""

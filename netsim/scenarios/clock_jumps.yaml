@@ -1,6 +1,6 @@
-# The wall clock of the leader jumps an hour ahead, and another's an hour back. Sessions and leases do not look at wall
-# clocks: nobody loses work. A leader whose clock is off hands over, so that no time of it is written for ever.
-name: clocks jump by an hour
+# The leader's wall clock jumps one hour ahead, and another peer's jumps one hour back. Leases do not depend on wall
+# clocks, so no attempt is lost. The leader transfers leadership instead of writing wrong timestamps.
+name: wall clocks jump by an hour
 seed: 10
 seconds: 10
 faults:

@@ -1,6 +1,6 @@
-# The disk of the leader is full: submissions are refused with the reason, what was accepted goes on, and with space comes
-# everything else.
-name: the disk of the leader is full
+# While its disk is full, the leader rejects submissions and accepted tasks keep running. It accepts submissions again
+# when space is available.
+name: the leader's disk is full
 seed: 11
 seconds: 9
 faults:
@@ -8,5 +8,5 @@ faults:
 operations:
   - {at: 1.5, do: submit, via: leader, key: before, flow: {type: task, run_s: 1}}
   - {at: 2.5, do: submit, via: leader, key: too-full, flow: {type: task}}
-  - {at: 3, do: look, via: leader, key: before}
+  - {at: 3, do: get, via: leader, key: before}
   - {at: 6, do: submit, via: leader, key: space-again, flow: {type: task}}

@@ -1,6 +1,6 @@
-# A worker is stopped with a task in its hands for longer than its session lasts. The task is given to another; when the
-# first goes on, its result comes too late: its fence is lower.
-name: a frozen worker returns after its lease
+# A peer freezes for longer than its session TTL while it runs tasks. Other peers run the tasks again. When the first
+# peer resumes, its results are rejected because its fencing tokens are stale.
+name: a frozen worker resumes after its lease has expired
 seed: 6
 seconds: 22
 faults:
@@ -8,4 +8,4 @@ faults:
 operations:
   - {at: 2, do: submit, via: a, key: long, flow: {type: task, run_s: 1.5}}
   - {at: 2, do: submit, via: a, key: longer, flow: {type: task, run_s: 1.8}}
-  - {at: 20, do: look, via: b, key: long}
+  - {at: 20, do: get, via: b, key: long}

@@ -1,5 +1,5 @@
-# A leader that was cut off goes on believing that it leads, for a while. It commits nothing alone, answers no read, and
-# follows the new one when it returns.
+# A partitioned leader still considers itself the leader for a while, but it can neither commit nor serve reads. It
+# follows the new leader when the partition heals.
 name: the old leader returns
 seed: 4
 seconds: 12
@@ -13,4 +13,4 @@ operations:
   - {at: 2.4, do: read, via: a}
   - {at: 2.4, do: read, via: b}
   - {at: 2.4, do: read, via: c}
-  - {at: 10, do: look, via: leader, key: before}
+  - {at: 10, do: get, via: leader, key: before}

@@ -1,5 +1,5 @@
-# What the leader sends does not arrive, what it hears does. It must not lead on nothing but what it hears.
-name: a partition in one direction
+# The leader can receive messages but cannot send any, so another peer must take over.
+name: a one-way partition
 seed: 9
 seconds: 9
 faults:

@@ -1,4 +1,5 @@
-# A peer that was away for so long that the others have compacted their logs is sent a snapshot while requests go on.
+# A follower is down until the other peers have compacted their logs. It catches up from a snapshot while requests
+# continue.
 name: a snapshot is installed under load
 seed: 7
 seconds: 9

@@ -11,6 +11,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord, HistoryValue, ObservedRequest
+from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.scenario.scenario import (
     CONTROL_OPERATIONS,
     COORDINATION_OPERATIONS,
@@ -89,7 +90,8 @@ class SimClients:
 
     def schedule(self, operations: tuple[Operation, ...]) -> None:
         for operation in operations:
-            rng = self._world.stream(f"operation {operation.at!r} {operation.do} {operation.key} {operation.via}")
+            label = OPERATION_STREAMS.get(operation.do, operation.do)
+            rng = self._world.stream(f"operation {operation.at!r} {label} {operation.key} {operation.via}")
             self._world.after(operation.at - self._world.now, self._send, operation, 0, rng)
 
     def burst(self, peer: PeerId, operations: int) -> None:
@@ -131,7 +133,7 @@ class SimClients:
             self._submitted.setdefault(key, operation)
             if tries and key in self.accepted:
                 return
-        elif do in ("cancel", "retry", "look") and key not in self.accepted:
+        elif do in ("cancel", "retry", "get") and key not in self.accepted:
             return  # The task that the operation refers to was never acknowledged.
         host = self._pick_host(operation, tries, rng)
         if host is None or host.peer is None:
@@ -150,7 +152,7 @@ class SimClients:
     def _delegate(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         """Pass an operation to the specialized client that implements it."""
         do = operation.do
-        if do == "follow":
+        if do == "subscribe":
             self._slow.follow(operation, rng)
         elif do in COORDINATION_OPERATIONS:
             self._coordination.start(operation, rng)
@@ -306,7 +308,7 @@ class SimClients:
         detail = value if isinstance(value, str) else ""
         world.trace.record(
             world.now,
-            "told",
+            "response",
             request.peer,
             n=request.number,
             client=operation.key,
@@ -320,6 +322,6 @@ _SENDERS: dict[str, Callable[[SimClients, SimRequest, Peer, float], None]] = {
     "cancel": SimClients._cancel,
     "retry": SimClients._retry,
     "read": SimClients._read,
-    "look": SimClients._get,
+    "get": SimClients._get,
     "list": SimClients._list,
 }

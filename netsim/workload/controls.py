@@ -112,9 +112,9 @@ class ControlClient:
             self._submit_group(operation, request, peer, deadline, tries, rng)
         elif operation.do == "retry_group":
             self._retry_group(operation, request, peer, deadline)
-        elif operation.do in ("keep", "recall"):
+        elif operation.do in ("kv_put", "kv_get"):
             self._send_kv(operation, request, peer, deadline)
-        elif operation.do == "forget":
+        elif operation.do == "purge":
             self._purge(operation, request, peer, deadline)
         else:
             command = self._command(operation, peer)
@@ -141,18 +141,18 @@ class ControlClient:
 
     def _command(self, operation: Operation, peer: Peer) -> Command | None:
         """Build the command for an operation, or return None if its target does not exist."""
-        key, params = operation.key, operation.ask
+        key, params = operation.key, operation.params
         task = self._accepted.get(key)
         match operation.do:
-            case "recur":
+            case "set_schedule":
                 return _set_schedule(key, params if isinstance(params, ScheduleParams) else ScheduleParams(), peer)
-            case "stop_recurring" | "pause_recurring":
-                return (DeleteSchedule if operation.do == "stop_recurring" else PauseSchedule)(SCHEDULE_NAMESPACE, key)
-            case "resume_recurring":
+            case "delete_schedule" | "pause_schedule":
+                return (DeleteSchedule if operation.do == "delete_schedule" else PauseSchedule)(SCHEDULE_NAMESPACE, key)
+            case "resume_schedule":
                 return _resume_schedule(key, peer)
             case "trigger":
                 return TriggerSchedule(SCHEDULE_NAMESPACE, key, peer.new_id())
-            case "tenant":
+            case "set_namespace":
                 limits = params if isinstance(params, NamespaceParams) else NamespaceParams()
                 return SetNamespace(key, limits.weight, limits.live, limits.running, limits.rate)
             case "pause":
@@ -181,7 +181,7 @@ class ControlClient:
         tries: int,
         rng: SeededEntropy,
     ) -> None:
-        params = operation.ask if isinstance(operation.ask, GroupParams) else GroupParams()
+        params = operation.params if isinstance(operation.params, GroupParams) else GroupParams()
         group, tasks, items = build_group(params, operation.key, peer.new_id)
 
         def answered(outcome: Outcome, index: int) -> None:
@@ -211,14 +211,14 @@ class ControlClient:
         key = operation.key
         self._kv_requests += 1
         process = self._kv_requests
-        params = operation.ask if isinstance(operation.ask, KvParams) else KvParams()
+        params = operation.params if isinstance(operation.params, KvParams) else KvParams()
         client_key = (operation.via, key)
         known = self._known.get(client_key, (0, None))
 
         def note(kind: str, f: str, value: HistoryValue) -> None:
             self._record.kv_history.append(ClientHistoryEntry(process, kind, f, key, value, self._world.now))  # type: ignore[arg-type]  # callers pass valid literals
 
-        if operation.do == "recall":
+        if operation.do == "kv_get":
             note("invoke", "read", None)
 
             def read(index: int | None) -> None:
@@ -329,7 +329,7 @@ class ControlClient:
 def _rollout(operation: Operation) -> SetRollout | FinishRollout:
     if operation.do != "roll_out":
         return FinishRollout(operation.key, "promoted" if operation.do == "promote" else "rolled_back")
-    params = operation.ask if isinstance(operation.ask, RolloutParams) else RolloutParams()
+    params = operation.params if isinstance(operation.params, RolloutParams) else RolloutParams()
     rule = BreakerRule(failures=params.failures, percent=20) if params.failures else None
     return SetRollout(operation.key, "handler", "1", "2", params.percent * 100, rule=rule)
 

@@ -29,10 +29,10 @@ FREEZE_S = (0.2, 6.0)
 
 def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = LockParams(
-        clock=round(rng.between(*CLOCK_RATES), 4),
+        clock_rate=round(rng.between(*CLOCK_RATES), 4),
         ttl_s=round(rng.between(*TTLS_S), 1),
-        stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.25) else 0.0,
-        dies=rng.with_probability(0.12),
+        freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.25) else 0.0,
+        crashes=rng.with_probability(0.12),
         priority=5 * rng.below(2) if rng.with_probability(0.4) else 0,
         wait_s=round(rng.between(0.0, 1.0), 2) if rng.with_probability(0.15) else 600.0,
         for_s=round(rng.between(0.02, 0.3), 3),
@@ -54,12 +54,12 @@ def _locks(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -
     elif kind == 10:
         max_hold_s = round(rng.between(0.2, 1.0), 2)
         params, name = (
-            replace(params, kind="ring", turn_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3)),
+            replace(params, kind="ring", max_hold_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3)),
             "round",
         )
     else:
         params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
-    yield Operation(at=at, do="hold", key=name, ask=params)
+    yield Operation(at=at, do="acquire", key=name, params=params)
 
 
 def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -71,23 +71,23 @@ def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
             party=f"p{n}",
             parties=parties,
             rounds=rounds,
-            patience_s=timeout_s,
+            timeout_s=timeout_s,
             on_death="break" if breaks else "shrink",
-            clock=round(rng.between(*CLOCK_RATES), 4),
+            clock_rate=round(rng.between(*CLOCK_RATES), 4),
             ttl_s=round(rng.between(*TTLS_S), 1),
-            stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
-            dies=rng.with_probability(0.1),
+            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            crashes=rng.with_probability(0.1),
         )
         yield Operation(
             at=round(at + rng.random() * 0.6 + (0.0 if n else late_s), 4),
             do="arrive",
             key=f"barrier{count}",
-            ask=params,
+            params=params,
         )
 
 
 def _counters(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(at=at, do="count", key=f"c{rng.below(2)}", ask=CounterParams(twice=rng.with_probability(0.4)))
+    yield Operation(at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(twice=rng.with_probability(0.4)))
 
 
 def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -97,24 +97,24 @@ def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Cond
             party=f"p{n}",
             parties=parties,
             rounds=1 + count % 2,
-            patience_s=6.0,
+            timeout_s=6.0,
             on_death="break" if on_death == "break" else "shrink",
             inside_s=round(rng.between(0.01, 1.5), 2),
-            clock=round(rng.between(*CLOCK_RATES), 4),
-            dies=rng.with_probability(0.05),
-            stands_still_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
+            clock_rate=round(rng.between(*CLOCK_RATES), 4),
+            crashes=rng.with_probability(0.05),
+            freeze_s=round(rng.between(*FREEZE_S), 2) if rng.with_probability(0.1) else 0.0,
         )
-        yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", ask=params)
+        yield Operation(at=round(at + rng.random() * 0.6, 4), do="arrive", key=f"doors{count}", params=params)
 
 
 def _latches(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
     parties = 1 + rng.below(4)
     for n in range(parties - rng.with_probability(0.1)):
         params = LatchParams(party=f"p{n}", parties=parties)
-        yield Operation(at=round(at + rng.random(), 4), do="count_down", key=f"latch{count}", ask=params)
+        yield Operation(at=round(at + rng.random(), 4), do="count_down", key=f"latch{count}", params=params)
     for _ in range(1 + rng.below(2)):
         params = LatchParams(parties=parties)
-        yield Operation(at=round(at + rng.random() * 2.0, 4), do="count_down", key=f"latch{count}", ask=params)
+        yield Operation(at=round(at + rng.random() * 2.0, 4), do="count_down", key=f"latch{count}", params=params)
 
 
 RULES: tuple[VoteRule, ...] = ("majority", "weighted", "unanimous")
@@ -126,37 +126,37 @@ def _votes(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) ->
         voters=2 + rng.below(4),
         rule=RULES[rng.below(len(RULES))],
         veto=rng.with_probability(0.3),
-        patience_s=round(rng.between(0.5, 4.0), 1),
+        timeout_s=round(rng.between(0.5, 4.0), 1),
     )
     for n in range(params.voters):
-        ballot = replace(params, voter=n, choice=VOTES[rng.below(len(VOTES))], dies=rng.with_probability(0.1))
-        yield Operation(at=round(at + rng.random(), 4), do="ballot", key=f"vote{count}", ask=ballot)
+        ballot = replace(params, voter=n, choice=VOTES[rng.below(len(VOTES))], crashes=rng.with_probability(0.1))
+        yield Operation(at=round(at + rng.random(), 4), do="vote", key=f"vote{count}", params=ballot)
 
 
 def _rate_limits(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = RateLimitParams(times=1 + rng.below(6))
-    yield Operation(at=at, do="pace", key="gateway", ask=params)
+    yield Operation(at=at, do="rate_limit", key="gateway", params=params)
 
 
 def _rings(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     params = LockParams(
         kind="ring",
         priority=rng.below(4),
-        turn_s=round(rng.between(0.3, 1.0), 2),
+        max_hold_s=round(rng.between(0.3, 1.0), 2),
         for_s=round(rng.between(0.2, 0.6), 2),
-        dies=rng.with_probability(0.1),
+        crashes=rng.with_probability(0.1),
         times=1 + rng.below(3),
     )
-    yield Operation(at=at, do="hold", key="round", ask=params)
+    yield Operation(at=at, do="acquire", key="round", params=params)
 
 
 COORDINATION_GENERATORS: dict[str, OperationGenerator] = {
     "locks": _locks,
     "barriers": _barriers,
     "counters": _counters,
-    "doors": _double_barriers,
+    "double_barriers": _double_barriers,
     "latches": _latches,
     "votes": _votes,
-    "paces": _rate_limits,
+    "rate_limits": _rate_limits,
     "rings": _rings,
 }

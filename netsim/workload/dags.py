@@ -61,23 +61,23 @@ def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 
     """
     tasks: list[NewTask] = []
     _add(flow, key, new_id, (), tasks)
-    if not any(leaf.wants is not None for leaf in leaves(flow)):
+    if not any(leaf.options is not None for leaf in leaves(flow)):
         return tasks
     return [_apply_options(task, leaf, at) for task, leaf in zip(tasks, leaves(flow), strict=True)]
 
 
 def _apply_options(task: NewTask, leaf: TaskFlow, at: float) -> NewTask:
-    spec = leaf.wants
+    spec = leaf.options
     if spec is None:
         return task
     options = TaskOptions(
-        total_timeout_ms=round(spec.total_s * 1000),
+        total_timeout_ms=round(spec.total_timeout_s * 1000),
         at_deadline=spec.at_deadline,
         requires=spec.requires,
         where=(Constraint("region", "in", spec.regions),) if spec.regions else (),
-        throttle=Throttle(spec.throttle, spec.at_once, spec.per_second, 1000) if spec.throttle else None,
-        on_failure=HandlerCall(HANDLER, _ENCODER.encode(HandlerBehavior(0.01, spec.handling_fails)))
-        if spec.handled
+        throttle=Throttle(spec.throttle, spec.concurrency, spec.per_second, 1000) if spec.throttle else None,
+        on_failure=HandlerCall(HANDLER, _ENCODER.encode(HandlerBehavior(0.01, spec.failure_handler_failures)))
+        if spec.failure_handler
         else None,
     )
     deadline_ms = WALL_START_MS + round((at + spec.deadline_s) * 1000) if spec.deadline_s else 0
@@ -99,10 +99,12 @@ def _add(
 
 
 def behavior_of(leaf: TaskFlow) -> HandlerBehavior:
-    script = leaf.acts
+    script = leaf.script
     if script is None:
         return HandlerBehavior(leaf.run_s, leaf.failures)
-    return HandlerBehavior(leaf.run_s, leaf.failures, script.snoozes, script.saves, script.stages, script.refused)
+    return HandlerBehavior(
+        leaf.run_s, leaf.failures, script.snoozes, script.checkpoints, script.staged_tasks, script.stage_invalid
+    )
 
 
 def _task(leaf: TaskFlow, key: str, task_id: TaskId, after: tuple[TaskId, ...], position: int) -> NewTask:

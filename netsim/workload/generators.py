@@ -19,6 +19,7 @@ from quorate.netsim.scenario.operations import (
     ScheduleParams,
     TaskOptionsSpec,
 )
+from quorate.netsim.scenario.streams import GENERATOR_STREAMS
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
 from quorate.netsim.workload.coordination_generators import COORDINATION_GENERATORS, OperationGenerator, Time
 from quorate.netsim.workload.dags import NAMESPACES
@@ -65,7 +66,7 @@ def _with_options(rng: SeededEntropy, flow: Flow, share: float, conditions: Cond
             return flow
         options = _random_options(rng, conditions) if rng.with_probability(0.7) else None
         return replace(
-            flow, wants=options, acts=_random_script(rng) if options is None or rng.with_probability(0.3) else None
+            flow, options=options, script=_random_script(rng) if options is None or rng.with_probability(0.3) else None
         )
     parts = tuple(_with_options(rng, part, share, conditions) for part in flow.parts)
     return SequentialFlow(parts=parts) if isinstance(flow, SequentialFlow) else replace(flow, parts=parts)
@@ -77,7 +78,7 @@ def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSp
     if rng.with_probability(0.4):
         throttle = names[rng.below(len(names))]
         concurrency, per_second = THROTTLES[throttle]
-        options = replace(options, throttle=throttle, at_once=concurrency, per_second=per_second)
+        options = replace(options, throttle=throttle, concurrency=concurrency, per_second=per_second)
     if conditions.resources and rng.with_probability(0.4):
         options = replace(options, requires={"gpu": 500 * (1 + rng.below(2))})
     if conditions.regions and rng.with_probability(0.3):
@@ -87,18 +88,18 @@ def _random_options(rng: SeededEntropy, conditions: Conditions) -> TaskOptionsSp
         at_deadline = AT_DEADLINE[rng.below(len(AT_DEADLINE))]
         options = replace(options, deadline_s=round(rng.between(*DEADLINE_S), 3), at_deadline=at_deadline)
     if rng.with_probability(0.2):
-        options = replace(options, total_s=round(rng.between(*TOTAL_S), 3))
+        options = replace(options, total_timeout_s=round(rng.between(*TOTAL_S), 3))
     if rng.with_probability(0.3):
-        options = replace(options, handled=True, handling_fails=rng.below(4))
+        options = replace(options, failure_handler=True, failure_handler_failures=rng.below(4))
     return options
 
 
 def _random_script(rng: SeededEntropy) -> HandlerScript:
     return HandlerScript(
-        saves=rng.below(4),
+        checkpoints=rng.below(4),
         snoozes=rng.below(3) if rng.with_probability(0.4) else 0,
-        stages=rng.below(3),
-        refused=rng.with_probability(0.15),
+        staged_tasks=rng.below(3),
+        stage_invalid=rng.with_probability(0.15),
     )
 
 
@@ -110,8 +111,8 @@ def generate_controls(
 ) -> list[Operation]:
     """Generate control operations. `rates` maps names in `GENERATORS` to invocations per virtual second."""
     operations: list[Operation] = []
-    for kind in sorted(rates):
-        rng = SeededEntropy(f"{scenario.seed} {kind}")
+    for label, kind in sorted((GENERATOR_STREAMS.get(name, name), name) for name in rates):
+        rng = SeededEntropy(f"{scenario.seed} {label}")
         at, count = 0.5, 0
         while (at := at + rng.random() * 2.0 / rates[kind]) < until:
             generated = list(GENERATORS[kind](rng, round(at, 4), count, scenario.conditions))
@@ -132,13 +133,13 @@ def _schedules(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions
             run_s=round(rng.between(0.01, 1.2), 3),
             failures=rng.below(3),
         )
-        yield Operation(at=at, do="recur", key=key, ask=params)
+        yield Operation(at=at, do="set_schedule", key=key, params=params)
         return
-    verbs = ("trigger", "pause_recurring", "stop_recurring", "trigger")
+    verbs = ("trigger", "pause_schedule", "delete_schedule", "trigger")
     verb = verbs[rng.below(len(verbs))]
     yield Operation(at=at, do=verb, key=key)
-    if verb == "pause_recurring":
-        yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume_recurring", key=key)
+    if verb == "pause_schedule":
+        yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume_schedule", key=key)
 
 
 def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -148,7 +149,7 @@ def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions)
         running=1 + rng.below(4) if rng.with_probability(0.5) else 0,
         rate=10 + rng.below(30) if rng.with_probability(0.3) else 0,
     )
-    yield Operation(at=at, do="tenant", key=NAMESPACES[rng.below(len(NAMESPACES))], ask=params)
+    yield Operation(at=at, do="set_namespace", key=NAMESPACES[rng.below(len(NAMESPACES))], params=params)
 
 
 def _pauses(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -158,14 +159,14 @@ def _pauses(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) 
 
 
 def _priorities(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(at=at, do="prioritize", key=f"k{1 + int(at * 10)}", ask=PriorityParams(priority=rng.below(100)))
+    yield Operation(at=at, do="prioritize", key=f"k{1 + int(at * 10)}", params=PriorityParams(priority=rng.below(100)))
 
 
 def _sagas(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
     steps = [_step(rng, compensation_failures=_compensation_failures(rng)) for _ in range(1 + rng.below(4))]
     if rng.with_probability(0.6):
-        steps.append(GroupStepParams(run_s=0.05, failures=9, undo_fails=0))
-    yield Operation(at=at, do="group", key=f"saga{count}", ask=GroupParams(mode="saga", steps=tuple(steps)))
+        steps.append(GroupStepParams(run_s=0.05, failures=9, compensation_failures=0))
+    yield Operation(at=at, do="group", key=f"saga{count}", params=GroupParams(mode="saga", steps=tuple(steps)))
     if rng.with_probability(0.25):
         yield Operation(at=round(at + rng.between(0.1, 2.0), 4), do="cancel_group", key=f"saga{count}")
 
@@ -178,7 +179,9 @@ def _compensation_failures(rng: SeededEntropy) -> int:
 
 def _step(rng: SeededEntropy, compensation_failures: int = -1) -> GroupStepParams:
     failures = rng.below(3) if rng.with_probability(0.3) else 0
-    return GroupStepParams(run_s=round(rng.between(0.01, 0.5), 3), failures=failures, undo_fails=compensation_failures)
+    return GroupStepParams(
+        run_s=round(rng.between(0.01, 0.5), 3), failures=failures, compensation_failures=compensation_failures
+    )
 
 
 def _groups(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -186,12 +189,12 @@ def _groups(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -
         mode=MODES[rng.below(len(MODES))],
         steps=tuple(_step(rng) for _ in range(1 + rng.below(4))),
         items=1 + rng.below(8),
-        at_once=rng.below(3),
+        concurrency=rng.below(3),
         tolerance_percent=30 * rng.below(3),
     )
     if rng.with_probability(0.3):
         params = replace(params, steps=(*params.steps, GroupStepParams(failures=9)))
-    yield Operation(at=at, do="group", key=f"group{count}", ask=params)
+    yield Operation(at=at, do="group", key=f"group{count}", params=params)
     if rng.with_probability(0.2):
         yield Operation(at=round(at + rng.between(0.05, 2.0), 4), do="cancel_group", key=f"group{count}")
 
@@ -202,8 +205,8 @@ def _dynamic_groups(rng: SeededEntropy, at: Time, count: int, _conditions: Condi
     steps = [
         replace(_step(rng, compensation_failures=_compensation_failures(rng)), children=rng.below(3)) for _ in range(3)
     ]
-    params = GroupParams(mode=modes[rng.below(len(modes))], steps=tuple(steps), at_once=rng.below(4))
-    yield Operation(at=at, do="group", key=f"family{count}", ask=params)
+    params = GroupParams(mode=modes[rng.below(len(modes))], steps=tuple(steps), concurrency=rng.below(4))
+    yield Operation(at=at, do="group", key=f"family{count}", params=params)
     if rng.with_probability(0.4):
         yield Operation(at=round(at + rng.between(0.05, 1.5), 4), do="cancel_group", key=f"family{count}")
 
@@ -213,9 +216,9 @@ def _pools(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) ->
     key = f"pool{count}"
     workers = tuple(GroupStepParams(run_s=round(rng.between(0.02, 0.3), 3)) for _ in range(1 + rng.below(3)))
     params = GroupParams(mode="worker_pool", steps=workers, items=rng.below(5), open=True)
-    yield Operation(at=at, do="group", key=key, ask=params)
+    yield Operation(at=at, do="group", key=key, params=params)
     for _ in range(rng.below(5)):
-        yield Operation(at=round(at + rng.between(0.1, 2.0), 4), do="fill_bag", key=key)
+        yield Operation(at=round(at + rng.between(0.1, 2.0), 4), do="add_items", key=key)
     if rng.with_probability(0.7):
         yield Operation(at=round(at + rng.between(0.5, 2.5), 4), do="close_group", key=key)
 
@@ -236,10 +239,10 @@ def _group_actions(rng: SeededEntropy, at: Time, _count: int, _conditions: Condi
 def _kv(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"v{rng.below(4)}"
     if rng.with_probability(0.35):
-        yield Operation(at=at, do="recall", key=key)
+        yield Operation(at=at, do="kv_get", key=key)
         return
     value = None if rng.with_probability(0.2) else count + 1
-    yield Operation(at=at, do="keep", key=key, ask=KvParams(value=value, compare=rng.with_probability(0.6)))
+    yield Operation(at=at, do="kv_put", key=key, params=KvParams(value=value, compare=rng.with_probability(0.6)))
 
 
 def _purges(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -249,8 +252,8 @@ def _purges(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -
     after_s = rng.between(0.3, 4.0)
     if failures:
         yield Operation(at=round(at + after_s / 2, 4), do="retry", key=key)
-    yield Operation(at=round(at + after_s, 4), do="forget", key=key)
-    yield Operation(at=round(at + after_s + READ_AFTER_PURGE_S, 4), do="look", key=key)
+    yield Operation(at=round(at + after_s, 4), do="purge", key=key)
+    yield Operation(at=round(at + after_s + READ_AFTER_PURGE_S, 4), do="get", key=key)
 
 
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "compensate", "keep_latest", "merge")
@@ -268,14 +271,14 @@ def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) ->
     params = OutboxParams(
         run_s=round(rng.between(2.0, 6.0) if is_long else rng.between(0.05, 1.0), 3),
         failures=failures,
-        run=rng.with_probability(0.8),
-        rule=RULES[count % len(RULES)],
+        run_offline=rng.with_probability(0.8),
+        on_conflict=RULES[count % len(RULES)],
         on_partition=ON_PARTITION[rng.below(len(ON_PARTITION))],
     )
     peers = peer_names(conditions.peers)
     for _ in range(1 + rng.below(3) if rng.with_probability(0.5) else 1):
         via = peers[rng.below(len(peers))]
-        yield Operation(at=at, do="put", via=via, key=f"letter{count}", ask=params)
+        yield Operation(at=at, do="submit_outbox", via=via, key=f"letter{count}", params=params)
 
 
 def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -283,11 +286,11 @@ def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
         yield Operation(at=at, do="promote" if rng.with_probability(0.4) else "roll_back", key=HANDLER)
         return
     params = RolloutParams(percent=(5, 30, 50, 100)[rng.below(4)], failures=3 if rng.with_probability(0.5) else 0)
-    yield Operation(at=at, do="roll_out", key=HANDLER, ask=params)
+    yield Operation(at=at, do="roll_out", key=HANDLER, params=params)
 
 
 GENERATORS: dict[str, OperationGenerator] = {
-    "letters": _outbox,
+    "outbox": _outbox,
     "schedules": _schedules,
     "tenants": _tenants,
     "pauses": _pauses,
@@ -295,10 +298,10 @@ GENERATORS: dict[str, OperationGenerator] = {
     "sagas": _sagas,
     "groups": _groups,
     "pools": _pools,
-    "families": _dynamic_groups,
-    "persons": _group_actions,
-    "values": _kv,
-    "forgetting": _purges,
+    "dynamic_groups": _dynamic_groups,
+    "group_actions": _group_actions,
+    "kv": _kv,
+    "purges": _purges,
     "rollouts": _rollouts,
     **COORDINATION_GENERATORS,
 }

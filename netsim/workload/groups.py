@@ -37,7 +37,7 @@ def build_group(
         name=key,
         key=key,
         digest=digest,
-        max_parallel=params.at_once,
+        max_parallel=params.concurrency,
         tolerance_percent=params.tolerance_percent,
         open=params.open,
     )
@@ -48,7 +48,7 @@ def build_group(
 def group_command(group: TaskId, do: str) -> Command:
     """Build the command for an operation on an existing group."""
     match do:
-        case "fill_bag":
+        case "add_items":
             return AddItems(group, (b"1", b"2"))
         case "close_group":
             return CloseGroup(group)
@@ -95,8 +95,12 @@ def _task(params: GroupParams, planned: modes.PlannedTask, group: TaskId, ids: l
 
 
 def _compensation(step: GroupStepParams, task: TaskId) -> Compensation | None:
-    if step.undo_fails < 0:
+    if step.compensation_failures < 0:
         return None
     return Compensation(
-        HANDLER, _encode(HandlerBehavior(step.run_s, step.undo_fails)), (task,), COMPENSATION_RETRIES, TIMEOUT_MS
+        HANDLER,
+        _encode(HandlerBehavior(step.run_s, step.compensation_failures)),
+        (task,),
+        COMPENSATION_RETRIES,
+        TIMEOUT_MS,
     )

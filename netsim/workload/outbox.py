@@ -37,7 +37,7 @@ class SimOutboxClient:
         host = pick_live_host(self._world, operation.via, rng)
         if host is None or host.peer is None:
             return
-        peer, params = host.peer, operation.ask if isinstance(operation.ask, OutboxParams) else OutboxParams()
+        peer, params = host.peer, operation.params if isinstance(operation.params, OutboxParams) else OutboxParams()
         args = msgspec.json.encode(HandlerBehavior(params.run_s, params.failures))
         task = NewTask(
             peer.new_id(),
@@ -49,7 +49,11 @@ class SimOutboxClient:
             retry=RETRY,
             options=TaskOptions(
                 island=IslandOptions(
-                    params.on_partition, params.run, params.rule, merge_handler_for(params.rule), COMPENSATION
+                    params.on_partition,
+                    params.run_offline,
+                    params.on_conflict,
+                    merge_handler_for(params.on_conflict),
+                    COMPENSATION,
                 )
             ),
         )

@@ -93,7 +93,7 @@ class SlowSubscriber:
             self._stream.add_gap()
         self._buffer_limit = len(buffer) + self._buffer_events
         at, n = after
-        self._world.trace.record(self._world.now, "follow", host.id, after=f"{at}.{n}", gap=self._subscription.gap)
+        self._world.trace.record(self._world.now, "subscribe", host.id, after=f"{at}.{n}", gap=self._subscription.gap)
         self._schedule_poll()
 
     @staticmethod

@@ -37,14 +37,14 @@ def build_settings(
         pending_ops=conditions.pending_ops,
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,
-        leadership=LeadershipSettings(regions=conditions.leader_regions, min_tenure_s=conditions.leader_rest_s),
+        leadership=LeadershipSettings(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
         limits=Limits(handler_breaker=conditions.breaker) if conditions.breaker is not None else Limits(),
     )
 
 
 def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescriptor, newest_level: int) -> PeerDescriptor:
     """Add a peer's region, resources and handler versions to the `base` info that all peers share."""
-    if conditions.first_level < NEWEST <= newest_level:
+    if conditions.initial_level < NEWEST <= newest_level:
         base = replace(base, declared=(NEWEST_LEVEL_DECLARATION,))
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})

@@ -81,7 +81,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     snoozes: int = 0
     saves: int = 0
     stages: int = 0
-    refused: bool = False
+    invalid: bool = False
     worker: bool = False
 
 
@@ -127,7 +127,7 @@ def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeed
         NewTask(child, HANDLER, _QUICK, namespace=attempt.namespace, options=_child_options(attempt, child))
         for child in [derive(attempt.task, n) for n in range(behavior.stages)]
     ]
-    if behavior.refused:
+    if behavior.invalid:
         unknown = derive(attempt.task, behavior.stages)
         tasks.append(NewTask(derive(attempt.task, behavior.stages + 1), HANDLER, _QUICK, after=(unknown,)))
     put = PutValue(attempt.namespace, value_key(attempt.task), result_of(attempt.fence))

@@ -109,7 +109,7 @@ class World(ProcessLifecycle, FaultInjector):
 
     def _apply_conditions(self) -> None:
         conditions = self.conditions
-        self._step_delay_s = conditions.turn_s
+        self._step_delay_s = conditions.step_delay_s
         self.network.delay_s = conditions.delay_s
         self.network.datagrams = conditions.datagrams
         region = {peer: name for name, peers in sorted(conditions.regions.items()) for peer in peers}
@@ -117,7 +117,7 @@ class World(ProcessLifecycle, FaultInjector):
             between = "-".join(sorted((region.get(source, ""), region.get(target, ""))))
             link.distance_s = conditions.region_delay_s.get(between, 0.0)
         for host in self.hosts.values():
-            host.newest_level = conditions.first_level
+            host.newest_level = conditions.initial_level
             host.disk.flush_s = conditions.flush_s
             host.history.flush_s = conditions.history_flush_s
             if conditions.drift:

@@ -21,7 +21,7 @@ DEFAULT_KINDS = (
     "power",
     "slow_link",
     "disk_slow",
-    "handover",
+    "transfer",
     "clock_jump",
 )
 """Faults that cause no permanent damage, such as the loss of a disk."""

@@ -69,7 +69,7 @@ def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPat
     def harmless(_patch: Patcher) -> None:
         """It changes nothing."""
 
-    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("waiters_on_every_peer",), (("alone", 0),)))
+    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("waiters_on_every_peer",), (("single", 0),)))
     seen: list[MutantResult] = []
     (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
     assert seen == [result]

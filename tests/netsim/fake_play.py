@@ -26,7 +26,7 @@ def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
         attempts=1,
         stale_writes=0,
         faults={fault.do: 1 for fault in scenario.faults},
-        points={"flush.done": 3},
+        failpoints={"flush.done": 3},
         checks={"kept": 10},
     )
     return RunOutcome(report, violation)

@@ -16,7 +16,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class AtomicBarriers:
-    name = "all_pass_or_none"
+    name = "atomic_barriers"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:

@@ -10,7 +10,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class IdempotentIncrements:
-    name = "counted_once"
+    name = "idempotent_increments"
     trigger = CheckTrigger.END
 
     def __init__(self, record: CoordinationRecord) -> None:

@@ -18,7 +18,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class FencedWrites:
-    name = "guard_kept"
+    name = "fenced_writes"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:

@@ -25,7 +25,7 @@ def _is_grant(event: Event) -> TypeGuard[LockEvent]:
 
 
 class MutualExclusion:
-    name = "one_trusting_holder"
+    name = "mutual_exclusion"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:
@@ -67,7 +67,7 @@ class MutualExclusion:
 
 
 class AtomicAcquire:
-    name = "all_or_none"
+    name = "atomic_acquire"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, record: CoordinationRecord) -> None:
@@ -88,7 +88,7 @@ class AtomicAcquire:
 
 
 class OneElected:
-    name = "one_at_a_time"
+    name = "one_elected"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog) -> None:

@@ -13,7 +13,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class KvLinearizable:
-    name = "values_linearizable"
+    name = "kv_linearizable"
     trigger = CheckTrigger.END
 
     def __init__(self, record: ClientRecord) -> None:

@@ -10,7 +10,7 @@ from quorate.netsim.world.world import World
 
 
 class WaitersServed(LivenessChecker):
-    name = "turn_comes"
+    name = "waiters_served"
 
     def __init__(self, world: World, record: CoordinationRecord) -> None:
         super().__init__(world)

@@ -11,7 +11,7 @@ from quorate.netsim.scenario.violation import Violation
 
 
 class SessionsSurviveOutage(LedgerChecker):
-    name = "outage_spares_sessions"
+    name = "sessions_survive_outage"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

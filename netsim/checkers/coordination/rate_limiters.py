@@ -10,7 +10,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class RateLimitsEnforced:
-    name = "rate_kept"
+    name = "rate_limits_enforced"
     trigger = CheckTrigger.END
 
     def __init__(self, record: CoordinationRecord) -> None:

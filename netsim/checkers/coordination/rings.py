@@ -29,7 +29,7 @@ class _TokenGrant(NamedTuple):
 
 
 class TokenRotation:
-    name = "token_goes_round"
+    name = "token_rotation"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:

@@ -11,7 +11,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class LossReportedOnce:
-    name = "loss_told_once"
+    name = "loss_reported_once"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog) -> None:

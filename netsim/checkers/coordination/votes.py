@@ -46,7 +46,7 @@ class _VoteModel:
 
 
 class VoteOutcome(LedgerChecker):
-    name = "votes_count"
+    name = "vote_outcome"
 
     def __init__(self, ledger: Ledger, record: CoordinationRecord) -> None:
         super().__init__(ledger)

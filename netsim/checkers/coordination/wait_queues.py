@@ -15,7 +15,7 @@ MAX_PRIORITY = 100
 
 
 class WaitQueueOrder:
-    name = "nobody_overtakes"
+    name = "wait_queue_order"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: CoordinationRecord) -> None:

@@ -26,7 +26,7 @@ class CommittedEntry(NamedTuple):
 class CommitTracker:
     """Records the entry committed at each index and checks that it never changes."""
 
-    name = "committed_for_good"
+    name = "stable_commits"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, progress: ProgressTracker, logs: DurableLogs) -> None:

@@ -98,7 +98,7 @@ _read_command = msgspec.msgpack.Decoder(Command).decode
 
 
 class Ledger:
-    name = "times_rise"
+    name = "monotonic_time"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(

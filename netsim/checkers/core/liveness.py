@@ -62,7 +62,7 @@ class ReplicasConverge(LivenessChecker):
 
 
 class TasksFinish(LivenessChecker):
-    name = "tasks_end"
+    name = "tasks_finish"
 
     def outstanding(self) -> str:
         for host in self._world.live():

@@ -47,7 +47,7 @@ class HostProgress:
 
 
 class ProgressTracker:
-    name = "never_back"
+    name = "monotonic_progress"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ class CompetingResult(NamedTuple):
 
 
 class ConflictResolutionChecker(LedgerChecker):
-    name = "healing_order"
+    name = "conflict_resolution"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -30,7 +30,7 @@ STABLE_AFTER_S = 2.0
 
 
 class OutboxDelivered(LivenessChecker):
-    name = "letters_kept"
+    name = "outbox_delivered"
 
     def __init__(self, world: World, record: ClientRecord) -> None:
         super().__init__(world)
@@ -129,7 +129,7 @@ class IslandRunsOnce:
 
 
 class PartitionDetected:
-    name = "cut_off_told_in_time"
+    name = "partition_detected"
     trigger = CheckTrigger.PERIODIC
 
     def __init__(self, world: World) -> None:

@@ -21,7 +21,7 @@ ResultKey = tuple[str, int]
 
 
 class OfflineResultsAccounted(LivenessChecker):
-    name = "deeds_accounted"
+    name = "offline_results_accounted"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(world)

@@ -16,7 +16,7 @@ DRIFT_MS = 500
 
 
 class BoundedTimestamps:
-    name = "stamps_agreed"
+    name = "bounded_timestamps"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World) -> None:

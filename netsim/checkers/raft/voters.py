@@ -112,7 +112,7 @@ def _format_voters(electorate: Electorate) -> str:
 
 
 class VotersCaughtUp:
-    name = "learned_first"
+    name = "voters_caught_up"
     trigger = CheckTrigger.PERIODIC
 
     def __init__(self, world: World, logs: DurableLogs, commits: CommitTracker, disks: DiskTracker) -> None:

@@ -17,7 +17,7 @@ BreakerKey = tuple[str, str]
 
 
 class BreakersEnforced(LedgerChecker):
-    name = "breaker_kept"
+    name = "breakers_enforced"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

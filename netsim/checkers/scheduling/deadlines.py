@@ -17,7 +17,7 @@ TOTAL_TIMEOUT = "TotalTimeout"
 
 
 class DeadlinesEnforced(LedgerChecker):
-    name = "deadline_kept"
+    name = "deadlines_enforced"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -11,7 +11,7 @@ from quorate.scheduling.model.task import TaskId
 
 
 class PausesEnforced(LedgerChecker):
-    name = "pause_kept"
+    name = "pauses_enforced"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

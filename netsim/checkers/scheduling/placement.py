@@ -12,7 +12,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class PlacementEnforced(LedgerChecker):
-    name = "resources_kept"
+    name = "placement_enforced"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

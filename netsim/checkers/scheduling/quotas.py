@@ -20,7 +20,7 @@ NO_LIMIT = 1 << 60
 
 
 class QuotasEnforced(LedgerChecker):
-    name = "quota_kept"
+    name = "quotas_enforced"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -73,7 +73,7 @@ class QuotasEnforced(LedgerChecker):
 
 
 class ThrottlesEnforced(LedgerChecker):
-    name = "throttle_kept"
+    name = "throttles_enforced"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

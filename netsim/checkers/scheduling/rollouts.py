@@ -27,7 +27,7 @@ class RolloutModel(NamedTuple):
 
 
 class RolloutsEnforced(LedgerChecker):
-    name = "version_kept"
+    name = "rollouts_enforced"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

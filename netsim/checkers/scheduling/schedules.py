@@ -45,7 +45,7 @@ class ScheduleModel:
 
 
 class OccurrenceOnce(LedgerChecker):
-    name = "occasion_once"
+    name = "occurrence_once"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -22,7 +22,7 @@ LOST = ("requeued", "quarantined")
 
 
 class IncreasingFences:
-    name = "rising_fences"
+    name = "increasing_fences"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:

@@ -13,7 +13,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 
 class DependencyOrder:
-    name = "dependencies"
+    name = "dependency_order"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, event_log: MergedEventLog) -> None:

@@ -16,7 +16,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class AtomicEffects(LedgerChecker):
-    name = "staged_whole"
+    name = "atomic_effects"
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -14,7 +14,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class FailureHandledOnce(LedgerChecker):
-    name = "handled_once"
+    name = "failure_handled_once"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -202,7 +202,7 @@ class GroupOutcomeChecker:
 
 
 class GroupConcurrency:
-    name = "group_parallel"
+    name = "group_concurrency"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:
@@ -232,7 +232,7 @@ class GroupConcurrency:
 
 
 class GroupsFinish(LivenessChecker):
-    name = "group_ends"
+    name = "groups_finish"
 
     def outstanding(self) -> str:
         for host in self._world.live():

@@ -32,7 +32,7 @@ class ObservedGrant(NamedTuple):
 
 
 class ValidStart:
-    name = "begun_rightly"
+    name = "valid_start"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World, progress: ProgressTracker, event_log: MergedEventLog) -> None:

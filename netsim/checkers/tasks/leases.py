@@ -12,7 +12,7 @@ from quorate.netsim.world.world import World
 
 
 class LeaseSafety:
-    name = "trust_ends_first"
+    name = "lease_safety"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:

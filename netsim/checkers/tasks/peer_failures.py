@@ -11,7 +11,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 
 class RecoveryTracked(LedgerChecker):
-    name = "failure_followed"
+    name = "recovery_tracked"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)

@@ -15,7 +15,7 @@ from quorate.scheduling.model.task import TaskId
 
 
 class PermanentPurge(LedgerChecker):
-    name = "forgotten_stays_gone"
+    name = "permanent_purge"
 
     def __init__(self, world: World, record: ClientRecord, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -49,7 +49,7 @@ class PermanentPurge(LedgerChecker):
     def _check_reads(self) -> None:
         invoked_at: dict[int, int] = {}
         for position, entry in enumerate(self._record.history):
-            if entry.f != "look":
+            if entry.f != "get":
                 continue
             if entry.type == "invoke":
                 invoked_at[entry.process] = position

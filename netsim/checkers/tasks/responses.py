@@ -17,7 +17,7 @@ PAUSE_S = 2.0
 
 
 class OneResponse:
-    name = "answered_once"
+    name = "one_response"
     trigger = CheckTrigger.PERIODIC
 
     def __init__(self, world: World, record: ClientRecord) -> None:

@@ -21,7 +21,7 @@ EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed", "DependencyCanc
 
 
 class RetriesEnforced:
-    name = "retries_kept"
+    name = "retries_enforced"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, event_log: MergedEventLog) -> None:

@@ -17,7 +17,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
-NAME = "saga_end"
+NAME = "saga_compensation"
 COMPENSATION = "compensation"
 INDETERMINATE_ERRORS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
 """Errors that the handler did not raise itself, so it may have had an effect."""

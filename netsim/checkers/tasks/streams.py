@@ -99,7 +99,7 @@ def _format_position(address: EventPosition | None) -> str:
 
 
 class WaitResults(LivenessChecker):
-    name = "told_the_end"
+    name = "wait_results"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, world: World, event_log: MergedEventLog, record: ClientRecord) -> None:

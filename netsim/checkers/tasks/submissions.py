@@ -19,7 +19,7 @@ from quorate.scheduling.model.task import TaskId
 
 
 class TaskDurability:
-    name = "accepted_kept"
+    name = "task_durability"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(
@@ -96,7 +96,7 @@ class TaskDurability:
 
 
 class RejectedNeverApplied:
-    name = "refused_never_applied"
+    name = "rejected_never_applied"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:
@@ -131,7 +131,7 @@ class RejectedNeverApplied:
 
 
 class NoDuplicates:
-    name = "never_doubled"
+    name = "no_duplicates"
     trigger = CheckTrigger.EVENTS
 
     def __init__(self, event_log: MergedEventLog, record: ClientRecord) -> None:

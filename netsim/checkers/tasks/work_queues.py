@@ -21,7 +21,7 @@ RUNNING = TaskState.RUNNING
 
 
 class WorkItemsOnce:
-    name = "bag_once"
+    name = "work_items_once"
     trigger = CheckTrigger.STATE_CHANGE
 
     def __init__(self, world: World, event_log: MergedEventLog) -> None:

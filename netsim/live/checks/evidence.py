@@ -12,7 +12,7 @@ from msgspec import structs
 
 from quorate.netsim.live.cluster.http_client import DONE, REFUSED, UNKNOWN
 
-SUBMIT, LOOK, CANCEL = "submit", "look", "cancel"
+SUBMIT, LOOK, CANCEL = "submit", "get", "cancel"
 PUT = "put"
 """A submission with `accept=local`, which a partitioned peer may store in its outbox."""
 TERMINAL_STATES = ("succeeded", "failed", "cancelled")

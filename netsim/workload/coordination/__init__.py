@@ -48,8 +48,10 @@ class CoordinationClients:
     def start(self, operation: Operation, rng: SeededEntropy) -> None:
         """Start a client that performs the operation."""
         self._started += 1
-        params, session = operation.ask, f"s{self._started}"
-        host = ClientHost(self._world, session, params.clock if isinstance(params, LockParams | BarrierParams) else 1.0)
+        params, session = operation.params, f"s{self._started}"
+        host = ClientHost(
+            self._world, session, params.clock_rate if isinstance(params, LockParams | BarrierParams) else 1.0
+        )
         requester = SimRequester(
             host, self._record, operation.via, rng.between(*PEER_TIMEOUTS_S[not rng.with_probability(0.3)]), rng
         )
@@ -91,11 +93,11 @@ class CoordinationClients:
 
 
 _STARTERS: dict[str, Callable[[CoordinationClients, SimRequester, str, OperationParams | None], None]] = {
-    "hold": CoordinationClients._hold,
+    "acquire": CoordinationClients._hold,
     "arrive": CoordinationClients._arrive,
     "count_down": CoordinationClients._count_down,
-    "ballot": CoordinationClients._vote,
-    "pace": CoordinationClients._rate_limit,
-    "count": CoordinationClients._increment,
+    "vote": CoordinationClients._vote,
+    "rate_limit": CoordinationClients._rate_limit,
+    "increment": CoordinationClients._increment,
 }
 """Maps `Operation.do` to the method that starts the client."""

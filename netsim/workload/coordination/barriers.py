@@ -36,11 +36,11 @@ class SimBarrierClient:
         self._begin(ObservedArrival(self._name, self._params.party, self._arrival.nth + 1))
         if self._arrival.nth > 1:
             return
-        if self._params.dies:
+        if self._params.crashes:
             self._arrival.is_finished = True
             self._host.crash()
-        elif self._params.stands_still_s:
-            self._host.freeze(self._params.stands_still_s)
+        elif self._params.freeze_s:
+            self._host.freeze(self._params.freeze_s)
 
     def _begin(self, arrival: ObservedArrival) -> None:
         self._arrival = arrival
@@ -53,7 +53,7 @@ class SimBarrierClient:
         )
 
     def _command(self) -> Command:
-        params, nth, timeout_ms = self._params, self._arrival.nth, round(self._params.patience_s * 1000)
+        params, nth, timeout_ms = self._params, self._arrival.nth, round(self._params.timeout_s * 1000)
         if self._arrival.leaves:
             return Depart(NAMESPACE, self._name, params.party, f"{params.party} {nth} out", timeout_ms)
         return ArriveCommand(

@@ -40,7 +40,7 @@ class ClientHost:
 
     def log(self, action: str) -> None:
         """Add the line "client <name> <action>" to the transcript."""
-        self.world.trace.record(self.world.now, "program", name=self.name, does=action)
+        self.world.trace.record(self.world.now, "client", name=self.name, action=action)
 
     def freeze(self, for_s: float) -> None:
         """Suspend the client for `for_s` seconds of simulation time."""

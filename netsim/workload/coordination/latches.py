@@ -27,7 +27,7 @@ class SimLatchClient:
         self._requester.call(what, self._command(), self._on_response)
 
     def _command(self) -> Command:
-        params, timeout_ms = self._params, round(self._params.patience_s * 1000)
+        params, timeout_ms = self._params, round(self._params.timeout_s * 1000)
         if not params.party:
             return CreateLatch(NAMESPACE, self._name, params.parties, timeout_ms)
         return Arrive(

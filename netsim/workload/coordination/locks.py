@@ -55,7 +55,7 @@ class SimLockClient:
         )
         self._acquisition.assumes_held = self._assumes_held
         self._remaining = params.times
-        self._max_hold_s = params.turn_s if params.kind == "ring" else 0.0
+        self._max_hold_s = params.max_hold_s if params.kind == "ring" else 0.0
         self._request = 0
         """The number of the current or most recent acquire request."""
         self._sent_at = self._not_held_at = 0.0
@@ -138,12 +138,12 @@ class SimLockClient:
         if not remaining:
             self._release(fences)
             return
-        if remaining == WRITES - 1 and params.dies:
+        if remaining == WRITES - 1 and params.crashes:
             self._host.crash()
             self._acquisition.is_finished = True
             return
-        if remaining == WRITES - 1 and params.stands_still_s:
-            self._host.freeze(params.stands_still_s)
+        if remaining == WRITES - 1 and params.freeze_s:
+            self._host.freeze(params.freeze_s)
         self._host.deliver(self._write, request, fences)
         self._host.after(params.for_s / WRITES, self._work, request, fences, remaining - 1)
 

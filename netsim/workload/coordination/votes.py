@@ -26,11 +26,11 @@ class SimVoteClient:
     def start(self) -> None:
         params = self._params
         voters = tuple([Voter(f"v{n}", 1 + n, params.veto and not n) for n in range(params.voters)])
-        command = OpenVote(NAMESPACE, self._name, b"1", voters, params.rule, 0, round(params.patience_s * 1000))
+        command = OpenVote(NAMESPACE, self._name, b"1", voters, params.rule, 0, round(params.timeout_s * 1000))
         self._requester.call(f"propose {self._name}", command, self._on_proposed)
 
     def _on_proposed(self, response: SimResponse) -> None:
-        if self._params.dies or isinstance(response.outcome, Refused):
+        if self._params.crashes or isinstance(response.outcome, Refused):
             self._ballot.is_finished = True
             self._host.crash()
         else:

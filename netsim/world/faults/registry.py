@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from quorate.netsim.scenario.streams import FAULT_STREAMS
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.faults import clocks, disks, links, members, processes
 from quorate.netsim.world.faults.base import EndFault, FaultKind
@@ -17,20 +18,20 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "half_open": links.HalfOpen,
     "stall": links.Stall,
     "slow_link": links.SlowLink,
-    "leftovers": links.StaleFrames,
+    "stale_frames": links.StaleFrames,
     "freeze": processes.Freeze,
     "starve": processes.CpuStarvation,
     "kill": processes.Kill,
     "kill_at": processes.KillAt,
     "power": processes.PowerLoss,
     "power_at": processes.PowerLossAt,
-    "torn": processes.TornWrite,
-    "everybody_kill": processes.KillAll,
-    "everybody_power": processes.PowerLossAll,
-    "rolling": processes.RollingKill,
-    "twice": processes.KillTwice,
+    "torn_write": processes.TornWrite,
+    "kill_all": processes.KillAll,
+    "power_all": processes.PowerLossAll,
+    "rolling_restart": processes.RollingKill,
+    "kill_twice": processes.KillTwice,
     "version": processes.VersionChange,
-    "handover": processes.TransferFault,
+    "transfer": processes.TransferFault,
     "overload": processes.Overload,
     "member": members.MembershipFault,
     "wipe": disks.Wipe,
@@ -79,7 +80,7 @@ def trace_fields(fault: Fault, number: int) -> dict[str, str | int | float]:
 
 def inject_fault(world: "World", fault: Fault, number: int) -> ActiveFault | None:
     """Inject a fault now. Returns None if it had no target, and raises `KeyError` for an unknown kind."""
-    stream = f"fault {fault.at!r} {fault.do} {','.join(fault.on)} {','.join(fault.to)}"
+    stream = f"fault {fault.at!r} {FAULT_STREAMS.get(fault.do, fault.do)} {','.join(fault.on)} {','.join(fault.to)}"
     kind = FAULT_KINDS[fault.do](fault, world.stream(stream))
     world.trace.record(world.now, "fault", "", **trace_fields(fault, number))
     end = kind.inject(world)

@@ -152,10 +152,10 @@ def print_tally(tally: "CampaignStats") -> None:
 
 def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
     table = Output(TABLE)
-    table.rows(("profile", "seeds", "bad", "first_bad", "virtual_s", "speed"), _profile_rows(tally))
+    table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), _profile_rows(tally))
     for title, counts, columns in (
         ("fault", chosen(tally.faults), ("struck", "times")),
-        ("point", chosen(tally.points), ("fault point", "reached")),
+        ("point", chosen(tally.failpoints), ("fault point", "reached")),
     ):
         click.echo()
         rows = [{columns[0]: name, columns[1]: count or "never"} for name, count in sorted(counts.items())]
@@ -187,8 +187,8 @@ def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
         {
             "profile": name,
             "seeds": row.seeds,
-            "bad": row.bad,
-            "first_bad": row.first_bad,
+            "failed": row.failed,
+            "first_failed": row.first_failed,
             "virtual_s": round(row.virtual_s),
             "speed": f"{row.virtual_s / row.real_s:.0f} x" if row.real_s else "",
         }
@@ -207,7 +207,7 @@ def _as_document(
     tally: "CampaignStats", failed: "list[JobResult]", findings: "list[MinimizedFailure]"
 ) -> dict[str, Any]:
     return {
-        "bad": [
+        "failed": [
             {name: getattr(verdict, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
             for verdict in failed
         ],

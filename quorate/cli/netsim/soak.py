@@ -19,7 +19,7 @@ SECONDS = 600.0
 SEEDS = 10_000
 CRASH_STATES = 10_000
 PROGRESS_INTERVAL = 100
-COLUMNS = ("commit", "profile", "seeds", "bad", "first_bad", "virtual_s")
+COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
 
 
 @click.command()
@@ -126,8 +126,8 @@ def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
                 "commit": commit,
                 "profile": profile,
                 "seeds": row.seeds,
-                "bad": row.bad,
-                "first_bad": row.first_bad,
+                "failed": row.failed,
+                "first_failed": row.first_failed,
                 "virtual_s": round(row.virtual_s),
             }
 
@@ -148,7 +148,7 @@ def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
     """Fail if an earlier soak test of this commit found a violation, even if all later seeds passed."""
     from quorate.netsim.runner.failures import FAILURES_DIR
 
-    failed = [f"{profile}-{row.first_bad}" for profile, row in tally.profiles.items() if row.bad]
+    failed = [f"{profile}-{row.first_failed}" for profile, row in tally.profiles.items() if row.failed]
     if failed:
         raise CommandError(
             f"In an earlier soak of {commit} a promise was broken: {', '.join(failed)}.",

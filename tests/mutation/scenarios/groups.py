@@ -12,7 +12,7 @@ from quorate.scheduling.model.task import State, TaskId, TaskOptions
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
-COMPENSABLE_STEP = GroupStepParams(run_s=0.2, undo_fails=0)
+COMPENSABLE_STEP = GroupStepParams(run_s=0.2, compensation_failures=0)
 FAILING_STEP = GroupStepParams(run_s=0.05, failures=99)
 
 
@@ -59,7 +59,7 @@ def saga_fails_at_third_step() -> None:
         cluster, cluster.leader(), GroupParams(mode="saga", steps=(COMPENSABLE_STEP, COMPENSABLE_STEP, FAILING_STEP))
     )
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, cluster.ids[0], group).compensated == 2, "saga_end", "expected two compensated steps")
+    require(_group(cluster, cluster.ids[0], group).compensated == 2, "saga_compensation", "expected two compensated steps")
     cluster.finish()
 
 
@@ -74,7 +74,7 @@ def saga_cancelled_during_step() -> None:
     cluster.run_until(lambda: State.RUNNING in running.live_counts(group), 10.0, "the second step runs")
     _call(cluster, leader, CancelGroup(group))
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, leader, group).compensated == 2, "saga_end", "an interrupted step was not compensated")
+    require(_group(cluster, leader, group).compensated == 2, "saga_compensation", "an interrupted step was not compensated")
     cluster.finish()
 
 
@@ -82,20 +82,20 @@ def compensation_needs_intervention() -> None:
     """Fail a compensation repeatedly. The saga must wait, retry on request, and continue only once it is resolved."""
     cluster = ScenarioCluster(103)
     leader = cluster.leader()
-    failing_compensation = replace(COMPENSABLE_STEP, undo_fails=3)
+    failing_compensation = replace(COMPENSABLE_STEP, compensation_failures=3)
     group = _submit_group(
         cluster, leader, GroupParams(mode="saga", steps=(COMPENSABLE_STEP, failing_compensation, FAILING_STEP))
     )
     _wait_for_phase(cluster, group, "parked")
     cluster.run(3.0)
     require(
-        _group(cluster, leader, group).compensated == 0, "saga_end", "a failed compensation was counted as successful"
+        _group(cluster, leader, group).compensated == 0, "saga_compensation", "a failed compensation was counted as successful"
     )
     _call(cluster, leader, ResumeSaga(group, resolved=False))
     _wait_for_phase(cluster, group, "parked")
     require(
         _group(cluster, leader, group).resolved == 0,
-        "saga_end",
+        "saga_compensation",
         "a retried compensation was counted as manually resolved",
     )
     _call(cluster, leader, ResumeSaga(group, resolved=True))
@@ -103,7 +103,7 @@ def compensation_needs_intervention() -> None:
     record = _group(cluster, leader, group)
     require(
         (record.compensated, record.resolved) == (1, 1),
-        "saga_end",
+        "saga_compensation",
         "expected one compensated step and one manually resolved step",
     )
     cluster.finish()
@@ -180,7 +180,7 @@ def worker_dies_holding_item() -> None:
     cluster.world.start(holders[0])
     _wait_for_phase(cluster, group, "ended")
     record = _group(cluster, leader, group)
-    require((record.outcome, record.items_done) == ("done", 6), "bag_once", f"{record.items_done} of 6 items are done")
+    require((record.outcome, record.items_done) == ("done", 6), "work_items_once", f"{record.items_done} of 6 items are done")
     cluster.finish()
 
 
@@ -189,7 +189,7 @@ def restart_during_group_cancellation() -> None:
     cluster = ScenarioCluster(108, snapshot_entries=6, keep_entries=2)
     leader = cluster.leader()
     group = _submit_group(
-        cluster, leader, GroupParams(mode="parallel", steps=(GroupStepParams(run_s=1.5),) * 40, at_once=1)
+        cluster, leader, GroupParams(mode="parallel", steps=(GroupStepParams(run_s=1.5),) * 40, concurrency=1)
     )
     with Patch() as patch:
         patch.setattr(housekeeping, "BUDGET", 1)

@@ -21,7 +21,7 @@ def islands_reconnect_in_either_order() -> None:
     winners = [_winning_peer(order) for order in ((0, 1), (1, 0))]
     require(
         winners[0] == winners[1],
-        "healing_order",
+        "conflict_resolution",
         f"the winner depends on the reconnection order: {winners[0]} or {winners[1]}",
     )
 
@@ -48,7 +48,7 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
         )  # type: ignore[misc]
     records = cluster.peer(cluster.leader()).machine.reconciliation
     require(
-        len(records.conflicts()) == 1, "deeds_accounted", "expected one conflict after two islands ran the same task"
+        len(records.conflicts()) == 1, "offline_results_accounted", "expected one conflict after two islands ran the same task"
     )
     task = _wait_until_ended(cluster, records.conflicts()[0].task)
     cluster.finish()
@@ -80,7 +80,7 @@ def offline_upload_is_interrupted() -> None:
     )
     for task in tasks:
         found = _wait_until_ended(cluster, task)
-        require(found.peer == island, "deeds_accounted", f"task {task} ran on the island and again on {found.peer}")
+        require(found.peer == island, "offline_results_accounted", f"task {task} ran on the island and again on {found.peer}")
     cluster.finish()
 
 
@@ -113,7 +113,7 @@ def concurrent_merges_with_island_restart() -> None:
     cluster.world.unblock_links(links)
     cluster.finish()
     parts = fences_in(_wait_until_ended(cluster, task).result or b"")
-    require(len(parts) == 3, "healing_order", f"expected a merge of three results, got {parts}")
+    require(len(parts) == 3, "conflict_resolution", f"expected a merge of three results, got {parts}")
 
 
 def _uploaded_count(cluster: ScenarioCluster) -> int:

@@ -191,12 +191,12 @@ def kv_key_deleted_and_recreated() -> None:
     second = _change(cluster, leader, PutValue("default", "k", b"2", expect=0))
     require(
         int(second) > int(first),
-        "values_linearizable",
+        "kv_linearizable",
         f"the recreated key has version {second}, expected more than {first}",
     )
     late = _call(cluster, leader, ChangeValue(PutValue("default", "k", b"3", expect=int(first))))
     require(
-        late.rejected, "values_linearizable", f"a write that expected stale version {first} was applied: {late.outcome}"
+        late.rejected, "kv_linearizable", f"a write that expected stale version {first} was applied: {late.outcome}"
     )
     cluster.finish()
 

@@ -66,10 +66,10 @@ def test_outbox_entry_survives_incarnation_change() -> None:
         Fault(at=2.0, do="disk_slow", on=("c",), amount=0.3),
         Fault(at=2.1, do="wipe", on=("c",), for_s=0.0),
     )
-    submission = Operation(at=3.0, do="put", via="c", key="letter", ask=OutboxParams())
+    submission = Operation(at=3.0, do="submit_outbox", via="c", key="letter", params=OutboxParams())
     outcome = play(Scenario(seconds=10.0, faults=faults, operations=(submission,)))
     assert outcome.violation is None
-    assert outcome.report.faults["wipe"] == outcome.report.points["letter.taken"] == 1
+    assert outcome.report.faults["wipe"] == outcome.report.failpoints["letter.taken"] == 1
 
 
 @pytest.mark.parametrize("offset_ms", [DAY_MS, -DAY_MS])

@@ -170,7 +170,7 @@ def test_checker_tolerates_outbox_entries_lost_with_wiped_disk() -> None:
         seed=3,
         seconds=6.0,
         faults=(Fault(at=3.0, do="wipe", on=("b",), for_s=0.5),),
-        operations=tuple(Operation(at=at, do="put", via="b", key=f"k{at:g}") for at in (1.5, 2.0, 5.0)),
+        operations=tuple(Operation(at=at, do="submit_outbox", via="b", key=f"k{at:g}") for at in (1.5, 2.0, 5.0)),
     )
     outcome = play(scenario)
     assert outcome.violation is None
@@ -182,7 +182,7 @@ def test_corrupted_outbox_entry_is_reported_as_unreadable() -> None:
         seed=1,
         seconds=5.0,
         faults=(Fault(at=4.0, do="bit_rot", on=("b",), for_s=0.2),),
-        operations=tuple(Operation(at=1.5 + n / 5, do="put", via="b", key=f"k{n}") for n in range(10)),
+        operations=tuple(Operation(at=1.5 + n / 5, do="submit_outbox", via="b", key=f"k{n}") for n in range(10)),
     )
     worlds: list[World] = []
     assert play(scenario, observers=(worlds.append,)).violation is None

@@ -14,12 +14,12 @@ def contention_scenario(count: int) -> Scenario:
     spread_s = count / 500
     holders = [
         Operation(
-            at=1 + n / count * spread_s, do="hold", key=f"own{n}", ask=LockParams(ttl_s=TTL_S, for_s=spread_s + 6)
+            at=1 + n / count * spread_s, do="acquire", key=f"own{n}", params=LockParams(ttl_s=TTL_S, for_s=spread_s + 6)
         )
         for n in range(count)
     ]
     waiters = [
-        Operation(at=1 + n / count * spread_s, do="hold", key="door", ask=LockParams(ttl_s=TTL_S, for_s=0.0))
+        Operation(at=1 + n / count * spread_s, do="acquire", key="door", params=LockParams(ttl_s=TTL_S, for_s=0.0))
         for n in range(count)
     ]
     return Scenario(
@@ -29,7 +29,7 @@ def contention_scenario(count: int) -> Scenario:
         conditions=Conditions(snapshot_entries=400),
         operations=(
             Operation(at=1.0, do="submit", key="k1", flow=TaskFlow()),
-            Operation(at=1.0, do="hold", key="door", ask=LockParams(ttl_s=TTL_S, for_s=spread_s + 4)),
+            Operation(at=1.0, do="acquire", key="door", params=LockParams(ttl_s=TTL_S, for_s=spread_s + 4)),
             *holders,
             *waiters,
         ),
@@ -41,4 +41,4 @@ def contention_scenario(count: int) -> Scenario:
 def test_locks_and_queue_positions_survive_full_restart(count: int) -> None:
     outcome = play(contention_scenario(count))
     assert outcome.violation is None
-    assert outcome.report.checks["nobody_overtakes"]
+    assert outcome.report.checks["wait_queue_order"]

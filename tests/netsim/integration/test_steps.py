@@ -92,7 +92,7 @@ def test_skipping_idle_components_does_not_change_run(profile: str, monkeypatch:
     assert digest_of(profile) == before
 
 
-@pytest.mark.parametrize("name", ["history_fetched_from_another", "frozen_worker_returns", "work_on_an_island"])
+@pytest.mark.parametrize("name", ["history_backfill", "frozen_worker_returns", "offline_execution"])
 def test_skipping_idle_components_does_not_change_long_outages(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """These scenarios cover snapshot installs, history backfill, session loss and offline execution."""
     scenario = load_scenario(SCENARIOS_DIR / f"{name}.yaml")

@@ -72,7 +72,7 @@ class Submission:
             if self.task is None:
                 self.task, self.state = argument, "ready"
             return True, self.task
-        if f == "look":
+        if f == "get":
             return True, None if self.task is None else (self.task, self.state, self.fence)
         alive = self.state in ("ready", "running")
         if f == "cancel" and (alive or self.state == "cancelled"):
@@ -118,7 +118,7 @@ def unique_queue_call(rng: random.Random, n: int) -> tuple[str, Value]:
 
 
 def submission_call(rng: random.Random, n: int) -> tuple[str, Value]:
-    return rng.choice([("submit", f"t{n}"), ("look", None), ("cancel", None), ("retry", None)])
+    return rng.choice([("submit", f"t{n}"), ("get", None), ("cancel", None), ("retry", None)])
 
 
 KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Lock | Queue | Submission], CallGenerator]] = {
@@ -217,8 +217,8 @@ _ARBITRARY_OPERATIONS: dict[str, Callable[[random.Random, int], tuple[str, Value
     "submissions": lambda rng, n: rng.choice(
         [
             ("submit", rng.choice([None, f"t{n % 2}"]), rng.choice(["t0", "t1"])),
-            ("look", None, rng.choice([None, ("t0", "ready"), ("t0", "succeeded", 1), ("t0", "failed", 2)])),
-            ("look", None, ("t0", "cancelled")),
+            ("get", None, rng.choice([None, ("t0", "ready"), ("t0", "succeeded", 1), ("t0", "failed", 2)])),
+            ("get", None, ("t0", "cancelled")),
             ("cancel", None, None),
             ("retry", None, None),
         ]

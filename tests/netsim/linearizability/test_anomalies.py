@@ -101,32 +101,32 @@ ANOMALIES = {
         ],
     ),
     "a key with two tasks": Anomaly("submissions", [*call(1, "submit", "t1", "t1"), *call(2, "submit", "t2", "t2")]),
-    "an acknowledged task is gone": Anomaly("submissions", [*call(1, "submit", "t1", "t1"), *call(2, "look")]),
+    "an acknowledged task is gone": Anomaly("submissions", [*call(1, "submit", "t1", "t1"), *call(2, "get")]),
     "an acknowledged task is not found": Anomaly(
-        "submissions", [*call(1, "submit", "t1", "t1"), *call(2, "look", result=["t1", ""])]
+        "submissions", [*call(1, "submit", "t1", "t1"), *call(2, "get", result=["t1", ""])]
     ),
     "an ended task runs again": Anomaly(
         "submissions",
         [
             *call(1, "submit", "t1", "t1"),
-            *call(2, "look", result=["t1", "succeeded"]),
-            *call(2, "look", result=["t1", "running"]),
+            *call(2, "get", result=["t1", "succeeded"]),
+            *call(2, "get", result=["t1", "running"]),
         ],
     ),
     "the fence of a task goes back": Anomaly(
         "submissions",
         [
             *call(1, "submit", None, "t1"),
-            *call(2, "look", result=["t1", "running", 3]),
-            *call(2, "look", result=["t1", "ready", 2]),
+            *call(2, "get", result=["t1", "running", 3]),
+            *call(2, "get", result=["t1", "ready", 2]),
         ],
     ),
     "a cancelled task succeeds": Anomaly(
         "submissions",
-        [*call(1, "submit", "t1", "t1"), *call(1, "cancel", "t1"), *call(2, "look", result=["t1", "succeeded"])],
+        [*call(1, "submit", "t1", "t1"), *call(1, "cancel", "t1"), *call(2, "get", result=["t1", "succeeded"])],
     ),
     "cancelled by nobody": Anomaly(
-        "submissions", [*call(1, "submit", "t1", "t1"), *call(2, "look", result=["t1", "cancelled"])]
+        "submissions", [*call(1, "submit", "t1", "t1"), *call(2, "get", result=["t1", "cancelled"])]
     ),
 }
 
@@ -171,9 +171,9 @@ HARMLESS = {
         "submissions",
         [
             *call(1, "submit", "t1", "t1"),
-            *call(2, "look", result=["t1", "failed", 1]),
+            *call(2, "get", result=["t1", "failed", 1]),
             *call(1, "retry", "t1"),
-            *call(2, "look", result=["t1", "succeeded", 2]),
+            *call(2, "get", result=["t1", "succeeded", 2]),
         ],
     ),
 }

@@ -87,8 +87,8 @@ def test_malformed_history_error_names_line_and_field(name: str) -> None:
         ("lock", "acquire", None, -1),
         ("lock", "acquire", 1, None),
         ("submissions", "submit", None, None),
-        ("submissions", "look", None, ["t1"]),
-        ("submissions", "look", None, ["t1", "sleeping"]),
+        ("submissions", "get", None, ["t1"]),
+        ("submissions", "get", None, ["t1", "sleeping"]),
         ("submissions", "cancel", 3, None),
     ],
 )

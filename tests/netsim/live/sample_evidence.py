@@ -44,13 +44,13 @@ def valid_evidence() -> Evidence:
     """Build evidence in which t1 succeeds, t2 is resubmitted and runs twice, t3 is cancelled and k4 is rejected."""
     requests = [
         recorded_request(0, "submit", "k1", 10, task="t1", state="running"),
-        recorded_request(0, "look", "k1", 20, task="t1", state="running", fence=1),
-        recorded_request(0, "look", "k1", 30, task="t1", state="succeeded", fence=1),
+        recorded_request(0, "get", "k1", 20, task="t1", state="running", fence=1),
+        recorded_request(0, "get", "k1", 30, task="t1", state="succeeded", fence=1),
         recorded_request(1, "submit", "k2", 12, "unknown"),
         recorded_request(2, "submit", "k2", 40, task="t2", state="ready"),
         recorded_request(2, "submit", "k3", 50, task="t3", state="ready"),
         recorded_request(2, "cancel", "k3", 60, task="t3", state="cancelled"),
-        recorded_request(2, "look", "k3", 70, task="t3", state="cancelled"),
+        recorded_request(2, "get", "k3", 70, task="t3", state="cancelled"),
         recorded_request(3, "submit", "k4", 50, "refused"),
         recorded_request(3, "submit", "k4", 80, "refused", status=0),
     ]

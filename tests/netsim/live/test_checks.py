@@ -94,12 +94,12 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a read misses an acknowledged task",
-        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "refused", status=404, task="t1")),
+        lambda e: with_requests(e, recorded_request(5, "get", "k1", 90, "refused", status=404, task="t1")),
         {"reads_see_acknowledged_tasks", LINEARIZABLE},
     ),
     (
         "a finished task is later reported as running",
-        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, task="t1", state="running", fence=1)),
+        lambda e: with_requests(e, recorded_request(5, "get", "k1", 90, task="t1", state="running", fence=1)),
         {"terminal_states_are_final", LINEARIZABLE},
     ),
     (
@@ -124,7 +124,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a 500",
-        lambda e: with_requests(e, recorded_request(5, "look", "k1", 90, "unknown", status=500)),
+        lambda e: with_requests(e, recorded_request(5, "get", "k1", 90, "unknown", status=500)),
         {"response_statuses_are_expected"},
     ),
     ("a peer that ended by itself", incident("peers_stay_up"), {"peers_stay_up"}),

@@ -115,7 +115,7 @@ def test_chart_matches_trace(told: RecordedRun) -> None:
         2.0,
         8.0,
     )
-    assert {request.outcome for request in chart.asked} == {"done", "ok", "unknown", "no_quorum"}
+    assert {request.outcome for request in chart.requests} == {"done", "ok", "unknown", "no_quorum"}
     assert len(chart.tasks) == 4
     assert chart.messages
     assert chart.violation is None

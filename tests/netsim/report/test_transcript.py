@@ -18,7 +18,7 @@ def request(at: float, n: int, peer: str = "c", key: str = "k7") -> TraceEvent:
 
 
 def response(at: float, n: int, outcome: str = "done", detail: str = "T1", key: str = "k7") -> TraceEvent:
-    return TraceEvent(at, "told", "c", {"n": n, "client": key, "outcome": outcome, "detail": detail})
+    return TraceEvent(at, "response", "c", {"n": n, "client": key, "outcome": outcome, "detail": detail})
 
 
 def lines(*events: TraceEvent) -> list[str]:
@@ -102,7 +102,7 @@ def test_every_fault_kind_has_a_description(kind: str) -> None:
     assert kind in FAULT_TEXT
     fault = TraceEvent(2.0, "fault", "", {"n": 1, "do": kind, "on": "a", "to": "b", "amount": 2.0})
     sentence = EventFormatter([*STARTS, fault]).describe(fault)
-    assert kind not in sentence or kind in {"kill", "freeze", "twice", "rolling", "power", "version"}
+    assert kind not in sentence or kind in {"kill", "freeze", "kill_twice", "rolling_restart", "power", "version"}
     assert "{" not in sentence
 
 
@@ -119,7 +119,7 @@ def test_truncated_trace_keeps_beginning_and_violations(
     for n in range(9):
         trace.record(float(n), "message", "a", n=n)
     trace.record(9.0, "violation", check="one_leader", text="two")
-    assert [(event.at, event.kind) for event in trace.events[3:]] == [(3.0, "cut"), (9.0, "violation")]
+    assert [(event.at, event.kind) for event in trace.events[3:]] == [(3.0, "truncated"), (9.0, "violation")]
     assert "from here on only violations are told" in format_transcript([*STARTS, *trace.events])
 
 

@@ -24,8 +24,8 @@ BAD = Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operat
 
 
 def test_parallel_results_arrive_in_job_order() -> None:
-    jobs = list(interleave_jobs(("alone", "pair"), range(5, 7)))
-    assert [(job.profile, job.seed) for job in jobs] == [("alone", 5), ("pair", 5), ("alone", 6), ("pair", 6)]
+    jobs = list(interleave_jobs(("single", "pair"), range(5, 7)))
+    assert [(job.profile, job.seed) for job in jobs] == [("single", 5), ("pair", 5), ("single", 6), ("pair", 6)]
     parallel = list(run(jobs, 2))
     assert [(result.profile, result.seed) for result in parallel] == [(job.profile, job.seed) for job in jobs]
     assert [result.digest for result in parallel] == [result.digest for result in run(jobs, 1)]
@@ -73,11 +73,13 @@ def test_stats_accumulate_and_report_coverage_gaps() -> None:
     assert set(stats.coverage_gaps()) == {f"fault {kind}" for kind in FAULT_KINDS} | {
         f"point {point}" for point in points
     }
-    stats.add(JobResult("p", 3, OK, faults={"kill": 2}, points={"flush.done": 1}, checks={"kept": 5}, virtual_s=2.0))
+    stats.add(
+        JobResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"kept": 5}, virtual_s=2.0)
+    )
     stats.add(JobResult("p", 4, "kept", faults={"kill": 1}, checks={"kept": 1}, virtual_s=3.0))
     stats.add(JobResult("p", 5, "kept"))
     row = stats.profiles["p"]
-    assert (row.seeds, row.bad, row.first_bad, row.virtual_s) == (3, 2, 4, 5.0)
+    assert (row.seeds, row.failed, row.first_failed, row.virtual_s) == (3, 2, 4, 5.0)
     assert (stats.faults["kill"], stats.checks["kept"], stats.violations) == (3, 6, {"kept": 2})
     assert not {"fault kill", "point flush.done"} & set(stats.coverage_gaps())
     assert stats.faults["freeze"] == 0

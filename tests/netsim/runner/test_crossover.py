@@ -22,9 +22,9 @@ def test_every_workload_is_combined_with_every_fault() -> None:
 
 
 def test_combined_profile_merges_parents_and_prefers_the_first() -> None:
-    combined = combine_profiles(CROSSED, [PROFILES[name] for name in ("narrow", "members", "overload")])
+    combined = combine_profiles(CROSSED, [PROFILES[name] for name in ("tight-limits", "members", "overload")])
     assert (combined.peers, combined.conditions.spares) == (PROFILES["members"].peers, 2)
-    assert combined.conditions.pending_ops == PROFILES["narrow"].conditions.pending_ops
+    assert combined.conditions.pending_ops == PROFILES["tight-limits"].conditions.pending_ops
     assert {"member", "overload"} <= set(combined.always)
 
 

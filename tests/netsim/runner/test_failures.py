@@ -45,13 +45,15 @@ def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.Monk
     """Removing the task's region would make it unschedulable, which would look like the original bug."""
 
     def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
-        placed = any(isinstance(operation.flow, TaskFlow) and operation.flow.wants for operation in scenario.operations)
+        placed = any(
+            isinstance(operation.flow, TaskFlow) and operation.flow.options for operation in scenario.operations
+        )
         passing = fake_play.play(Scenario(), trace=trace)
-        return RunOutcome(passing.report, Violation("tasks_end", "it has not ended", 1.0) if placed else None)
+        return RunOutcome(passing.report, Violation("tasks_finish", "it has not ended", 1.0) if placed else None)
 
     monkeypatch.setattr(failures, "play", play)
     conditions = Conditions(regions={"east": ("a",), "west": ("b", "c")}, resources={"a": {"gpu": 1}}, peers=3)
-    task = TaskFlow(wants=TaskOptionsSpec(regions=("east",), requires={"gpu": 1}))
+    task = TaskFlow(options=TaskOptionsSpec(regions=("east",), requires={"gpu": 1}))
     scenario = Scenario(conditions=conditions, operations=(Operation(at=1.0, do="submit", key="k", flow=task),))
     found = minimize_failure(scenario, "scheduling-1", tmp_path / "failures")
     assert found is not None

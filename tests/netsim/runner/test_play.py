@@ -18,11 +18,11 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
-SHORT = with_duration(PROFILES["anything"], 3.0)
+SHORT = with_duration(PROFILES["all-faults"], 3.0)
 PROGRAM = """
 from quorate.netsim.runner.play import run
 from quorate.netsim.runner.profiles import PROFILES, shorter
-print(run(7, shorter(PROFILES["anything"], 3.0)).digest)
+print(run(7, shorter(PROFILES["all-faults"], 3.0)).digest)
 """
 OTHERS = [f"python3.{minor}" for minor in range(11, 16) if minor != sys.version_info.minor]
 
@@ -53,7 +53,7 @@ def test_storing_trace_does_not_change_digest() -> None:
     quiet = play(generate_scenario(3, SHORT)).report.digest
     trace = Trace(keep=True, messages=True)
     assert play(generate_scenario(3, SHORT), trace=trace).report.digest == quiet
-    assert {"start", "role", "commit", "fault", "invoke", "told", "attempt", "message"} <= {
+    assert {"start", "role", "commit", "fault", "invoke", "response", "attempt", "message"} <= {
         e.kind for e in trace.events
     }
     assert all(event.at <= other.at for event, other in pairwise(trace.events))
@@ -68,7 +68,7 @@ def test_expanded_load_produces_same_run() -> None:
 
 def test_seeds_generate_different_fault_mixes() -> None:
     mixes = {
-        frozenset(fault.do for fault in generate_scenario(seed, PROFILES["anything"]).faults) for seed in range(20)
+        frozenset(fault.do for fault in generate_scenario(seed, PROFILES["all-faults"]).faults) for seed in range(20)
     }
     assert len(mixes) > 15
 
@@ -121,12 +121,12 @@ def test_peer_exception_becomes_violation_with_traceback() -> None:
 
 def test_run_raises_violation() -> None:
     impossible = replace(SHORT, conditions=replace(SHORT.conditions, flush_s=(40.0, 40.0)), faults={"drop": 1.0})
-    with pytest.raises(Violation, match=r"progress|letters_kept"):
+    with pytest.raises(Violation, match=r"progress|outbox_delivered"):
         run(1, impossible)
 
 
 def test_every_task_operation_is_answered() -> None:
-    kinds = ("cancel", "retry", "look", "read", "list")
+    kinds = ("cancel", "retry", "get", "read", "list")
     operations = tuple(Operation(at=3.0 + position / 10, do=do, key="k") for position, do in enumerate(kinds))
     scenario = Scenario(seed=1, seconds=4.0, operations=(Operation(at=1.5, do="submit", via="a", key="k"), *operations))
     outcome = play(scenario)

@@ -15,13 +15,13 @@ ESSENTIAL = {
     "compaction",
     "five",
     "kill-anywhere",
-    "leftovers",
+    "stale-frames",
     "members",
     "overload",
     "pipelining",
     "plain",
     "power",
-    "sick-disks",
+    "failing-disks",
     "slow-disks",
     "versions",
 }
@@ -45,7 +45,7 @@ def run_seed(profile: str, seed: int) -> JobResult:
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)
     assert result.check == OK, f"{result.text}\nquorate netsim replay {seed} --profile {profile}"
-    assert result.points["claim.grant"] > 0, "no task was ever begun"
+    assert result.failpoints["claim.grant"] > 0, "no task was ever begun"
 
 
 @pytest.mark.parametrize("profile", [profile_param(profile) for profile in SEEDS])
@@ -59,9 +59,9 @@ def test_profile_injects_its_required_faults(profile: str) -> None:
 
 
 def test_same_seed_gives_same_digest_in_another_process() -> None:
-    (elsewhere,) = campaign.run([CampaignJob("anything", 1)], processes=2)
-    assert run(1, PROFILES["anything"]).digest == elsewhere.digest
+    (elsewhere,) = campaign.run([CampaignJob("all-faults", 1)], processes=2)
+    assert run(1, PROFILES["all-faults"]).digest == elsewhere.digest
 
 
 def test_different_seeds_give_different_digests() -> None:
-    assert run_seed("alone", 1).digest != run_seed("alone", 2).digest
+    assert run_seed("single", 1).digest != run_seed("single", 2).digest

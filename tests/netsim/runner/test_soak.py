@@ -43,7 +43,7 @@ def test_soak_stops_at_first_failure(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     assert seeds(path, "one", 100) == [0, 1, 2, 3, 4, 5]
     row = soak.load(path).commits["one"].profiles["plain"]
-    assert (row.seeds, row.bad, row.first_bad) == (6, 1, 5)
+    assert (row.seeds, row.failed, row.first_failed) == (6, 1, 5)
 
 
 def test_profile_with_fewest_seeds_runs_first(tmp_path: Path) -> None:

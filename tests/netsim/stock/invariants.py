@@ -63,7 +63,7 @@ class RaftInvariants:
                 self._committed[index] = (term, command, peer.term)
                 self._check_majority(index, term)
             elif known[:2] != (term, command):
-                self.report("committed_for_good", f"{peer.id} committed a conflicting entry at index {index}")
+                self.report("stable_commits", f"{peer.id} committed a conflicting entry at index {index}")
         self._seen[incarnation] = max(seen, upto)
 
     def _check_majority(self, index: int, term: int) -> None:

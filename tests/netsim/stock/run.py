@@ -19,10 +19,10 @@ from quorate.netsim.world.world import World
 from tests.netsim.stock.invariants import RaftInvariants
 from tests.netsim.stock.peer import StockPeer
 
-COMPARED = ("plain", "pipelining", "compaction", "kill-anywhere", "power", "leftovers", "five")
+COMPARED = ("plain", "pipelining", "compaction", "kill-anywhere", "power", "stale-frames", "five")
 FAULTS = {
-    "kill", "kill_at", "twice", "power", "torn", "everybody_kill", "everybody_power", "rolling", "freeze", "partition",
-    "one_way", "partial", "drop", "stall", "slow_link", "half_open", "leftovers",
+    "kill", "kill_at", "kill_twice", "power", "torn_write", "kill_all", "power_all", "rolling_restart", "freeze", "partition",
+    "one_way", "partial", "drop", "stall", "slow_link", "half_open", "stale_frames",
 }  # fmt: skip
 DEFINITE_REJECTIONS = {
     FAIL_REASON.QUEUE_FULL,

@@ -17,9 +17,9 @@ from quorate.netsim.world.network import SimConnection, SimLink
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, submit, wait_for_reply
 
-PEERS = {"handover": (), "everybody_kill": (), "everybody_power": (), "rolling": ()}
+PEERS = {"transfer": (), "kill_all": (), "power_all": (), "rolling_restart": ()}
 AMOUNTS = {"kill_at": "flush.submit", "power_at": "flush.submit", "member": "nonvoter"}
-TO = ("partial", "one_way", "drop", "half_open", "stall", "slow_link", "leftovers")
+TO = ("partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames")
 
 
 @pytest.mark.parametrize("do", sorted(FAULT_KINDS))
@@ -27,7 +27,7 @@ def test_cluster_survives_each_fault_kind(do: str) -> None:
     amount = AMOUNTS.get(do)
     on, to = PEERS.get(do, ("b",)), ("c",) if do in TO else ()
     fault = Fault(at=2.5, do=do, on=on, to=to, for_s=1.0, amount=amount)
-    conditions = Conditions(turn_s=0.001)
+    conditions = Conditions(step_delay_s=0.001)
     scenario = Scenario(seed=11, seconds=5.0, load=Load(rate=20.0), faults=(fault,), conditions=conditions)
     outcome = play(scenario)
     assert outcome.violation is None
@@ -118,7 +118,7 @@ def test_stale_frames_arrive_after_reconnect(
         deliver(at, by, frame)
 
     monkeypatch.setattr(world.network, "_deliver", record_and_deliver)
-    world.inject(Fault(at=0.0, do="leftovers", on=(leader,), to=(follower,), amount=0.5))
+    world.inject(Fault(at=0.0, do="stale_frames", on=(leader,), to=(follower,), amount=0.5))
     world.run(2.0)
     assert link.connection is not old
     assert True in arrived[arrived.index(False) :], "nothing of the old connection came after the new one was in use"
@@ -190,7 +190,7 @@ def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
 
 def test_step_delay_batches_input_into_fewer_steps() -> None:
     def steps(step_delay_s: float) -> int:
-        scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(turn_s=step_delay_s))
+        scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(step_delay_s=step_delay_s))
         worlds: list[World] = []
         assert play(scenario, observers=[worlds.append]).violation is None
         return worlds[0].steps

@@ -91,7 +91,7 @@ def test_run_and_replay_support_json_output(here: Workspace) -> None:
     result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "-o", "json")
     output = json.loads(result.out)
     assert result.code == 7
-    assert (output["bad"][0]["check"], output["bad"][0]["seed"]) == ("kept", 3)
+    assert (output["failed"][0]["check"], output["failed"][0]["seed"]) == ("kept", 3)
     assert output["files"] == ["netsim-failures/mine-3.yaml"]
     assert output["tally"]["profiles"]["mine"]["seeds"] == 1
     replayed = here.run("replay", "mine.yaml", "-o", "json", "--trace")
@@ -204,7 +204,7 @@ def test_invalid_arguments_exit_1_without_simulating(
     assert said in result.error
 
 
-SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "alone", "--commit", "abc", "--crash-states", "0")
+SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "single", "--commit", "abc", "--crash-states", "0")
 
 
 def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -215,7 +215,7 @@ def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch:
     assert "In 2 seeds of abc these were never met: fault " in result.error
     table = json.loads(result.out)
     assert table == json.loads(Path(".soak/table.json").read_text())
-    assert table["next_seed"] == {"alone": 2}
+    assert table["next_seed"] == {"single": 2}
 
 
 def test_soak_stops_at_first_violation_and_saves_scenario(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,6 @@
-# The leader takes a request and is cut off before anybody else has it: its client is told `unknown`, never a lie, and the
-# repetition under the same key is one and the same task.
-name: a leader is cut off with a request
+# The leader receives a submission and is partitioned before it can replicate it. The client gets an unknown outcome and
+# retries with the same idempotency key. Only one task is created.
+name: the leader is partitioned during a request
 seed: 1
 seconds: 8
 faults:

@@ -1,6 +1,6 @@
-# A batch is durable on the leader, and the process dies before anything that waited for it has left. The client does not
-# know; the task exists once.
-name: kill -9 between flush and answer
+# The leader flushes a submission and is killed before it responds. The outcome is unknown to the client, which retries.
+# Only one task is created.
+name: kill -9 between flush and response
 seed: 2
 seconds: 7
 faults:
@@ -8,4 +8,4 @@ faults:
 operations:
   - {at: 2, do: submit, via: leader, key: before, flow: {type: task}}
   - {at: 3, do: submit, via: leader, key: unanswered, flow: {type: task}}
-  - {at: 5, do: look, via: any, key: unanswered}
+  - {at: 5, do: get, via: any, key: unanswered}

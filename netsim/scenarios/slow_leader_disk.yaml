@@ -1,6 +1,6 @@
-# Every flush of the leader takes a second more. Requests are answered later, and nothing is lost; reads need no flush and
-# are as quick as ever.
-name: the disk of the leader is slow
+# Every flush on the leader takes one extra second. Writes slow down, but none is lost. Reads need no flush and stay
+# fast.
+name: the leader's disk is slow
 seed: 12
 seconds: 9
 faults:
