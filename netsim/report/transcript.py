@@ -109,7 +109,9 @@ def _attempts(events: Sequence[TraceEvent]) -> list[TraceEvent]:
 def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> Iterator[_TranscriptLine]:
     """Yield one line per request and response, or two lines if a major event separates them."""
     responses = {
-        str(event.fields.get("n")): (position, event) for position, event in enumerate(events) if event.kind == "response"
+        str(event.fields.get("n")): (position, event)
+        for position, event in enumerate(events)
+        if event.kind == "response"
     }
     for position, event in enumerate(events):
         if event.kind != "invoke":

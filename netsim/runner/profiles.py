@@ -112,12 +112,21 @@ PROFILES = {
         ),
         Profile(
             name="stale-frames",
-            faults={"stale_frames": 4.0, "drop": 1.0, "stall": 0.5, "half_open": 1.0, "transfer": 0.7, "partition": 0.3},
+            faults={
+                "stale_frames": 4.0,
+                "drop": 1.0,
+                "stall": 0.5,
+                "half_open": 1.0,
+                "transfer": 0.7,
+                "partition": 0.3,
+            },
             always=("stale_frames",),
             fault_interval_s=(0.15, 0.5),
             conditions=Conditions(delay_s=(0.001, 0.02)),
         ),
-        Profile(name="five", faults={**COMMON_FAULTS, "rolling_restart": 0.3}, peers=(5, 5), seconds=6.0, rate=(20.0, 20.0)),
+        Profile(
+            name="five", faults={**COMMON_FAULTS, "rolling_restart": 0.3}, peers=(5, 5), seconds=6.0, rate=(20.0, 20.0)
+        ),
         Profile(
             name="slow-links",
             faults=COMMON_FAULTS,
@@ -240,7 +249,14 @@ PROFILES = {
         ),
         Profile(
             name="failing-disks",
-            faults={"disk_error": 2.0, "disk_full": 1.0, "disk_slow": 1.0, "power": 1.0, "bit_rot": 1.5, "torn_write": 0.7},
+            faults={
+                "disk_error": 2.0,
+                "disk_full": 1.0,
+                "disk_slow": 1.0,
+                "power": 1.0,
+                "bit_rot": 1.5,
+                "torn_write": 0.7,
+            },
             always=("disk_error", "bit_rot"),
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(5, 30),
@@ -249,7 +265,14 @@ PROFILES = {
         ),
         Profile(
             name="long-work",
-            faults={"freeze": 3.0, "kill_twice": 1.0, "kill": 1.0, "partition": 1.0, "rolling_restart": 0.5, "clock_rate": 0.5},
+            faults={
+                "freeze": 3.0,
+                "kill_twice": 1.0,
+                "kill": 1.0,
+                "partition": 1.0,
+                "rolling_restart": 0.5,
+                "clock_rate": 0.5,
+            },
             always=("freeze",),
             rate=(10.0, 15.0),
             conditions=Conditions(run_s=(0.2, 2.5), drift=0.01),

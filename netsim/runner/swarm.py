@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.runner.crossover import combine_profiles, pick_parents
 from quorate.netsim.runner.profiles import Profile
-from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
+from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow
 from quorate.netsim.workload.generators import add_task_options, generate_controls
 from quorate.netsim.world.clock import SeededEntropy

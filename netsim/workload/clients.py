@@ -11,7 +11,6 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ClientRecord, HistoryValue, ObservedRequest
-from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.scenario.scenario import (
     CONTROL_OPERATIONS,
     COORDINATION_OPERATIONS,
@@ -20,6 +19,7 @@ from quorate.netsim.scenario.scenario import (
     Operation,
     TaskFlow,
 )
+from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.workload.controls import ControlClient
 from quorate.netsim.workload.coordination import CoordinationClients
 from quorate.netsim.workload.dags import build_tasks

@@ -87,7 +87,9 @@ def _barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
 
 
 def _counters(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(twice=rng.with_probability(0.4)))
+    yield Operation(
+        at=at, do="increment", key=f"c{rng.below(2)}", params=CounterParams(twice=rng.with_probability(0.4))
+    )
 
 
 def _double_barriers(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:

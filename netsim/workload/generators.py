@@ -19,8 +19,8 @@ from quorate.netsim.scenario.operations import (
     ScheduleParams,
     TaskOptionsSpec,
 )
-from quorate.netsim.scenario.streams import GENERATOR_STREAMS
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
+from quorate.netsim.scenario.streams import GENERATOR_STREAMS
 from quorate.netsim.workload.coordination_generators import COORDINATION_GENERATORS, OperationGenerator, Time
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
@@ -278,7 +278,7 @@ def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) ->
     peers = peer_names(conditions.peers)
     for _ in range(1 + rng.below(3) if rng.with_probability(0.5) else 1):
         via = peers[rng.below(len(peers))]
-        yield Operation(at=at, do="submit_outbox", via=via, key=f"letter{count}", params=params)
+        yield Operation(at=at, do="submit_outbox", via=via, key=f"outbox{count}", params=params)
 
 
 def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:

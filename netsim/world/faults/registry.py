@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from quorate.netsim.scenario.streams import FAULT_STREAMS
 from quorate.netsim.scenario.scenario import Fault
+from quorate.netsim.scenario.streams import FAULT_STREAMS
 from quorate.netsim.world.faults import clocks, disks, links, members, processes
 from quorate.netsim.world.faults.base import EndFault, FaultKind
 

@@ -59,7 +59,9 @@ def saga_fails_at_third_step() -> None:
         cluster, cluster.leader(), GroupParams(mode="saga", steps=(COMPENSABLE_STEP, COMPENSABLE_STEP, FAILING_STEP))
     )
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, cluster.ids[0], group).compensated == 2, "saga_compensation", "expected two compensated steps")
+    require(
+        _group(cluster, cluster.ids[0], group).compensated == 2, "saga_compensation", "expected two compensated steps"
+    )
     cluster.finish()
 
 
@@ -74,7 +76,9 @@ def saga_cancelled_during_step() -> None:
     cluster.run_until(lambda: State.RUNNING in running.live_counts(group), 10.0, "the second step runs")
     _call(cluster, leader, CancelGroup(group))
     _wait_for_phase(cluster, group, "ended")
-    require(_group(cluster, leader, group).compensated == 2, "saga_compensation", "an interrupted step was not compensated")
+    require(
+        _group(cluster, leader, group).compensated == 2, "saga_compensation", "an interrupted step was not compensated"
+    )
     cluster.finish()
 
 
@@ -89,7 +93,9 @@ def compensation_needs_intervention() -> None:
     _wait_for_phase(cluster, group, "parked")
     cluster.run(3.0)
     require(
-        _group(cluster, leader, group).compensated == 0, "saga_compensation", "a failed compensation was counted as successful"
+        _group(cluster, leader, group).compensated == 0,
+        "saga_compensation",
+        "a failed compensation was counted as successful",
     )
     _call(cluster, leader, ResumeSaga(group, resolved=False))
     _wait_for_phase(cluster, group, "parked")
@@ -180,7 +186,11 @@ def worker_dies_holding_item() -> None:
     cluster.world.start(holders[0])
     _wait_for_phase(cluster, group, "ended")
     record = _group(cluster, leader, group)
-    require((record.outcome, record.items_done) == ("done", 6), "work_items_once", f"{record.items_done} of 6 items are done")
+    require(
+        (record.outcome, record.items_done) == ("done", 6),
+        "work_items_once",
+        f"{record.items_done} of 6 items are done",
+    )
     cluster.finish()
 
 

@@ -48,7 +48,9 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
         )  # type: ignore[misc]
     records = cluster.peer(cluster.leader()).machine.reconciliation
     require(
-        len(records.conflicts()) == 1, "offline_results_accounted", "expected one conflict after two islands ran the same task"
+        len(records.conflicts()) == 1,
+        "offline_results_accounted",
+        "expected one conflict after two islands ran the same task",
     )
     task = _wait_until_ended(cluster, records.conflicts()[0].task)
     cluster.finish()
@@ -80,7 +82,11 @@ def offline_upload_is_interrupted() -> None:
     )
     for task in tasks:
         found = _wait_until_ended(cluster, task)
-        require(found.peer == island, "offline_results_accounted", f"task {task} ran on the island and again on {found.peer}")
+        require(
+            found.peer == island,
+            "offline_results_accounted",
+            f"task {task} ran on the island and again on {found.peer}",
+        )
     cluster.finish()
 
 

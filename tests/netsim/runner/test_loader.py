@@ -129,7 +129,12 @@ def test_on_and_no_are_strings_not_booleans() -> None:
             "operations[0].flow",
             "that no peer has",
         ),
-        ("operations:\n - {at: 1, do: acquire, key: k, params: {type: lock, kidn: x}}", 2, "operations[0].params.kidn", "kind"),
+        (
+            "operations:\n - {at: 1, do: acquire, key: k, params: {type: lock, kidn: x}}",
+            2,
+            "operations[0].params.kidn",
+            "kind",
+        ),
         (
             "operations:\n - {at: 1, do: submit, key: k, flow: {type: sequence, part: []}}",
             2,
