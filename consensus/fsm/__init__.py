@@ -1,8 +1,10 @@
-"""The replicated state and the one way it changes: `Machine.apply`.
+"""The replicated state machine. `StateMachine.apply` is the only way to change its state.
 
-Law: in place, total, deterministic. Stored tables (`tables.py`, `records.py`) are hashed, walked and restored;
-derived ones (`store.py`, `order.py`, `timers.py`) are rebuilt. One file per rule: taking in (`submit.py`), attempts,
-sessions, deaths, dependants, stubs, deduplication, derived work.
+`records` defines what is stored, and `store` holds the tables and their indexes. `coordination`, `resources`, `tasks`
+and `reconciliation` apply commands. `queries` provides read-only views.
+
+Invariant: `apply` updates the state in place, never raises on any log data, and is deterministic. Tables are hashed and
+included in snapshots. Indexes are not; they are rebuilt on restore.
 """
 
 from quorate.consensus.fsm.machine import ApplyResult, SnapshotRestore, StateMachine

@@ -1,6 +1,6 @@
-"""What the bytes of an entry say.
+"""Decoding of log entries and commands.
 
-Law: bytes that are no entry, no operation or no command of this version are passed over or refused, never raised about.
+Invariant: decoding never raises. Invalid entries and operations are skipped, and invalid commands are rejected.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from quorate.scheduling.model.task import HlcTimestamp, Ms
 
 
 class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """An `Entry` with its operations decoded."""
+    """A `LogEntry` with its operations decoded."""
 
     elapsed: Ms
     stamp: HlcTimestamp
@@ -27,7 +27,7 @@ _decode_entry = msgspec.msgpack.Decoder(LogEntry).decode
 _decode_op = msgspec.msgpack.Decoder(Op).decode
 _decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
 _DECODE_ERRORS = (msgspec.MsgspecError, ValueError)
-"""What decoding raises on bytes that are not what they should be (invalid UTF-8: ValueError)."""
+"""Exceptions raised for invalid input. Invalid UTF-8 raises ValueError."""
 
 
 def read_command(data: bytes) -> Command | None:
@@ -38,7 +38,7 @@ def read_command(data: bytes) -> Command | None:
 
 
 def read_entry(entry: bytes) -> DecodedEntry | None:
-    """Without those of its operations that are none; None: no entry at all."""
+    """Decode an entry, skipping invalid operations. Return None if the entry itself is invalid."""
     try:
         return _decode_batch(entry)
     except _DECODE_ERRORS:

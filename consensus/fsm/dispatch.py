@@ -1,8 +1,6 @@
-"""The commands about order, and who applies them.
+"""The table that maps each command type to the function that applies it.
 
-Each command and what carries it out.
-
-Law: total. A command is carried out or refused, and a refusal changes nothing.
+Invariant: every command is either applied or rejected, and a rejected command changes nothing.
 """
 
 from collections.abc import Callable
@@ -53,7 +51,7 @@ _ORDER_COMMANDS: dict[type, Callable[[Store, Any], Applied]] = {
 
 
 MALFORMED = Refused("malformed", "not a command of this version")
-"""Without the decoder's own words: they are part of the state, and must not change with its version."""
+"""Omits the decoder's error message, which would become replicated state and can differ between versions."""
 
 
 def configure(store: Store, command: SetLimits) -> Applied:
@@ -68,18 +66,18 @@ def raise_level(store: Store, command: RaiseLevel) -> Applied:
 
 
 def apply_command(store: Store, data: bytes) -> Applied:
-    """An encoded command."""
+    """Decode and apply a command."""
     command = read_command(data)
     return MALFORMED if command is None else APPLY[type(command)](store, command)
 
 
-def _apply_idempotent(store: Store, asked: IdempotentCommand) -> Applied:
+def _apply_idempotent(store: Store, wrapper: IdempotentCommand) -> Applied:
     def inner(data: bytes) -> Applied:
         command = read_command(data)
-        is_none = command is None or isinstance(command, IdempotentCommand)
-        return MALFORMED if is_none else APPLY[type(command)](store, command)
+        is_invalid = command is None or isinstance(command, IdempotentCommand)
+        return MALFORMED if is_invalid else APPLY[type(command)](store, command)
 
-    return apply_once(store, asked, inner)
+    return apply_once(store, wrapper, inner)
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {

@@ -1,7 +1,7 @@
-"""Work that nobody asked for in this entry: what time and the ends of other tasks bring about.
+"""Housekeeping: timeouts, expiry and follow-up work that runs at the end of every log entry.
 
-Law: at most `BUDGET` units in one entry, in a fixed order; what is left is found again in the next entry, because it
-follows from the state.
+Invariant: an entry performs at most `BUDGET` steps, in a fixed order. Pending work is derived from the state, so the
+next entry continues with whatever remains.
 """
 
 from collections.abc import Callable, Iterable
@@ -46,25 +46,28 @@ BUDGET = 1_000
 FOREVER = 1 << 62
 
 NextDue = Callable[[Store, Any], int | None]
-"""(state, line that is not empty) -> elapsed ms at which the first that stands there is due. 0: now; None: at none."""
+"""Given the store and a non-empty queue, returns the cluster time (ms) at which its first item is due. 0 means now.
+
+None means that nothing is due by cluster time.
+"""
 
 
 class Housekeeper:
-    """`do` it at the end of every entry; `next_due` says when there will be some though nobody asks for anything."""
+    """Runs the housekeeping jobs and reports when the next one is due."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._steps = [part.step for part in JOBS]
-        self._queues = [attrgetter(part.queue)(store) for part in JOBS]
-        """Nearly all are empty in nearly every entry, which is found out without a call."""
-        self._jobs = [(part.next_due, line) for part, line in zip(JOBS, self._queues, strict=True)]
-        self._tracked = [one for part, one in zip(JOBS, self._jobs, strict=True) if part.queue in TRACKED_QUEUES]
+        self._steps = [job.step for job in JOBS]
+        self._queues = [attrgetter(job.queue)(store) for job in JOBS]
+        """The queue of each job. Most are empty in most entries, which can be checked without a function call."""
+        self._jobs = [(job.next_due, queue) for job, queue in zip(JOBS, self._queues, strict=True)]
+        self._tracked = [pair for job, pair in zip(JOBS, self._jobs, strict=True) if job.queue in TRACKED_QUEUES]
         self._untracked = [
-            line for part, line in zip(JOBS, self._queues, strict=True) if part.queue not in TRACKED_QUEUES
+            queue for job, queue in zip(JOBS, self._queues, strict=True) if job.queue not in TRACKED_QUEUES
         ]
 
     def run(self) -> None:
-        """What is due. First what gives work back, then what releases it, last the tidying."""
+        """Run the jobs that are due: first recover lost work, then unblock waiting work, then clean up."""
         store, timers = self._store, self._store.timers
         is_quiet = store.now.elapsed < timers.quiet_until
         if is_quiet and not any(self._untracked):
@@ -81,16 +84,15 @@ class Housekeeper:
             timers.quiet_until = FOREVER if first is None else first
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """The earliest elapsed ms, and the earliest wall ms, at which there is work; elapsed 0 when it waits
-        already."""
+        """Return the earliest (cluster time, wall-clock time) in ms at which work is due. 0 means now."""
         timers = self._store.timers
-        by_wall = [line.head[0] >> SEQ_BITS for line in (timers.starts, timers.deadlines) if line.head]
+        by_wall = [queue.head[0] >> SEQ_BITS for queue in (timers.starts, timers.deadlines) if queue.head]
         return self._earliest_due(compress(self._jobs, self._queues)), min(by_wall, default=None)
 
-    def _earliest_due(self, parts: Iterable[tuple[NextDue, Any]]) -> int | None:
-        """Elapsed ms at which one of these is due, or a session ends."""
+    def _earliest_due(self, jobs: Iterable[tuple[NextDue, Any]]) -> int | None:
+        """Return the earliest cluster time at which one of `jobs` is due or a peer session expires."""
         store = self._store
-        times = [time for first, line in parts if line and (time := first(store, line)) is not None]
+        times = [time for first, queue in jobs if queue and (time := first(store, queue)) is not None]
         session = first_to_expire(store)
         if session is not None:
             times.append(session.expires_elapsed)
@@ -126,49 +128,47 @@ def _start_one(store: Store) -> bool:
 
 
 def _expire_one_tombstone(store: Store) -> bool:
-    """The next stub whose time has passed and that nothing keeps. Those that are kept go when the last reason does."""
-    ageing, elapsed = store.tombstone_expiry, store.now.elapsed
-    while ageing and ageing[0][0] <= elapsed:
-        _, ended, end_seq = ageing.popleft()
-        stub = store.tombstones.records.get(ended)
-        if stub is not None and stub.end_seq == end_seq and is_unused(store, stub):
-            drop(store, stub)
+    """Delete one expired, unused tombstone. One that is still needed is deleted when its last use ends."""
+    expiry, elapsed = store.tombstone_expiry, store.now.elapsed
+    while expiry and expiry[0][0] <= elapsed:
+        _, ended, end_seq = expiry.popleft()
+        tombstone = store.tombstones.records.get(ended)
+        if tombstone is not None and tombstone.end_seq == end_seq and is_unused(store, tombstone):
+            drop(store, tombstone)
             return True
     return False
 
 
-def _due_from_tuple(_store: Store, line: Any) -> int:
-    """Sorted, the time first."""
-    time: int = line[0][0]
+def _due_from_tuple(_store: Store, queue: Any) -> int:
+    time: int = queue[0][0]
     return time
 
 
-def _due_from_packed(_store: Store, line: Any) -> int:
-    """Sorted, time and `seq` in one number."""
-    number: int = line[0]
+def _due_from_packed(_store: Store, queue: Any) -> int:
+    number: int = queue[0]
     return number >> SEQ_BITS
 
 
-def _due_now(_store: Store, _line: Any) -> int:
+def _due_now(_store: Store, _queue: Any) -> int:
     return 0
 
 
-def _due_by_wall_clock(_store: Store, _line: Any) -> None:
-    """Not by elapsed time."""
+def _due_by_wall_clock(_store: Store, _queue: Any) -> None:
+    """Return None, because this queue is ordered by wall-clock time."""
 
 
 def _due_from(first: Callable[[Store], int | None]) -> NextDue:
-    return lambda store, _line: first(store)
+    return lambda store, _queue: first(store)
 
 
 class HousekeepingJob(NamedTuple):
-    """One kind of derived work."""
+    """One kind of housekeeping work."""
 
     queue: str
-    """Where it waits in the state: while that is empty, there is none."""
+    """Attribute path of the job's queue in `Store`. The job is skipped while the queue is empty."""
     next_due: NextDue
     step: Callable[[Store], bool]
-    """One unit of it. False: nothing is due."""
+    """Performs one step, and returns False if nothing was due."""
 
 
 JOBS: tuple[HousekeepingJob, ...] = (
@@ -210,4 +210,4 @@ TRACKED_QUEUES = frozenset(
         "breaker_index.timers.head",
     )
 )
-"""Who adds something there tells `Timers.expect`; with the sessions these are what `quiet_until` speaks of."""
+"""Queues whose writers call `TaskTimers.expect`. `quiet_until` covers these and the peer sessions."""

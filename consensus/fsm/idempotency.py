@@ -1,7 +1,7 @@
-"""What was told of commands that came with a key of their own.
+"""Idempotency keys for commands. Task and group submissions store their keys in their own records.
 
-Law: while it is remembered, a command is carried out once however often it comes, whichever peer it comes to. Only what
-was done is remembered, for `KEPT_MS` at least unless there are too many.
+Invariant: while its record is retained, a command is applied once, no matter how often or through which peer it is
+sent. Only successful results are recorded. They are retained for `RETENTION_MS` unless the table is full.
 """
 
 from collections.abc import Callable
@@ -21,32 +21,33 @@ MAX_RECORDS = 100_000
 DIGEST_BYTES = 16
 
 
-def apply_once(store: Store, command: IdempotentCommand, carry_out: Callable[[bytes], Applied]) -> Applied:
+def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable[[bytes], Applied]) -> Applied:
+    """Apply a command, or return the recorded result if its idempotency key was already used."""
     digest = blake2b(_without_lookup(store, command.command), digest_size=DIGEST_BYTES).digest()
     known = store.idempotency.records.get(command.key)
     if known is not None:
         if known.digest == digest:
             return known.result
         return Refused("key_reused", "this key was used for something else", "Idempotency-Key")
-    outcome = carry_out(command.command)
+    outcome = apply_command(command.command)
     if isinstance(outcome, Done):
         _store_result(store, command.key, digest, outcome)
     return outcome
 
 
 def _without_lookup(store: Store, data: bytes) -> bytes:
-    """The command, without what was looked up for it: that may differ the second time."""
+    """Strip history lookup data from a command, because it can differ between repetitions of one request."""
     if store.level < Since.ONE_WISH_IS_ONE:
         return data
     command = read_command(data)
     return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
 
 
-def _store_result(store: Store, key: str, digest: bytes, told: Done) -> None:
+def _store_result(store: Store, key: str, digest: bytes, result: Done) -> None:
     if len(store.idempotency.records) >= MAX_RECORDS:
         _drop_oldest(store)
     store.now.idempotency_seq += 1
-    record = IdempotencyRecord(key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, told)
+    record = IdempotencyRecord(key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, result)
     store.idempotency.put(key, record)
     store.attach_idempotency_record(record)
 
@@ -60,7 +61,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_record_expiry(store: Store) -> int | None:
-    """Elapsed ms."""
+    """Return the cluster time (ms) at which the oldest record expires, or None."""
     return store.idempotency_expiry[0][1] if store.idempotency_expiry else None
 
 

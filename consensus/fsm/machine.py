@@ -1,7 +1,8 @@
-"""The replicated state machine: entries in, events and answers out.
+"""The replicated state machine, which turns log entries into state changes, events and results.
 
-Law: `apply` is total and deterministic. No data can make it raise; the same entries give the same state, events and
-answers on every peer, for ever. It reads no clock and draws no chance: both times are in the entry.
+Invariant: `apply` is total and deterministic. No log data can make it raise, and the same entries always produce the
+same state, events and results on every peer. It reads no clock and uses no randomness. Each entry carries the cluster's
+monotonic time (`elapsed`, "cluster time") and a hybrid logical clock timestamp (`stamp`).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -48,19 +49,19 @@ SCAN_LIMIT = 10_000
 
 
 class ApplyResult(msgspec.Struct):
-    """What one entry brought about."""
+    """The output of applying one log entry."""
 
     events: list[Event]
     results: list[tuple[str, int, int, Applied]]
-    """(peer, incarnation, number, outcome) of each operation, repetitions included."""
+    """(peer, incarnation, operation number, result) for each operation, including duplicates."""
     ended: list[Task]
-    """The complete last records of tasks that ended, in order: rows for history."""
+    """Final records of the tasks that ended, in order, to be written to history."""
     purged: list[int]
-    """The `end_seq` of what is to go from history."""
+    """The `end_seq` of each row to delete from history."""
 
 
 class StateMachine:
-    """The state of the cluster and the one way it changes."""
+    """The cluster's replicated state. Only `apply` changes it."""
 
     def __init__(self, store: Store | None = None) -> None:
         self._store = store or Store()
@@ -72,7 +73,7 @@ class StateMachine:
         self.tombstones: dict[TaskId, Tombstone] = self._store.tombstones.records
         self.sessions: dict[str, PeerSession] = self._store.sessions.records
         self.handlers: dict[str, HandlerRecord] = self._store.handlers.records
-        """By the name of every handler ever offered."""
+        """Every handler that any peer has ever registered, by name."""
         self.namespaces: dict[str, NamespaceRecord] = self._store.namespaces.records
         self.pauses: dict[tuple[str, str], PauseRecord] = self._store.pauses.records
         self.schedules = ScheduleQueries(self._store)
@@ -83,19 +84,18 @@ class StateMachine:
         self.reconciliation = ReconciliationQueries(self._store)
         self.configs: dict[str, TaskConfigRecord] = self._store.configs.records
         self.index = self._store.now.index
-        """Of the last entry applied."""
+        """Log index of the last applied entry."""
         self.level = self._store.now.level
-        """The feature level of the cluster."""
+        """The cluster's feature level."""
         self.ready_count = self._store.ready.count
         self._next_due: tuple[int | None, int | None] | None = None
-        """Of the state as it is; None: not asked for since it changed."""
+        """Cached result of `next_due`, cleared by every entry."""
         self.join_tokens: dict[str, JoinTokenRecord] = self._store.join_tokens.records
         self.rollouts: dict[str, RolloutRecord] = self._store.rollouts.records
         self.failures: dict[int, PeerFailure] = self._store.failures.records
 
-    # --- the one way it changes -----------------------------------------------------------------------------------
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:
-        """Apply the entry at `index`. Indexes rise (ValueError otherwise: the caller's mistake, not the data's)."""
+        """Apply the log entry at `index`. Raise ValueError if the caller passes an index that does not increase."""
         store = self._store
         now = store.now
         if index <= now.index:
@@ -105,13 +105,13 @@ class StateMachine:
         store.events, store.rows, store.newly_purged = [], [], []
         store.level = now.level
         now.index, now.term = index, term
-        answers: list[tuple[str, int, int, Applied]] = []
+        results: list[tuple[str, int, int, Applied]] = []
         batch = read_entry(entry)
         if batch is not None:
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
             if batch.fresh:
                 leases.renew_all(store)
-            self._apply_all(batch.ops, answers)
+            self._apply_all(batch.ops, results)
         self._housekeeper.run()
         if store.stale_priorities:
             recompute_priorities(store)
@@ -119,14 +119,14 @@ class StateMachine:
             record_ended_tasks(store)
         store.rehash_if_needed()
         self.index, self.level, self.ready_count = index, now.level, store.ready.count
-        return ApplyResult(store.events, answers, store.rows, store.newly_purged)
+        return ApplyResult(store.events, results, store.rows, store.newly_purged)
 
-    def _apply_all(self, ops: list[Op], answers: list[tuple[str, int, int, Applied]]) -> None:
-        once, carry_out = self._dedup.apply_once, self._apply_op
+    def _apply_all(self, ops: list[Op], results: list[tuple[str, int, int, Applied]]) -> None:
+        apply_once, apply_op = self._dedup.apply_once, self._apply_op
         for op in ops:
-            outcome = once(op, carry_out)
+            outcome = apply_once(op, apply_op)
             if outcome is not ACKNOWLEDGED:
-                answers.append((op.peer, op.incarnation, op.number, outcome))
+                results.append((op.peer, op.incarnation, op.number, outcome))
         self._dedup.flush()
 
     def _apply_op(self, op: Op) -> Applied:
@@ -135,19 +135,17 @@ class StateMachine:
             record_peer_activity(store, op.peer, op.incarnation)
         return apply_command(store, op.command)
 
-    # --- time -----------------------------------------------------------------------------------------------------
     def due(self, elapsed: int, wall_ms: int) -> bool:
-        """Whether there is derived work at these times: the leader then proposes an entry."""
+        """Return whether housekeeping is due at the given times. If so, the leader proposes an entry to trigger it."""
         by_elapsed, by_wall = self.next_due()
         return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= wall_ms)
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """(elapsed ms, wall ms) of the earliest derived work; 0: it waits already."""
+        """Return the earliest (cluster time, wall-clock time) in ms at which housekeeping is due. 0 means now."""
         if self._next_due is None:
             self._next_due = self._housekeeper.next_due()
         return self._next_due
 
-    # --- reads ----------------------------------------------------------------------------------------------------
     @property
     def term(self) -> int:
         return self._store.now.term
@@ -162,17 +160,17 @@ class StateMachine:
 
     @property
     def end_seq(self) -> int:
-        """Tasks ended so far."""
+        """Number of tasks that have ended."""
         return self._store.now.end_seq
 
     @property
     def last_seq(self) -> int:
-        """Tasks accepted so far."""
+        """Number of tasks that have been accepted."""
         return self._store.now.seq
 
     @property
     def lookup_floor(self) -> int:
-        """A submission that looked into history no further than below this is refused as stale."""
+        """Commands based on a history lookup older than this log index are rejected with `stale_lookup`."""
         return self._store.now.lookup_floor
 
     @property
@@ -185,55 +183,54 @@ class StateMachine:
 
     @property
     def state_hash(self) -> bytes:
-        """16 bytes; equal on peers that have applied the same entries."""
+        """A 16-byte hash that is equal on peers that have applied the same entries."""
         return self._store.state_hash
 
     def history_floor(self) -> tuple[int, int]:
-        """(end_seq, wall ms): an ended task with a lower or equal `end_seq`, or ended at or before that time, counts
-        as pruned."""
+        """Return the (`end_seq`, Unix ms) retention bounds. A task at or below either bound counts as pruned."""
         now, bounds = self._store.now, self._store.bounds
         return max(0, now.end_seq - bounds.history_rows), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
 
     def is_purged(self, end_seq: int) -> bool:
-        """Whether history has forgotten that end before its time: the task as well, or it has lived again since."""
+        """Return whether a history row was purged or superseded by a manual retry."""
         return is_purged(self._store, end_seq)
 
     def purged_spans(self) -> list[Span]:
-        """(first, last) `end_seq` of what was forgotten, lowest first."""
+        """Return the inclusive ranges of purged `end_seq` values, in ascending order."""
         return list(purged_spans(self._store))
 
     def ready_head(self, handlers: Collection[str], limit: int) -> list[Task]:
-        """The first ready tasks among these handlers, in order, whether they may be granted now or not."""
+        """Return the first `limit` ready tasks of these handlers, ignoring eligibility."""
         by_seq = self._store.by_seq
         return [by_seq[seq] for seq in self._store.ready.head(handlers, limit, lambda keys: keys)]
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
-        """The first ready tasks that may be granted to this session now, in order."""
+        """Return the first `limit` ready tasks that may be granted to a peer now."""
         store = self._store
         by_seq = store.by_seq
 
-        def shown(keys: SortedInts) -> Iterable[int] | None:
-            is_shut = class_blocking_reason(store, by_seq[keys.head[0] & SEQ_MASK], session)
-            return None if is_shut else runnable_keys(store, session, keys)
+        def eligible_keys(keys: SortedInts) -> Iterable[int] | None:
+            is_blocked = class_blocking_reason(store, by_seq[keys.head[0] & SEQ_MASK], session)
+            return None if is_blocked else runnable_keys(store, session, keys)
 
-        return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, shown)]
+        return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, eligible_keys)]
 
     def assignment_candidates(self, session: PeerSession, limit: int) -> list[Task]:
-        """Those and, between them, some for which there has been no room for long: of these, see `kept_by`."""
+        """Return the tasks of `ready_for`, interleaved with starved tasks that may need a capacity reservation."""
         return reservations.assignment_candidates(self._store, session, limit)
 
     def with_version(self, task: Task) -> Mapping[str, PeerSession]:
-        """The peers that have the version of its handler that it gets there, and those without the handler."""
+        """Return the peer sessions that a rollout of the task's handler version does not exclude."""
         if task.current_handler not in self.rollouts:
             return self.sessions
         return {peer: session for peer, session in self.sessions.items() if has_version(self._store, session, task)}
 
     def reserving_peer(self, task: Task) -> str:
-        """The peer that makes room for a ready task for which there is none; "": none need."""
+        """Return the peer that reserves capacity for a starved task, or "" if no reservation is needed."""
         return reservations.reserving_peer(self._store, task)
 
     def live_in(self, namespace: str) -> int:
-        """Its tasks that have not ended."""
+        """Return the number of live tasks in a namespace."""
         return self._store.live_in(namespace)
 
     def running_in(self, namespace: str) -> int:
@@ -241,104 +238,109 @@ class StateMachine:
 
     @property
     def live_namespaces(self) -> list[str]:
-        """Those that have live tasks."""
+        """Names of the namespaces that have live tasks."""
         return sorted(self._store.namespace_counts)
 
     def count_by_blocking_reason(self) -> dict[str, int]:
-        """Ready tasks by what keeps them from every peer; "": nothing does. Reckoned by lane."""
+        """Count ready tasks by the reason that blocks them on every peer. Eligible tasks are counted under ""."""
         return count_by_blocking_reason(self._store)
 
     def blocking_reason(self, task: Task) -> str:
-        """What keeps a ready task from every peer, as told in its `reason`; "" if nothing does."""
+        """Return why no peer can run a ready task, or "" if one can."""
         return blocking_reason(self._store, task, None)
 
     def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]:
-        """What would keep each peer from a live task if it were ready."""
+        """Return each peer's eligibility to run a live task, assuming that the task is ready."""
         return peer_eligibility(self._store, task)
 
     def explain(self, task: Task) -> TaskExplanation:
-        """How a ready task stands: its place in line, and what keeps it from each peer."""
+        """Return a ready task's queue position and the reasons that block it on each peer."""
         return explain_task(self._store, task)
 
     def expected_ms(self, handler: str) -> int:
-        """How long attempts of it take that succeed; 0: not known yet."""
+        """Return the mean run time of a handler's successful attempts, or 0 if it is unknown."""
         return expected_ms(self._store, handler)
 
     def held_by(self, peer: str) -> Mapping[str, int]:
-        """Thousandths of each resource that the attempts running there hold."""
+        """Return the resources allocated to a peer's running attempts, in thousandths of a unit."""
         return self._store.resource_usage.on_peer(peer)
 
     def running_on(self, peer: str) -> Collection[Task]:
-        """Attempts the peer's session holds."""
+        """Return the tasks that are running on a peer."""
         return self._store.running.get(peer, {}).values()
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
-        """The live task, or stub, with that idempotency key."""
+        """Return the ID of the live task or tombstone with this idempotency key."""
         return self._store.keys.get((namespace, key))
 
     def dependants_of(self, task: TaskId) -> Iterator[Task]:
-        """Live tasks that name it in `after`, in order."""
+        """Iterate over the live tasks that depend on `task`, in submission order."""
         by_seq = self._store.by_seq
         return (by_seq[seq] for seq in self._store.dependants.get(task, ()))
 
     def dependant_count(self, task: TaskId) -> int:
-        """Live tasks that name it in `after`."""
+        """Return the number of live tasks that depend on `task`."""
         return len(self._store.dependants.get(task, ()))
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
-        """Results (JSON) of the tasks it names in `after` that have succeeded."""
-        stubs = [self.tombstones.get(dependency) for dependency in task.after]
-        return {stub.id: stub.result for stub in stubs if stub is not None and stub.result is not None}
+        """Return the JSON results of the task's successful dependencies."""
+        tombstones = [self.tombstones.get(dependency) for dependency in task.after]
+        return {
+            tombstone.id: tombstone.result
+            for tombstone in tombstones
+            if tombstone is not None and tombstone.result is not None
+        }
 
-    def select(self, wanted: TaskFilter, above: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Live tasks with `seq > above`, oldest first."""
-        return tasks.select(self._store, wanted, self._store.seqs.irange(above + 1, None), limit, scan)
+    def select(self, task_filter: TaskFilter, above: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
+        """Return matching live tasks with `seq > above`, oldest first."""
+        return tasks.select(self._store, task_filter, self._store.seqs.irange(above + 1, None), limit, scan)
 
-    def select_newest(self, wanted: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Live tasks with `seq < below`, newest first."""
-        return tasks.select(self._store, wanted, self._store.seqs.irange(None, below - 1, reverse=True), limit, scan)
+    def select_newest(self, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
+        """Return matching live tasks with `seq < below`, newest first."""
+        return tasks.select(
+            self._store, task_filter, self._store.seqs.irange(None, below - 1, reverse=True), limit, scan
+        )
 
     def counts(self) -> dict[str, dict[State, int]]:
-        """Live tasks by queue and state."""
+        """Count live tasks by queue and state."""
         return tasks.counts(self._store)
 
     def latest_incarnation(self, peer: str) -> int:
-        """The greatest incarnation in whose name anything was applied; 0: none."""
-        client = self._store.proposers.records.get(peer)
-        return 0 if client is None else client.incarnation
+        """Return the highest incarnation of a peer that has had an operation applied, or 0."""
+        proposer = self._store.proposers.records.get(peer)
+        return 0 if proposer is None else proposer.incarnation
 
     def recorded(self, peer: str, incarnation: int, number: int) -> Applied | None:
-        """What was told of that operation, if it was applied and its client has not moved on."""
+        """Return an operation's result if it was applied and the result is still retained."""
         return self._dedup.recorded(peer, incarnation, number)
 
     @property
     def accepts_joins(self) -> bool:
-        """Somebody may join with an invitation."""
+        """Whether a join token currently allows a peer to join."""
         return join_tokens.accepts_joins(self._store)
 
-    # --- snapshots ------------------------------------------------------------------------------------------------
     def begin_snapshot(self) -> IncrementalSnapshot:
-        """A consistent cut of the state as it is now. One at a time: RuntimeError if another is still open."""
+        """Start an incremental snapshot of the current state. Raise RuntimeError if another is in progress."""
         if self._snapshot is not None and self._snapshot.is_open:
             raise RuntimeError("a walk is under way: finish or close it first")
         self._snapshot = IncrementalSnapshot(self._store)
         return self._snapshot
 
     def dump(self) -> bytes:
-        """All of the state in canonical form, for comparing machines."""
+        """Encode the whole state in canonical form, for comparing replicas."""
         return self._store.dump()
 
 
 class SnapshotRestore:
-    """A machine from the chunks of a walk, slice by slice."""
+    """Builds a `StateMachine` from snapshot chunks."""
 
     def __init__(self) -> None:
         self._loader = StoreLoader()
 
     def feed(self, chunk: bytes) -> None:
-        """The next chunk, in order. Raises DamagedSnapshot."""
+        """Load the next chunk. Raise CorruptStateError if it is invalid."""
         self._loader.feed(chunk)
 
     def finish(self) -> StateMachine:
-        """Raises DamagedSnapshot if the whole is not what was walked."""
+        """Return the restored state machine. Raise CorruptStateError if the snapshot is incomplete or corrupt."""
         return StateMachine(self._loader.finish())

@@ -1,24 +1,14 @@
-"""The shape of the replicated records: which tables there are, and of which fields each record is made.
+"""Incremental snapshots of the state machine, and restoring from them.
 
-Law: peers whose shapes are equal reckon the same hash from the same state. A version that knows more tables or fields
-has another shape, reckons other hashes, and is not compared with this one.
+A chunk is `[header or nil, [[table name, [record, ...]], ...]]` in msgpack. Only the first chunk has a header.
 
-Snapshots of the state in slices.
-
-Law: a walk shows the state at its cut, however much is applied while it goes on: `Table` keeps the image of each
-record from before its first change. A restored machine is equal to the one that was walked, or `DamagedSnapshot` is
-raised.
-
-The form: a chunk is `[header or nil, [[table, [record, ...]], ...]]` in msgpack; only the first has a header. Tables
-go by name: one that a snapshot does not name was empty, or not yet known to who wrote it.
-
-A machine from the chunks of a walk.
-
-Laws:
-- A chunk is checked before it counts, derived tables are rebuilt as records come, and the whole must have the counts
-  that its header promised, and the hash, where this version reckons it alike.
-- What an older version wrote is read for ever: a table it did not know is empty, a field it did not know has its
-  default. `tests/formats` has files of each.
+Invariants:
+- A snapshot contains the state at its start, even if entries are applied while it is written. Each table saves a copy
+  of a record before its first change.
+- A restored state equals the original, or the restore raises `CorruptStateError`. It verifies each chunk, the record
+  counts and, if the schema is unchanged, the state hash.
+- Snapshots of older releases stay readable. A missing table is empty, and a missing field has its default value.
+  `tests/formats` checks this.
 """
 
 from collections.abc import Callable
@@ -54,19 +44,23 @@ SCHEMA_HASH_BYTES = 4
 
 @cache
 def schema_hash() -> bytes:
-    """`SHAPE_BYTES` long. Of names alone: a schema would also differ with docstrings, Python and msgspec."""
-    said = [
+    """Hash the names of all tables and record fields.
+
+    Peers compare state hashes only if their schema hashes are equal. A full JSON schema is not used, because it would
+    also vary with docstrings and library versions.
+    """
+    fields = [
         (table.name, sorted(kind.__struct_fields__ for kind in structs_in(table.kind, NEWEST)))
         for table in Tables().all()
     ]
-    return blake2b(msgspec.json.encode(said), digest_size=SCHEMA_HASH_BYTES).digest()
+    return blake2b(msgspec.json.encode(fields), digest_size=SCHEMA_HASH_BYTES).digest()
 
 
 VERSION = 2
 
 
 class CorruptStateError(Exception):
-    """The bytes are not those of a snapshot that this version reads, or not all of them. Take another one."""
+    """A snapshot is corrupt, incomplete or in a format that this version cannot read."""
 
 
 class StateHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -74,19 +68,22 @@ class StateHeader(msgspec.Struct, frozen=True, array_like=True):
     index: Count
     state_hash: bytes
     counts: dict[str, Count] | list[Count]
-    """Records of each table that has any; in version 1 of all tables, in the order of `elder.TABLES`."""
+    """Number of records in each non-empty table."""
     schema: bytes = b""
-    """`shape.of_records` of who reckoned the hash: another one reckons another hash from the same state."""
+    """The writer's `schema_hash`. `state_hash` can be verified only by a reader with the same schema."""
 
 
 class StateChunk(msgspec.Struct, frozen=True, array_like=True):
     header: StateHeader | None
     slices: list[tuple[str | int, list[msgspec.Raw]]]
-    """A table by its name; in version 1 by its place in `elder.TABLES`."""
+    """(table name, encoded records) pairs."""
 
 
 class IncrementalSnapshot:
-    """One walk. `chunk` until it returns None, or `close`: until then images are kept."""
+    """A snapshot in progress.
+
+    Tables save copies of changed records until `chunk` returns None or `close` is called.
+    """
 
     def __init__(self, store: Store) -> None:
         self._tables = store.all()
@@ -96,24 +93,24 @@ class IncrementalSnapshot:
         )
         self.index = store.now.index
         self._saved = [table.begin_snapshot(store.now.level) for table in self._tables]
-        # The keys, not the records: 8 bytes each.
+        # Copy only the keys, which costs 8 bytes per record.
         self._keys = [iter(list(table.records)) for table in self._tables]
         self._position = 0
 
     def chunk(self, limit_bytes: int) -> bytes | None:
-        """The next records, about `limit_bytes` of them (one at least); None at the end."""
+        """Return about `limit_bytes` of records (at least one record), or None when the snapshot is complete."""
         slices: list[tuple[str | int, list[msgspec.Raw]]] = []
         left = limit_bytes
         while left > 0 and self._position < len(self._tables):
-            at = self._position
-            images, left = self._take(at, left)
+            position = self._position
+            images, left = self._take(position, left)
             if images:
-                slices.append((self._tables[at].name, images))
+                slices.append((self._tables[position].name, images))
         header, self._header = self._header, None
         return encode(StateChunk(header, slices)) if slices or header else None
 
     def close(self) -> None:
-        """Keep no more images. Harmless after the end."""
+        """Abort the snapshot and stop saving record copies. This has no effect after completion."""
         self._header = None
         while self._position < len(self._tables):
             self._finish_table()
@@ -122,11 +119,11 @@ class IncrementalSnapshot:
     def is_open(self) -> bool:
         return self._position < len(self._tables)
 
-    def _take(self, at: int, left: int) -> tuple[list[msgspec.Raw], int]:
-        """Images of one table until `left` bytes are used up or the table is done."""
-        table, saved = self._tables[at], self._saved[at]
+    def _take(self, position: int, left: int) -> tuple[list[msgspec.Raw], int]:
+        """Encode records of one table until `left` bytes are used or the table is complete."""
+        table, saved = self._tables[position], self._saved[position]
         images = []
-        for key in self._keys[at]:
+        for key in self._keys[position]:
             image = saved.pop(key, None) or table.image(table.records[key])
             images.append(msgspec.Raw(image))
             left -= len(image)
@@ -149,12 +146,11 @@ def _name_of(table: str | int) -> str:
 
 
 def _by_name(counts: list[Count]) -> dict[str, Count]:
-    """Of version 1."""
     return {name: count for name, count in zip(elder.TABLES, counts, strict=True) if count}
 
 
 class StoreLoader:
-    """A store being filled."""
+    """Fills a new `Store` from snapshot chunks."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -168,7 +164,7 @@ class StoreLoader:
             table.drop("")
 
     def feed(self, data: bytes) -> None:
-        """The next chunk. Raises DamagedSnapshot; then all of it is to be thrown away."""
+        """Load the next chunk. If this raises CorruptStateError, the loader must be discarded."""
         try:
             chunk = _decode(data)
             if chunk.header is not None:
@@ -183,7 +179,7 @@ class StoreLoader:
         self.store.rehash()
 
     def finish(self) -> Store:
-        """Raises DamagedSnapshot if anything is missing or different."""
+        """Verify the record counts and hash, and return the store. Raise CorruptStateError on a mismatch."""
         header, store = self._header, self.store
         if header is None:
             raise CorruptStateError("there is no header")
@@ -217,9 +213,9 @@ class StoreLoader:
         for record in records:
             if not table.load(record):
                 raise CorruptStateError(f"table {table.name} has {table.key_of(record)!a} twice")
-            take_up = _INDEXERS.get(type(record))
-            if take_up is not None:
-                take_up(self.store, record)
+            indexer = _INDEXERS.get(type(record))
+            if indexer is not None:
+                indexer(self.store, record)
 
 
 def _restore_task(store: Store, task: Task) -> None:
@@ -249,4 +245,4 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     ConflictRecord: take_up_conflict,
     PeerFailure: Store.attach_failure,
 }
-"""How derived tables learn of a record of a snapshot."""
+"""For each record type, the function that adds a restored record to the in-memory indexes."""

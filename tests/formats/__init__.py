@@ -1,1 +1,1 @@
-"""What older versions have written, and that this one reads it."""
+"""Compatibility tests against golden files written by each version."""

@@ -1,4 +1,4 @@
-"""`make formats`: keep files of this version, for all later ones to read."""
+"""Entry point of `make formats`, which writes the golden files for the current version."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""What a version can say in the log: the fields of each command, and of all that may stand in one."""
+"""The schema of log commands: the field names of every command and nested struct."""
 
 from typing import Any
 
@@ -14,16 +14,16 @@ NAME = "commands.json"
 class CommandSchema(msgspec.Struct, frozen=True):
     level: int
     fields: dict[str, tuple[str, ...]]
-    """By the name of the struct."""
+    """Field names by struct name."""
 
 
 def command_schema(level: int = NEWEST) -> CommandSchema:
-    """Of this version, without what is newer than the level."""
+    """Return this version's command schema, limited to the given feature level."""
     newer = {kind for number, added in LEVELS.items() if number > level for kind in added.commands}
     inside = [structs_in(kind, level) for kind in Command.__args__ if kind not in newer]
     known = {kind for kinds in inside for kind in kinds} - newer
     return CommandSchema(
-        level, {kind.__name__: _fields(kind, level) for kind in sorted(known, key=lambda one: one.__name__)}
+        level, {kind.__name__: _fields(kind, level) for kind in sorted(known, key=lambda struct: struct.__name__)}
     )
 
 

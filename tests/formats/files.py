@@ -1,7 +1,6 @@
-"""Files as a version of Quorate writes them: a saved cluster with the log that led to it, for several machines; and a
-history of ended tasks.
+"""Writes golden files: several backups, the logs that produced them, and a task history.
 
-Law: together they have a record in every table that the random traffic of the tests fills.
+Invariant: together, the backups contain a record in every table that the random test traffic fills.
 """
 
 import hashlib
@@ -33,7 +32,7 @@ SEEDS = range(40)
 
 
 class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
-    """A log, and how many of its operations were wrong on purpose, and understood by nobody."""
+    """A recorded log, with the number of its deliberately malformed operations."""
 
     entries: list[bytes]
     malformed: int
@@ -44,13 +43,13 @@ class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
 
 
 def malformed_in(entries: list[bytes]) -> int:
-    """The operations that this version does not understand, and entries of which it understands nothing."""
+    """Count the operations and entries that this version cannot decode."""
     read = [read_entry(entry) for entry in entries]
     return sum(1 if entry is None else sum(read_command(op.command) is None for op in entry.ops) for entry in read)
 
 
 def ended() -> list[Task]:
-    """What the kept histories have."""
+    """Return the tasks that every golden history file contains."""
     return [
         row(
             end,
@@ -63,16 +62,14 @@ def ended() -> list[Task]:
 
 
 def write(version: str) -> set[str]:
-    """The files of this version, in a folder of its name, which must not be there (FileExistsError). The tables of
-    which they have no record.
-    """
+    """Write golden files into a new directory named `version`, and return the tables that they do not cover."""
     folder = GOLDEN_DIR / version
     folder.mkdir()
     (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.command_schema())))
     history, rows = HistoryWriter(open_for_writing(folder / HISTORY)), ended()
     history.execute(HistoryBatch(rows, [(1, len(rows))], 77))
     history.close()
-    lacking = {table.name for table in StateMachine()._store.all()}
+    uncovered = {table.name for table in StateMachine()._store.all()}
     for seed in SEEDS:
         traffic = Traffic(seed)
         traffic.log = LogHarness(OLDEST)
@@ -80,23 +77,23 @@ def write(version: str) -> set[str]:
         for _ in range(STEPS):
             traffic.step()
         machine = traffic.log.machine
-        added = lacking & {table.name for table in machine._store.all() if table.records}
+        added = uncovered & {table.name for table in machine._store.all() if table.records}
         if added:
-            lacking -= added
+            uncovered -= added
             (folder / f"traffic-{seed}{BACKUP}").write_bytes(b"".join(_backup(machine, version)))
             (folder / f"traffic-{seed}{LOG}").write_bytes(msgspec.msgpack.encode(RecordedLog.of(traffic.log.entries)))
-    return lacking
+    return uncovered
 
 
 def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:
-    """As `quorate snapshot save` writes it."""
+    """Yield a backup in the format of `quorate snapshot save`."""
     writer, walk = SnapshotWriter(), machine.begin_snapshot()
     members = RaftConfig(0, {"a": RaftMember(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
     state = [writer.begin(SnapshotHeader("formats", machine.index, machine.term, members))]
     while (chunk := walk.chunk(4_000)) is not None:
         state.append(writer.chunk(chunk))
     state.append(writer.end())
-    rows = [stub.record for stub in machine.tombstones.values() if stub.record is not None]
+    rows = [tombstone.record for tombstone in machine.tombstones.values() if tombstone.record is not None]
     header = backup_format.BackupHeader(
         backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size
     )

@@ -1,4 +1,4 @@
-"""What any version has ever written is read by this one. `make formats` keeps the files of a new release."""
+"""Checks that this version reads the golden files of every version. `make formats` adds those of a new release."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ def name_of(path: Path) -> str:
 
 
 @pytest.mark.parametrize("path", BACKUPS, ids=name_of)
-def test_a_saved_cluster_of_an_older_version_is_restored_and_lives_on(path: Path) -> None:
+def test_golden_backup_restores_and_accepts_new_entries(path: Path) -> None:
     with path.open("rb") as file:
         found = verify_backup(file)
     machine = found.machine
@@ -34,21 +34,20 @@ def test_a_saved_cluster_of_an_older_version_is_restored_and_lives_on(path: Path
 
 
 def diverging_tables(path: Path) -> list[str]:
-    """The tables in which the log leads to another state than it led to when it was kept."""
+    """Replay a recorded log, and return the tables that differ from the backup recorded with it."""
     log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
     machine = StateMachine()
     for index, entry in enumerate(log.entries, 1):
         machine.apply(index, 1, entry)
     with path.with_suffix(BACKUP).open("rb") as file:
         before = verify_backup(file).machine
-    now, then = [dict(msgspec.msgpack.decode(one.dump())) for one in (machine, before)]
+    now, then = [dict(msgspec.msgpack.decode(replica.dump())) for replica in (machine, before)]
     return [table for table in now if now[table] != then[table]]
 
 
 @pytest.mark.parametrize("path", LOGS, ids=name_of)
-def test_an_older_log_is_understood_and_leads_to_the_state_it_led_to(path: Path) -> None:
-    """Otherwise peers of two versions, which apply the same log, would have two states. What `apply` is to do in
-    another way, or to remember anew, needs a feature level: `levels.Since`."""
+def test_golden_log_replays_to_same_state(path: Path) -> None:
+    """Otherwise, peers of different versions would diverge. A change to `apply` requires a new feature level."""
     log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
     assert log.entries
     assert malformed_in(log.entries) == log.malformed
@@ -56,9 +55,7 @@ def test_an_older_log_is_understood_and_leads_to_the_state_it_led_to(path: Path)
     assert not was_released or not diverging_tables(path)
 
 
-def test_a_change_of_apply_without_a_level_is_seen_in_the_files_of_a_release(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_golden_files_detect_change_to_apply(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
     monkeypatch.setattr(files, "SEEDS", (1,))
     files.write("1.0")

@@ -98,15 +98,13 @@ MUTANTS = [
         test_guarantees.test_promise_2_a_result_under_an_old_fence_does_not_end_the_newer_attempt,
         "has ended the task",
     ),
-    Mutant("2", bugs.claim_without_attempt_check, test_attempts.test_of_two_claims_for_the_same_attempt_one_is_granted),
+    Mutant("2", bugs.claim_without_attempt_check, test_attempts.test_only_one_of_two_competing_claims_is_granted),
     Mutant(
         "2",
         bugs.commit_result_without_staged_tasks,
-        test_submit.test_if_something_staged_is_refused_nothing_of_it_happens_and_the_attempt_fails_naming_it,
+        test_submit.test_rejected_staged_task_fails_attempt_and_creates_nothing,
     ),
-    Mutant(
-        "2", bugs.release_a_dependant_early, test_dependencies.test_a_task_runs_only_when_all_it_waits_for_has_ended
-    ),
+    Mutant("2", bugs.release_a_dependant_early, test_dependencies.test_task_is_blocked_until_all_dependencies_end),
     Mutant(
         "3",
         bugs.reuse_attempt_fencing_token,
@@ -143,19 +141,19 @@ MUTANTS = [
     Mutant(
         "6",
         bugs.ignore_live_idempotency_keys,
-        test_submit.test_the_same_key_with_the_same_contents_is_the_first_task_also_after_it_has_ended,
+        test_submit.test_repeated_key_returns_original_task_even_after_it_ends,
     ),
     Mutant("6", bugs.ignore_idempotency_keys_in_history, SAME_KEY),
     Mutant("6", bugs.skip_body_check_on_key_reuse, SAME_KEY),
     Mutant(
         "6",
         bugs.accept_stale_history_lookup,
-        test_submit.test_who_looked_into_history_before_a_stub_left_has_to_look_again,
+        test_submit.test_stale_history_lookup_is_rejected,
     ),
     Mutant(
         "6",
         bugs.skip_proposal_dedup,
-        test_proposal_dedup.test_an_operation_that_comes_again_changes_nothing_and_is_told_the_same,
+        test_proposal_dedup.test_duplicate_operation_returns_cached_result,
     ),
     Mutant(
         "7",
@@ -180,12 +178,12 @@ MUTANTS = [
     Mutant(
         "8",
         bugs.fire_occurrence_on_every_proposal,
-        test_schedules.test_an_occasion_fires_once_however_often_and_by_whom_it_is_proposed,
+        test_schedules.test_occurrence_fires_only_once,
     ),
     Mutant(
         "8",
         bugs.fire_occurrence_on_every_proposal,
-        with_parameter(test_schedules.test_whatever_leaders_propose_no_occasion_has_two_tasks, 0),
+        with_parameter(test_schedules.test_occurrence_creates_at_most_one_task_with_competing_leaders, 0),
     ),
     Mutant(
         "9",

@@ -78,11 +78,11 @@ class Mutant(NamedTuple):
 MUTANTS = [
     Mutant(
         unbounded_run_time,
-        test_ready_queue.test_a_clock_set_forward_by_decades_while_something_runs_leaves_a_run_time_that_a_snapshot_can_hold,
+        test_ready_queue.test_run_time_is_capped_after_clock_jump,
     ),
     Mutant(
         report_paused_if_any_peer_is,
-        test_quotas_throttles_pauses.test_what_every_peer_that_could_take_it_is_paused_for_is_paused,
+        test_quotas_throttles_pauses.test_task_is_paused_when_all_suitable_peers_are_paused,
     ),
     Mutant(
         resume_schedule_from_now, test_schedules.test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion

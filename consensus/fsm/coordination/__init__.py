@@ -1,1 +1,4 @@
-"""What parties agree on beside tasks: who holds a lock, who leads, who is there. `DESIGN.md` beside this file."""
+"""Locks, semaphores, elections, barriers, votes, rate limiters and client sessions.
+
+See `DESIGN.md` in this package.
+"""

@@ -1,10 +1,11 @@
-"""Barriers and latches: parties that go on when all of them are there.
+"""Barriers and latches, which release their parties once all of them have arrived.
 
-Laws:
-- All pass or none does, and which it is stands from the entry that ends the round, in which nothing else is done for
-  each party: a hundred thousand of them hold nobody up.
-- The same arrival is the same arrival for ever: it is told how its round ended, and never counts for the next.
-- Nobody waits for ever. The patience of one is the patience of all, and the dead are not waited for.
+Invariants:
+- All parties of a generation pass, or none does. The entry that ends a generation does no per-party work, so its cost
+  does not depend on the number of parties.
+- A repeated arrival returns the outcome of its original generation and never counts towards the next one.
+- No party waits forever. The shortest timeout of any party applies to all, and a party whose lease has ended is not
+  awaited.
 """
 
 from collections.abc import Callable
@@ -26,20 +27,20 @@ MAX_GENERATIONS = 200_000
 MAX_ARRIVALS = 1_000_000
 MAX_PER_ATTEMPT = 16
 KEYS_KEPT = 8
-"""Arrivals of a party of which a late repetition is known as one."""
+"""Number of recent idempotency keys retained per party to recognize delayed retries."""
 
 
-# --- coming -----------------------------------------------------------------------------------------------------------
 def arrive(store: Store, command: Arrive) -> Applied:
+    """Record a party's arrival, opening a new generation if necessary."""
     if command.lease and not is_alive(store, command.lease):
         return Refused("no_session", f"there is no session {command.lease} (any more)", "session")
     address = (command.kind, command.namespace, command.name)
     known, current = _arrival_of(store, address, command.party), _current(store, address)
     if known is not None and command.key in known.keys and not _is_rejoining(store, known):
         return _replay_result(store, known, command.key)
-    refusal = _validate(store, command, current)
-    if refusal is not None:
-        return refusal
+    rejection = _validate(store, command, current)
+    if rejection is not None:
+        return rejection
     if current is not None and current.state != "open":
         return result_of(current)
     if current is None:
@@ -54,17 +55,17 @@ def arrive(store: Store, command: Arrive) -> Applied:
 
 
 def validate_arrival(store: Store, command: Arrive) -> Refused | None:
-    """Why `arrive` would refuse a party that arrives for the first time."""
+    """Return the rejection that `arrive` would give a new party, or None."""
     return _validate(store, command, _current(store, (command.kind, command.namespace, command.name)))
 
 
 def _is_rejoining(store: Store, known: BarrierArrival) -> bool:
-    """Whether a party that had died arrives again while the others still wait."""
+    """Return whether a lost party is arriving again while its generation is still open."""
     return known.is_lost and store.generations.records[known.generation].state == "open"
 
 
-def result_of(round_: BarrierGeneration) -> Done:
-    return Done([str(round_.number), round_.state, round_.detail])
+def result_of(generation: BarrierGeneration) -> Done:
+    return Done([str(generation.number), generation.state, generation.detail])
 
 
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Applied:
@@ -90,8 +91,8 @@ def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) 
     return None
 
 
-def _reject_mismatch(field: str, theirs: object, yours: object, name: str) -> Refused:
-    return Refused("differs", f"whoever came to {quoted(name)} first said {field} {theirs}, not {yours}", field)
+def _reject_mismatch(field: str, expected: object, actual: object, name: str) -> Refused:
+    return Refused("differs", f"whoever came to {quoted(name)} first said {field} {expected}, not {actual}", field)
 
 
 def _check_capacity(store: Store) -> Refused | None:
@@ -109,67 +110,66 @@ def _open(store: Store, command: Arrive | CreateLatch) -> BarrierGeneration:
     now = store.now
     now.tickets += 1
     until = now.elapsed + command.timeout_ms
-    round_ = BarrierGeneration(
+    generation = BarrierGeneration(
         now.tickets, kind, command.namespace, command.name, command.parties, on_death, style, command.retention_ms, until,
         now.stamp,
     )  # fmt: skip
-    store.generations.put(round_.number, round_)
-    store.barrier_index.add(round_)
-    return round_
+    store.generations.put(generation.number, generation)
+    store.barrier_index.add(generation)
+    return generation
 
 
-def _shorten_timeout(store: Store, round_: BarrierGeneration, patience_ms: int) -> None:
-    """The shortest patience counts."""
-    until = store.now.elapsed + patience_ms
-    store.generations.touch(round_.number)
-    if until < round_.until:
-        store.barrier_index.remove(round_)
-        round_.until = until
-        store.barrier_index.add(round_)
+def _shorten_timeout(store: Store, generation: BarrierGeneration, timeout_ms: int) -> None:
+    until = store.now.elapsed + timeout_ms
+    store.generations.touch(generation.number)
+    if until < generation.until:
+        store.barrier_index.remove(generation)
+        generation.until = until
+        store.barrier_index.add(generation)
 
 
-def _rejoin(store: Store, round_: BarrierGeneration, known: BarrierArrival, command: Arrive) -> None:
-    """Somebody of the same name is there already: it is the same party, started again."""
+def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, command: Arrive) -> None:
+    """Transfer an existing arrival to a restarted party with the same name."""
     store.arrivals.touch(known.number)
     _detach_from_lease(store, known)
     known.lease, known.keys = command.lease, [*known.keys, command.key][-KEYS_KEPT:]
     _attach_to_lease(store, known)
     if known.is_lost:
         known.is_lost = False
-        round_.lost -= 1
-        _count(store, round_)
+        generation.lost -= 1
+        _count(store, generation)
 
 
 def _add_arrival(
-    store: Store, round_: BarrierGeneration, known: BarrierArrival | None, arrival: BarrierArrival
+    store: Store, generation: BarrierGeneration, known: BarrierArrival | None, arrival: BarrierArrival
 ) -> None:
-    """`known`: the one before, which `arrival` replaces."""
+    """Add an arrival to a generation, replacing the party's previous arrival if it has one."""
     if known is not None:
         arrival.keys = [*known.keys, *arrival.keys][-KEYS_KEPT:]
         _drop_arrival(store, known)
     store.now.tickets += 1
-    arrival.number, arrival.generation, arrival.since = store.now.tickets, round_.number, store.now.stamp
+    arrival.number, arrival.generation, arrival.since = store.now.tickets, generation.number, store.now.stamp
     store.arrivals.put(arrival.number, arrival)
     store.barrier_index.attach(arrival)
     _attach_to_lease(store, arrival)
-    _count(store, round_)
+    _count(store, generation)
 
 
-def _count(store: Store, round_: BarrierGeneration) -> None:
-    """One more is there. The caller has touched the round."""
-    round_.present += 1
-    if round_.is_complete:
-        _end(store, round_, "passed")
+def _count(store: Store, generation: BarrierGeneration) -> None:
+    """Count one more party as present. The caller must have called `touch` for the generation."""
+    generation.present += 1
+    if generation.is_complete:
+        _end(store, generation, "passed")
 
 
 def restore_arrival(store: Store, arrival: BarrierArrival) -> None:
-    """From a snapshot, after all lives and rounds."""
+    """Index an arrival from a snapshot. Sessions, tasks and generations must be restored first."""
     store.barrier_index.attach(arrival)
     _attach_to_lease(store, arrival)
 
 
-# --- leaving a double barrier -----------------------------------------------------------------------------------------
 def depart(store: Store, command: Depart) -> Applied:
+    """Leave a double barrier, or withdraw from a barrier that is still waiting for parties."""
     address = ("barrier", command.namespace, command.name)
     known = _arrival_of(store, address, command.party)
     if known is not None and command.key in known.keys:
@@ -181,7 +181,7 @@ def depart(store: Store, command: Depart) -> Applied:
         and entered.state == "open"
         and not (entered.entry_generation or known.is_lost)
     ):
-        remove_party(store, known, "has left")  # before all were there
+        remove_party(store, known, "has left")  # The party withdraws before the barrier is complete.
         return result_of(entered)
     leaving = None if entered is None else store.generations.records.get(entered.exit_generation or entered.number)
     if known is None or known.is_lost or leaving is None or not leaving.entry_generation:
@@ -195,7 +195,7 @@ def depart(store: Store, command: Depart) -> Applied:
 
 
 def _open_exit(store: Store, entered: BarrierGeneration) -> None:
-    """Those who have passed together leave together."""
+    """Open the generation in which the parties of a double barrier leave together."""
     now = store.now
     now.tickets += 1
     entered.exit_generation = now.tickets
@@ -216,36 +216,40 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
     store.barrier_index.add(leaving)
 
 
-# --- the end of a round -----------------------------------------------------------------------------------------------
-def _end(store: Store, round_: BarrierGeneration, state: GenerationState, detail: str = "") -> None:
-    store.generations.touch(round_.number)
-    store.barrier_index.remove(round_)
-    round_.state, round_.detail = state, detail
-    goes_on = state == "passed" and round_.style == "double" and not round_.entry_generation and round_.present > 0
-    round_.until = 0 if goes_on else _retained_until(store, round_)
-    store.barrier_index.add(round_)
+def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: str = "") -> None:
+    store.generations.touch(generation.number)
+    store.barrier_index.remove(generation)
+    generation.state, generation.detail = state, detail
+    opens_exit = (
+        state == "passed"
+        and generation.style == "double"
+        and not generation.entry_generation
+        and generation.present > 0
+    )
+    generation.until = 0 if opens_exit else _retained_until(store, generation)
+    store.barrier_index.add(generation)
     store.events.append(
         BarrierEvent(
-            state, round_.kind, round_.namespace, round_.name, round_.number, round_.present, round_.parties, detail,
+            state, generation.kind, generation.namespace, generation.name, generation.number, generation.present, generation.parties, detail,
             store.now.stamp,
         )
     )  # fmt: skip
-    if goes_on:
-        _open_exit(store, round_)
-    entered = store.generations.records.get(round_.entry_generation)
+    if opens_exit:
+        _open_exit(store, generation)
+    entered = store.generations.records.get(generation.entry_generation)
     if entered is not None:
         store.generations.touch(entered.number)
         entered.until = _retained_until(store, entered)
         store.barrier_index.add(entered)
-    _drop_if_unused(store, round_)
+    _drop_if_unused(store, generation)
 
 
-def _retained_until(store: Store, round_: BarrierGeneration) -> int:
-    return max(1, store.now.elapsed + round_.retention_ms)
+def _retained_until(store: Store, generation: BarrierGeneration) -> int:
+    return max(1, store.now.elapsed + generation.retention_ms)
 
 
 def force_end(store: Store, command: ResolveBarrier) -> Applied:
-    """Done value: the number of the round."""
+    """End the current generation at an operator's request, and return its number."""
     current = _current(store, (command.kind, command.namespace, command.name))
     if current is None:
         return Refused("not_found", f"nobody waits at {command.kind} {quoted(command.name)}", "name")
@@ -255,19 +259,19 @@ def force_end(store: Store, command: ResolveBarrier) -> Applied:
     return Done([str(current.number)])
 
 
-def remove_party(store: Store, arrival: BarrierArrival, why: str = "has died") -> None:
-    """The life on which it hangs has ended, or it does not want to wait any more."""
-    round_, current = store.generations.records[arrival.generation], _current(store, arrival.address)
-    if round_.state == "open" and not round_.entry_generation and round_.on_death == "shrink":
-        _shrink(store, round_, arrival)
+def remove_party(store: Store, arrival: BarrierArrival, reason: str = "has died") -> None:
+    """Remove a party whose lease has ended or that has stopped waiting."""
+    generation, current = store.generations.records[arrival.generation], _current(store, arrival.address)
+    if generation.state == "open" and not generation.entry_generation and generation.on_death == "shrink":
+        _shrink(store, generation, arrival)
         return
-    is_missed = round_.state == "open" and not round_.entry_generation
-    is_inside = current is not None and current.entry_generation == round_.number
+    is_missed = generation.state == "open" and not generation.entry_generation
+    is_inside = current is not None and current.entry_generation == generation.number
     _drop_arrival(store, arrival)
     if current is None or not (is_missed or is_inside):
         return
     if current.on_death == "break":
-        _end(store, current, "broken", f"{arrival.party} {why}")
+        _end(store, current, "broken", f"{arrival.party} {reason}")
         return
     store.generations.touch(current.number)
     current.lost += 1
@@ -275,30 +279,29 @@ def remove_party(store: Store, arrival: BarrierArrival, why: str = "has died") -
         _end(store, current, "passed")
 
 
-def _shrink(store: Store, round_: BarrierGeneration, arrival: BarrierArrival) -> None:
-    """Its record stays, so that it counts again if it comes back."""
+def _shrink(store: Store, generation: BarrierGeneration, arrival: BarrierArrival) -> None:
+    """Stop waiting for a lost party, but keep its arrival record so that it can rejoin."""
     store.arrivals.touch(arrival.number)
     _detach_from_lease(store, arrival)
     arrival.lease, arrival.is_lost = "", True
     _attach_to_lease(store, arrival)
-    store.generations.touch(round_.number)
-    round_.present -= 1
-    round_.lost += 1
+    store.generations.touch(generation.number)
+    generation.present -= 1
+    generation.lost += 1
 
 
-# --- forgetting -------------------------------------------------------------------------------------------------------
 def expire_one_barrier(store: Store) -> bool:
-    """As derived work: the end of somebody's patience, or one arrival of a round that has been told long enough."""
-    ending = store.barrier_index.timers.head
-    if not ending or ending[0][0] > store.now.elapsed:
+    """Time out one open generation, or delete one record past its retention. Return False if nothing is due."""
+    timers = store.barrier_index.timers.head
+    if not timers or timers[0][0] > store.now.elapsed:
         return False
-    round_ = store.generations.records[ending[0][1]]
-    if round_.state == "open":
-        _end(store, round_, "timed_out", f"{round_.present} of {round_.parties} were there in time")
+    generation = store.generations.records[timers[0][1]]
+    if generation.state == "open":
+        _end(store, generation, "timed_out", f"{generation.present} of {generation.parties} were there in time")
         return True
-    members = store.barrier_index.members.get(round_.number)
+    members = store.barrier_index.members.get(generation.number)
     if members is None:
-        _drop(store, round_)
+        _drop(store, generation)
     else:
         _drop_arrival(store, store.arrivals.records[next(iter(members))])
     return True
@@ -314,7 +317,7 @@ def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
 def _attach_to_lease(store: Store, arrival: BarrierArrival) -> None:
     store.lock_index.attach_to_lease(arrival.lease, arrival.number)
     store.barrier_index.count_by_lease[arrival.lease] += 1
-    if arrival.lease and not is_alive(store, arrival.lease):  # it ended in this very entry, or before a snapshot
+    if arrival.lease and not is_alive(store, arrival.lease):  # The lease ended in this entry or before a snapshot.
         store.lock_index.orphans.add(arrival.number)
 
 
@@ -327,20 +330,20 @@ def _detach_from_lease(store: Store, arrival: BarrierArrival) -> None:
     drop_session_if_drained(store, arrival.lease)
 
 
-def _drop_if_unused(store: Store, round_: BarrierGeneration) -> None:
-    """One that is over is kept for those who may ask again."""
+def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
+    """Delete an ended generation once no arrival can refer to its outcome."""
     is_needed = (
-        round_.is_current
-        or round_.number in store.barrier_index.members
-        or round_.entry_generation in store.generations.records
+        generation.is_current
+        or generation.number in store.barrier_index.members
+        or generation.entry_generation in store.generations.records
     )
     if not is_needed:
-        _drop(store, round_)
+        _drop(store, generation)
 
 
-def _drop(store: Store, round_: BarrierGeneration) -> None:
-    store.barrier_index.remove(round_)
-    store.generations.drop(round_.number)
+def _drop(store: Store, generation: BarrierGeneration) -> None:
+    store.barrier_index.remove(generation)
+    store.generations.drop(generation.number)
 
 
 def _arrival_of(store: Store, address: Address, party: str) -> BarrierArrival | None:
@@ -356,9 +359,9 @@ def _current(store: Store, address: Address) -> BarrierGeneration | None:
 def expect(store: Store, command: CreateLatch) -> Applied:
     current = _current(store, ("latch", command.namespace, command.name))
     if current is None:
-        refusal = _check_capacity(store)
-        if refusal is not None:
-            return refusal
+        rejection = _check_capacity(store)
+        if rejection is not None:
+            return rejection
         current = _open(store, command)
     elif current.parties != command.parties:
         return _reject_mismatch("parties", current.parties, command.parties, command.name)

@@ -1,7 +1,7 @@
-"""Rate limiters: so many deeds in a span, for everybody together.
+"""Cluster-wide rate limiters, using the generic cell rate algorithm (ITU-T I.371).
 
-Law: between any two moments no more is let through than the rate gives for the time between them, and one burst. One
-number per limiter is remembered (the generic cell rate algorithm, ITU-T I.371), and only while it matters.
+Invariant: in any time interval, a limiter grants at most its rate for that interval plus one burst. It stores one
+number, which is deleted when the limiter is idle.
 """
 
 from collections.abc import Callable
@@ -14,10 +14,11 @@ from quorate.consensus.protocol.commands.rate_limiters import ReservePermits
 
 MAX_LIMITERS = 100_000
 US_PER_MS = 1_000
-"""Of a millisecond: an interval between two deeds need not be a whole number of them."""
+"""Limiters count in microseconds, because the interval between permits may be a fraction of a millisecond."""
 
 
 def reserve_permits(store: Store, command: ReservePermits) -> Applied:
+    """Reserve permits, and return the cluster time (ms) at which the caller may use them."""
     address = (command.namespace, command.name)
     known = store.limiters.records.get(address)
     if known is None and len(store.limiters.records) >= MAX_LIMITERS:
@@ -41,7 +42,7 @@ def reserve_permits(store: Store, command: ReservePermits) -> Applied:
 
 
 def expire_one(store: Store) -> bool:
-    """One that everybody may use again as if nobody ever had."""
+    """Delete one limiter whose full burst is available again. Return False if there is none."""
     due = next_expiry(store)
     if due is None or due > store.now.elapsed:
         return False
@@ -52,9 +53,9 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Elapsed ms."""
-    limiting = store.limiter_expiry.head
-    return -(-limiting[0][0] // US_PER_MS) if limiting else None
+    """Return the cluster time (ms) at which the next limiter becomes idle, or None."""
+    expiry = store.limiter_expiry.head
+    return -(-expiry[0][0] // US_PER_MS) if expiry else None
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {ReservePermits: reserve_permits}

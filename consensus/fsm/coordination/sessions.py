@@ -1,11 +1,11 @@
-"""The life signs of outside clients, and what becomes of places when a life ends.
+"""Client sessions, and the release of locks when a session or attempt ends.
 
-Laws:
-- A session lasts by elapsed time only, and a new leader's first entry renews every one in full: by one number, so that
-  a hundred thousand hold up nobody. Each is looked at when its own time is over.
-- What hangs on a life that has ended goes one place at a time, as derived work. Its session stays until then, so that
-  nobody takes it up again meanwhile.
-- An attempt that ends by its own word lets go in the same entry; one that was lost leaves its places as orphans.
+Invariants:
+- Sessions expire by cluster monotonic time only. A new leader's first entry renews all of them by storing one
+  timestamp, so the cost does not depend on their number.
+- Housekeeping releases the tickets of an ended lease one at a time. The session record remains until then, so its ID
+  cannot be reused early.
+- An attempt that reports its outcome releases its locks in the same entry. The locks of a lost attempt become orphans.
 """
 
 from quorate.consensus.fsm.coordination.barriers import remove_party
@@ -20,7 +20,7 @@ from quorate.scheduling.model.task import Task
 
 MAX_CLIENT_SESSIONS = 100_000
 MAX_PER_ATTEMPT = 16
-"""Places one attempt may have, because all go in one entry."""
+"""Maximum number of tickets per attempt, because one entry must release all of them."""
 
 DONE = Done()
 
@@ -36,22 +36,23 @@ def begin(store: Store, command: OpenClientSession) -> Applied:
         session = ClientSession(command.id, command.ttl_ms, 0, command.label, command.principal, now.stamp)
         store.client_sessions.put(session.id, session)
         _emit(store, "opened", session)
-    # What hangs on it was granted for as long as it was told: asking for more, for less time, must not cut that short.
+    # Existing grants rely on the current TTL, so reopening the session must not shorten it.
     is_kept = store.level >= Since.HELD_AS_LONG_AS_TOLD and store.lease_in_use(session.id)
-    promised_ms = session.ttl_ms if is_kept else 0
-    _renew(store, session, max(command.ttl_ms, promised_ms))
+    minimum_ttl_ms = session.ttl_ms if is_kept else 0
+    _renew(store, session, max(command.ttl_ms, minimum_ttl_ms))
     return DONE
 
 
 def keep_alive(store: Store, command: RenewClientSessions) -> Applied:
-    gone = []
+    """Renew sessions, and return the IDs of those that no longer exist."""
+    missing = []
     for name in command.ids:
         session = store.client_sessions.records.get(name)
         if session is None or session.state != "live":
-            gone.append(name)
+            missing.append(name)
         else:
             _renew(store, session, session.ttl_ms)
-    return Done(gone)
+    return Done(missing)
 
 
 def _renew(store: Store, session: ClientSession, ttl_ms: int) -> None:
@@ -67,7 +68,7 @@ def _set_expiry(store: Store, session: ClientSession, until: int) -> None:
 
 
 def end(store: Store, command: CloseClientSession) -> Applied:
-    """That there is none is what was wanted."""
+    """Close a session. Closing an unknown session succeeds."""
     session = store.client_sessions.records.get(command.id)
     if command.only_idle and store.lease_in_use(command.id):
         return DONE
@@ -77,12 +78,12 @@ def end(store: Store, command: CloseClientSession) -> Applied:
 
 
 def renew_all(store: Store) -> None:
-    """A new leader's first entry: nobody is to suffer for the time without one."""
+    """Renew all client sessions after an election, so that time without a leader does not count against them."""
     store.now.clients_renewed = store.now.elapsed
 
 
 def expires_at(store: Store, session: ClientSession) -> int:
-    """Elapsed ms, unless it is renewed."""
+    """Return the cluster time (ms) at which a session expires unless it is renewed."""
     return max(session.expires_elapsed, store.now.clients_renewed + session.ttl_ms)
 
 
@@ -109,17 +110,17 @@ def _end(store: Store, session: ClientSession, state: SessionState) -> None:
 
 
 def release_attempt_locks(store: Store, task: Task) -> None:
-    """An attempt ends by its own word."""
+    """Release the locks and barrier arrivals of an attempt that has reported its outcome."""
     for number in list(store.lock_index.by_lease.get(attempt_lease(task), ())):
-        place = store.tickets.records.get(number)
-        if place is not None:
-            remove_ticket(store, place, "released")
+        ticket = store.tickets.records.get(number)
+        if ticket is not None:
+            remove_ticket(store, ticket, "released")
         elif number in store.arrivals.records:
             store.lock_index.orphans.add(number)
 
 
 def remove_one_orphan(store: Store) -> bool:
-    """One place, or one arrival at a barrier, whose life has ended."""
+    """Remove one ticket or barrier arrival whose lease has ended. Return False if there is none."""
     orphans = store.lock_index.orphans.head
     if not orphans:
         return False
@@ -127,10 +128,10 @@ def remove_one_orphan(store: Store) -> bool:
     if arrival is not None:
         remove_party(store, arrival)
         return True
-    place = store.tickets.records[orphans[0]]
-    session = store.client_sessions.records.get(place.lease)
-    in_peace = session is not None and session.state == "closed"
-    remove_ticket(store, place, "released" if in_peace else "lost")
+    ticket = store.tickets.records[orphans[0]]
+    session = store.client_sessions.records.get(ticket.lease)
+    was_closed = session is not None and session.state == "closed"
+    remove_ticket(store, ticket, "released" if was_closed else "lost")
     return True
 
 

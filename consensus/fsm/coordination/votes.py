@@ -1,7 +1,9 @@
-"""Votes: named voters accept or reject a value.
+"""Application-level votes, in which named voters accept or reject a value.
 
-Laws: a voter votes once. A decision is made once, as early as nothing could change it and at the latest when time is
-over; it is told to whoever asks later until it is forgotten.
+Invariants:
+- Each voter votes once.
+- A vote is decided once, as soon as the missing ballots cannot change the result and at the latest when it times out.
+  The decision stays readable for the retention period.
 """
 
 from collections.abc import Callable
@@ -53,7 +55,7 @@ def cast(store: Store, command: CastVote) -> Applied:
     vote = _find(store, command.namespace, command.name)
     if vote is None:
         return _not_found(command.name)
-    voter = next((one for one in vote.voters if one.name == command.voter), None)
+    voter = next((candidate for candidate in vote.voters if candidate.name == command.voter), None)
     if voter is None:
         return Refused("no_voter", f"{quoted(command.voter)} is not among the voters of {quoted(vote.name)}", "voter")
     before = vote.cast.get(voter.name)
@@ -110,11 +112,11 @@ def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: str)
 
 
 def expire_one(store: Store) -> bool:
-    """As derived work: a vote whose time is over, or one that was told long enough."""
-    ending = store.vote_index.timers.head
-    if not ending or ending[0][0] > store.now.elapsed:
+    """Decide one vote that has timed out, or delete one past its retention. Return False if none is due."""
+    timers = store.vote_index.timers.head
+    if not timers or timers[0][0] > store.now.elapsed:
         return False
-    vote = store.votes.records[ending[0][1]]
+    vote = store.votes.records[timers[0][1]]
     if vote.state == OPEN:
         _decide_if_clear(store, vote, is_over=True)
     else:

@@ -1,10 +1,10 @@
-"""How places come, are granted, and go: what all primitives share.
+"""Wait queues shared by locks, semaphores, elections and token rings. A ticket represents one holder or waiter.
 
-Laws:
-- The next in line is granted what it waits for in the very entry in which that becomes free, or, if much is due at
-  once, as derived work of the next ones; nobody overtakes.
-- Every grant has a fence of its own, greater than all before, whatever it is a grant of.
-- What is taken together is held together: one that fails takes the others with it.
+Invariants:
+- The first waiter is granted a lock in the entry that frees it, or in a later entry if the housekeeping budget is
+  exhausted. Waiters are never granted out of order.
+- Every grant has a new fencing token, greater than all earlier tokens of any lock or attempt.
+- A request for several locks gets all or none. If one of its tickets fails, the others are removed too.
 """
 
 from collections.abc import Sequence
@@ -19,129 +19,131 @@ from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.deadlock import SEARCH_LIMIT, WaitEdge, find_deadlock
 
 MAX_INHERITANCE_VISITS = 1_000
-"""Places looked at to hurry those on that keep a new one waiting."""
+"""Maximum number of tickets visited when propagating a new waiter's priority."""
 MIN_PRIORITY = -100
 RING = "ring"
-"""Where priority is not urgency but the order in which turns go round: nobody is hurried, and nobody hurries others."""
+"""In a token ring, `priority` is the member's position in the ring, so priority inheritance does not apply."""
 
 
-# --- looking ----------------------------------------------------------------------------------------------------------
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
-    """The waiting place that can be granted now."""
-    line, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
-    if line is None or primitive is None or line.waiting is None or primitive.delayed_until:
+    """Return the waiting ticket that can be granted now, or None."""
+    queue, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
+    if queue is None or primitive is None or queue.waiting is None or primitive.delayed_until:
         return None
-    at = 0 if primitive.kind != RING else line.waiting.bisect_left((1 - primitive.ring_position, 0)) % len(line.waiting)
-    place = store.tickets.records[line.waiting[at][1]]
-    return place if _fits(primitive, line, place.share) else None
+    position = (
+        0
+        if primitive.kind != RING
+        else queue.waiting.bisect_left((1 - primitive.ring_position, 0)) % len(queue.waiting)
+    )
+    ticket = store.tickets.records[queue.waiting[position][1]]
+    return ticket if _fits(primitive, queue, ticket.share) else None
 
 
 def is_free_for(store: Store, address: Address, share: int, priority: int) -> bool:
-    """Whether a newcomer would get it at once."""
-    line, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
+    """Return whether a new request would be granted without waiting."""
+    queue, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
     if primitive is None:
         return True
     if primitive.delayed_until:
         return False
-    if line is None:
+    if queue is None:
         return True
-    overtakes_nobody = line.waiting is None or (primitive.kind != RING and -priority < line.waiting.head[0][0])
-    return overtakes_nobody and _fits(primitive, line, share)
+    is_first = queue.waiting is None or (primitive.kind != RING and -priority < queue.waiting.head[0][0])
+    return is_first and _fits(primitive, queue, share)
 
 
-def _fits(primitive: Primitive, line: WaitQueue, share: int) -> bool:
-    return line.taken + (share or primitive.limit) <= primitive.limit
+def _fits(primitive: Primitive, queue: WaitQueue, share: int) -> bool:
+    return queue.taken + (share or primitive.limit) <= primitive.limit
 
 
 def holders_of(store: Store, address: Address, limit: int) -> list[LockTicket]:
-    """The first `limit` that hold it, the oldest place first."""
-    line = store.lock_index.queues.get(address)
-    return [] if line is None else [store.tickets.records[number] for number in line.held[:limit]]
+    """Return up to `limit` holders of a lock, oldest ticket first."""
+    queue = store.lock_index.queues.get(address)
+    return [] if queue is None else [store.tickets.records[number] for number in queue.held[:limit]]
 
 
 def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
-    """What is held there under `fence`, if it is among these."""
-    line = store.lock_index.queues.get(address)
-    if line is None:
+    """Return the ticket that holds a lock with fencing token `fence`. `numbers` lists the owner's tickets."""
+    queue = store.lock_index.queues.get(address)
+    if queue is None:
         return None
-    # Very many may hold one thing, and one may hold very many: seldom both.
-    for number in min(line.held, numbers, key=len):
-        place = store.tickets.records.get(number)
-        if place is not None and place.fence == fence and fence and place.address == address:
-            return place
+    # A lock may have many holders and an owner many locks, but rarely both. Search the shorter list.
+    for number in min(queue.held, numbers, key=len):
+        ticket = store.tickets.records.get(number)
+        if ticket is not None and ticket.fence == fence and fence and ticket.address == address:
+            return ticket
     return None
 
 
-def is_alive(store: Store, life: str) -> bool:
-    """A session's id, or `<task>.<fence>` of a running attempt."""
-    task_id, dot, fence = life.partition(".")
+def is_alive(store: Store, lease: str) -> bool:
+    """Return whether a lease is valid. A lease is a client session ID, or `<task>.<fence>` for an attempt."""
+    task_id, dot, fence = lease.partition(".")
     if dot:
         task = store.tasks.records.get(TaskId(task_id))
         return task is not None and task.state is State.RUNNING and str(task.fence) == fence
-    session = store.client_sessions.records.get(life)
+    session = store.client_sessions.records.get(lease)
     return session is not None and session.state == "live"
 
 
-# --- coming -----------------------------------------------------------------------------------------------------------
-def enqueue(store: Store, place: LockTicket) -> None:
-    """A new place, granted at once if it is free. The caller has made sure that it may wait."""
-    store.tickets.put(place.number, place)
-    store.attach_ticket(place)
-    if next_grantable(store, place.address) is place:
-        grant(store, place)
+def enqueue(store: Store, ticket: LockTicket) -> None:
+    """Add a validated ticket to its wait queue, and grant it immediately if possible."""
+    store.tickets.put(ticket.number, ticket)
+    store.attach_ticket(ticket)
+    if next_grantable(store, ticket.address) is ticket:
+        grant(store, ticket)
     else:
-        refresh(store, place.address)
-        if place.kind != RING:
-            propagate_priority(store, place)
+        refresh(store, ticket.address)
+        if ticket.kind != RING:
+            propagate_priority(store, ticket)
 
 
-def restore_ticket(store: Store, place: LockTicket) -> None:
-    """From a snapshot, after all lives and primitives."""
-    store.attach_ticket(place)
-    if not is_alive(store, place.lease):
-        store.lock_index.orphans.add(place.number)
-    refresh(store, place.address)
+def restore_ticket(store: Store, ticket: LockTicket) -> None:
+    """Index a ticket from a snapshot. Sessions, tasks and primitives must be restored first."""
+    store.attach_ticket(ticket)
+    if not is_alive(store, ticket.lease):
+        store.lock_index.orphans.add(ticket.number)
+    refresh(store, ticket.address)
 
 
-def grant(store: Store, place: LockTicket) -> None:
-    store.tickets.touch(place.number)
-    store.detach_ticket(place)
+def grant(store: Store, ticket: LockTicket) -> None:
+    store.tickets.touch(ticket.number)
+    store.detach_ticket(ticket)
     store.now.fence += 1
-    place.fence = store.now.fence
-    if place.hold_ms:
-        place.until = store.now.elapsed + place.hold_ms
-    store.attach_ticket(place)
-    if place.kind == RING:
-        store.primitives.touch(place.address)
-        store.primitives.records[place.address].ring_position = place.priority
-    refresh(store, place.address)
-    emit(store, "granted", place)
-    if place.remaining:
-        _acquire_next(store, place)
+    ticket.fence = store.now.fence
+    if ticket.hold_ms:
+        ticket.until = store.now.elapsed + ticket.hold_ms
+    store.attach_ticket(ticket)
+    if ticket.kind == RING:
+        store.primitives.touch(ticket.address)
+        store.primitives.records[ticket.address].ring_position = ticket.priority
+    refresh(store, ticket.address)
+    emit(store, "granted", ticket)
+    if ticket.remaining:
+        _acquire_next(store, ticket)
 
 
-def _acquire_next(store: Store, place: LockTicket) -> None:
-    """Of several locks the one after `place`; the places before it are held meanwhile."""
-    name, rest = place.remaining[0], place.remaining[1:]
-    address = (place.kind, place.namespace, name)
-    if store.lock_index.by_identity.get((*address, *place.party, place.identity[-1])):
-        remove_ticket(store, place, "given_up", f"its owner has {quoted(name)} by another request meanwhile")
+def _acquire_next(store: Store, ticket: LockTicket) -> None:
+    """Request the next lock of a multi-lock request while keeping those already granted."""
+    name, remaining = ticket.remaining[0], ticket.remaining[1:]
+    address = (ticket.kind, ticket.namespace, name)
+    if store.lock_index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
+        remove_ticket(store, ticket, "given_up", f"its owner has {quoted(name)} by another request meanwhile")
         return
-    if not is_free_for(store, address, place.share, place.priority):
-        way = describe_deadlock(store, place.party, address)
-        if way:
-            remove_ticket(store, place, "deadlock", way)
+    if not is_free_for(store, address, ticket.share, ticket.priority):
+        cycle = describe_deadlock(store, ticket.party, address)
+        if cycle:
+            remove_ticket(store, ticket, "deadlock", cycle)
             return
-    open_primitive(store, address, store.primitives.records[place.address].limit)
+    open_primitive(store, address, store.primitives.records[ticket.address].limit)
     store.now.tickets += 1
     new = msgspec.structs.replace(
-        place, number=store.now.tickets, name=name, remaining=rest, fence=0, keys=list(place.keys)
+        ticket, number=store.now.tickets, name=name, remaining=remaining, fence=0, keys=list(ticket.keys)
     )
     enqueue(store, new)
 
 
 def open_primitive(store: Store, address: Address, limit: int) -> None:
-    """There is one from now on. Whoever comes first says its limit."""
+    """Create a primitive if it does not exist. The first request for an idle primitive sets its limit."""
     primitive = store.primitives.records.get(address)
     if primitive is None:
         store.primitives.put(address, Primitive(*address, limit))
@@ -151,36 +153,37 @@ def open_primitive(store: Store, address: Address, limit: int) -> None:
 
 
 def grant_one(store: Store) -> bool:
-    """As derived work: the next in the first line that moves."""
-    ripe = store.lock_index.grantable.head
-    if not ripe:
+    """Grant one waiting ticket whose lock is available. Return False if there is none."""
+    grantable = store.lock_index.grantable.head
+    if not grantable:
         return False
-    place = next_grantable(store, ripe[0])
-    assert place is not None, "a line is ripe only while its next place can be granted"
-    grant(store, place)
+    ticket = next_grantable(store, grantable[0])
+    assert ticket is not None, "a line is ripe only while its next place can be granted"
+    grant(store, ticket)
     return True
 
 
-# --- going ------------------------------------------------------------------------------------------------------------
-def remove_ticket(store: Store, place: LockTicket, kind: str, detail: str = "") -> None:
-    """`kind`: `released`, `lost` (its life has ended), `given_up`, `overdue`, `deadlock`, `broken`."""
-    together = _incomplete_siblings(store, place)
-    _remove_one(store, place, kind, detail)
-    for other in together:
+def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: str = "") -> None:
+    """Remove a ticket, and the other tickets of its request if that request is incomplete.
+
+    `kind` is the event to emit: `released`, `lost` (the lease ended), `abandoned`, `overdue`, `deadlock` or `broken`.
+    """
+    siblings = _incomplete_siblings(store, ticket)
+    _remove_one(store, ticket, kind, detail)
+    for other in siblings:
         _remove_one(store, other, "released" if other.fence else kind, detail)
-    _mark_complete(store, place.first)
+    _mark_complete(store, ticket.first)
 
 
-def _incomplete_siblings(store: Store, place: LockTicket) -> list[LockTicket]:
-    """The others of a request that has not got all yet."""
-    numbers = store.lock_index.by_request.get(place.first, ())
-    places = [store.tickets.records[number] for number in numbers]
-    is_whole = all(one.fence for one in places) and not (places and places[-1].remaining)
-    return [] if is_whole else [one for one in places if one is not place]
+def _incomplete_siblings(store: Store, ticket: LockTicket) -> list[LockTicket]:
+    numbers = store.lock_index.by_request.get(ticket.first, ())
+    tickets = [store.tickets.records[number] for number in numbers]
+    is_complete = all(current.fence for current in tickets) and not (tickets and tickets[-1].remaining)
+    return [] if is_complete else [current for current in tickets if current is not ticket]
 
 
 def _mark_complete(store: Store, first: int) -> None:
-    """Of a request that had all it asked for one was let go: what is left asks for no more."""
+    """Keep a fully granted request complete after its last lock is released individually."""
     numbers = store.lock_index.by_request.get(first)
     last = store.tickets.records[numbers[-1]] if numbers else None
     if last is not None and last.remaining:
@@ -190,27 +193,27 @@ def _mark_complete(store: Store, first: int) -> None:
         store.attach_ticket(last)
 
 
-def _remove_one(store: Store, place: LockTicket, kind: str, detail: str) -> None:
-    store.detach_ticket(place)
-    store.tickets.drop(place.number)
-    store.lock_index.orphans.discard(place.number)
-    emit(store, kind, place, detail)
-    primitive = store.primitives.records[place.address]
-    if place.fence and place.delay_ms and kind == "lost":
-        set_lock_delay(store, primitive, store.now.elapsed + place.delay_ms)
+def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: str) -> None:
+    store.detach_ticket(ticket)
+    store.tickets.drop(ticket.number)
+    store.lock_index.orphans.discard(ticket.number)
+    emit(store, kind, ticket, detail)
+    primitive = store.primitives.records[ticket.address]
+    if ticket.fence and ticket.delay_ms and kind == "lost":
+        set_lock_delay(store, primitive, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)
-    drop_session_if_drained(store, place.lease)
+    drop_session_if_drained(store, ticket.lease)
 
 
-def drop_session_if_drained(store: Store, life: str) -> None:
-    """A session that has ended goes with the last that hung on it."""
-    session = store.client_sessions.records.get(life)
-    if session is not None and session.state != "live" and not store.lease_in_use(life):
-        store.client_sessions.drop(life)
+def drop_session_if_drained(store: Store, lease: str) -> None:
+    """Delete an ended client session once it owns nothing."""
+    session = store.client_sessions.records.get(lease)
+    if session is not None and session.state != "live" and not store.lease_in_use(lease):
+        store.client_sessions.drop(lease)
 
 
 def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
-    """Nobody gets it before `until` (elapsed ms); 0: it rests no longer."""
+    """Block grants until cluster time `until` (ms). 0 clears the delay."""
     store.primitives.touch(primitive.address)
     store.lock_index.remove_primitive(primitive)
     primitive.delayed_until = max(primitive.delayed_until, until) if until else 0
@@ -218,14 +221,14 @@ def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
 
 
 def close_if_idle(store: Store, primitive: Primitive) -> None:
-    """Without a place, and with nothing to remember, there is no primitive. Otherwise the next one may be granted."""
+    """Delete a primitive that has no tickets, lock delay or forced-release record, and refresh its wait queue."""
     if primitive.address not in store.lock_index.queues and not primitive.delayed_until and primitive.broken is None:
         store.primitives.drop(primitive.address)
     refresh(store, primitive.address)
 
 
 def refresh(store: Store, address: Address) -> None:
-    """After any change of a line or its primitive."""
+    """Update the index of grantable locks. Call this after any change to a wait queue or primitive."""
     if next_grantable(store, address) is None:
         store.lock_index.grantable.discard(address)
     else:
@@ -233,88 +236,89 @@ def refresh(store: Store, address: Address) -> None:
 
 
 def record_break(store: Store, primitive: Primitive, broken: ForcedRelease | None) -> None:
-    """The last time somebody took it from its holder; None: long ago."""
+    """Record the most recent forced release of a lock. None clears the record."""
     store.primitives.touch(primitive.address)
     store.lock_index.remove_primitive(primitive)
     primitive.broken = broken
     store.lock_index.add_primitive(primitive)
 
 
-# --- those who wait for each other ------------------------------------------------------------------------------------
 def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
-    """The circle, in words, that `party` would close by waiting there; "": none. `taken`: what it would hold by then,
-    beside what it holds."""
+    """Describe the cycle that `party` would create by waiting at `address`, or return "" if there is none.
+
+    `taken` lists additional locks that the party would hold by then.
+    """
     if party not in store.lock_index.parties and not taken:
-        return ""  # it holds nothing, so nobody waits for it
+        return ""  # A party that holds nothing cannot be part of a cycle.
 
     def waits_of(other: Party) -> list[WaitEdge[Party]]:
-        places = [store.tickets.records[number] for number in store.lock_index.parties.get(other, ())]
-        return [wait_at(place.address) for place in places if not place.fence]
+        tickets = [store.tickets.records[number] for number in store.lock_index.parties.get(other, ())]
+        return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
     def wait_at(address: Address) -> WaitEdge[Party]:
         wait = _wait_at(store, address)
         return wait._replace(holders=[*wait.holders, party]) if address in taken else wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
-    return ", ".join([f"{owner or life} waits for {what}" for (life, owner), what in found])
+    return ", ".join([f"{owner or lease} waits for {resource}" for (lease, owner), resource in found])
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
-    holders = [place.party for place in holders_of(store, address, SEARCH_LIMIT)]
+    holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
     any_frees = address[0] == "semaphore"
     if any_frees and len(holders) == SEARCH_LIMIT:
-        holders = []  # among so many somebody lets go
+        holders = []  # Too many holders to search. Assume that one of them will release.
     return WaitEdge(f"{address[0]} {quoted(address[2])}", holders, any_frees)
 
 
-def propagate_priority(store: Store, place: LockTicket) -> None:
-    """Whoever keeps `place` waiting is as urgent as it, wherever that one waits itself (priority inheritance)."""
-    hurried, left = [place], MAX_INHERITANCE_VISITS
-    for one in hurried:  # grows while it is gone through
-        for holder in holders_of(store, one.address, MAX_INHERITANCE_VISITS):
+def propagate_priority(store: Store, ticket: LockTicket) -> None:
+    """Raise the waiting tickets of every party that blocks `ticket` to its priority (priority inheritance)."""
+    boosted, left = [ticket], MAX_INHERITANCE_VISITS
+    for current in boosted:  # Breadth-first search: the list grows during iteration.
+        for holder in holders_of(store, current.address, MAX_INHERITANCE_VISITS):
             for number in list(store.lock_index.parties[holder.party]):
                 if not left:
                     return
                 left -= 1
                 other = store.tickets.records[number]
-                if not other.fence and other.priority < place.priority and other.kind != RING:
-                    _raise_priority(store, other, place.priority)
-                    hurried.append(other)
+                if not other.fence and other.priority < ticket.priority and other.kind != RING:
+                    _raise_priority(store, other, ticket.priority)
+                    boosted.append(other)
 
 
 def inherited_priority(store: Store, party: Party) -> int:
-    """The priority of the most urgent place that waits for `party`."""
+    """Return the highest priority among the waiters for locks that `party` holds."""
     highest = MIN_PRIORITY
     for number in store.lock_index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:
-        place = store.tickets.records[number]
-        line = store.lock_index.queues[place.address]
-        if place.fence and line.waiting is not None and place.kind != RING:
-            highest = max(highest, -line.waiting.head[0][0])
+        ticket = store.tickets.records[number]
+        queue = store.lock_index.queues[ticket.address]
+        if ticket.fence and queue.waiting is not None and ticket.kind != RING:
+            highest = max(highest, -queue.waiting.head[0][0])
     return highest
 
 
-def _raise_priority(store: Store, place: LockTicket, priority: int) -> None:
-    store.tickets.touch(place.number)
-    store.detach_ticket(place)
-    place.priority = priority
-    store.attach_ticket(place)
-    refresh(store, place.address)
+def _raise_priority(store: Store, ticket: LockTicket, priority: int) -> None:
+    store.tickets.touch(ticket.number)
+    store.detach_ticket(ticket)
+    ticket.priority = priority
+    store.attach_ticket(ticket)
+    refresh(store, ticket.address)
 
 
-def emit(store: Store, kind: str, place: LockTicket, detail: str = "") -> None:
+def emit(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:
     store.events.append(
         LockEvent(
             kind,
-            place.kind,
-            place.namespace,
-            place.name,
-            place.number,
-            place.first,
-            not place.remaining,
-            place.lease,
-            place.owner,
-            place.fence,
-            place.data,
+            ticket.kind,
+            ticket.namespace,
+            ticket.name,
+            ticket.number,
+            ticket.first,
+            not ticket.remaining,
+            ticket.lease,
+            ticket.owner,
+            ticket.fence,
+            ticket.data,
             detail,
             store.now.stamp,
         )

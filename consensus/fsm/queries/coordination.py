@@ -1,7 +1,4 @@
-"""What parties agree on, for reading.
-
-Law: nothing here changes anything; whoever reads treats the records as read-only.
-"""
+"""Queries for locks, barriers, votes and client sessions. Callers must not modify the returned records."""
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
@@ -24,69 +21,68 @@ class CoordinationQueries:
         self.votes: dict[int, VoteRecord] = store.votes.records
 
     def expires_at(self, session: ClientSession) -> int:
-        """Elapsed ms, unless it is renewed."""
+        """Return the cluster time (ms) at which a session expires unless it is renewed."""
         return sessions.expires_at(self._store, session)
 
     def primitive(self, address: Address) -> Primitive | None:
         return self._store.primitives.records.get(address)
 
     def holders(self, address: Address) -> list[LockTicket]:
-        """Of a lock, a semaphore, an election; the oldest place first."""
+        """Return the holders of a lock, semaphore or election, oldest ticket first."""
         return wait_queues.holders_of(self._store, address, locks.MAX_TICKETS)
 
     def waiting(self, address: Address, limit: int) -> list[LockTicket]:
-        """The first `limit` that wait there, in the order in which their turns come."""
-        line = self._store.lock_index.queues.get(address)
-        if line is None or line.waiting is None:
+        """Return up to `limit` waiters in queue order."""
+        queue = self._store.lock_index.queues.get(address)
+        if queue is None or queue.waiting is None:
             return []
-        return [self._store.tickets.records[number] for _, number in islice(line.waiting, limit)]
+        return [self._store.tickets.records[number] for _, number in islice(queue.waiting, limit)]
 
     def waiting_count(self, address: Address) -> int:
-        line = self._store.lock_index.queues.get(address)
-        return 0 if line is None or line.waiting is None else len(line.waiting)
+        queue = self._store.lock_index.queues.get(address)
+        return 0 if queue is None or queue.waiting is None else len(queue.waiting)
 
     def tickets_of(self, request: int) -> list[LockTicket]:
-        """The places of one request, in the order in which they are taken; [] when it has none (any more)."""
+        """Return the remaining tickets of a request in acquisition order."""
         numbers = self._store.lock_index.by_request.get(request)
         found = [self._store.tickets.records.get(number) for number in numbers or (request,)]
-        return [place for place in found if place is not None]
+        return [ticket for ticket in found if ticket is not None]
 
     def waiting_request(self, command: Acquire) -> int:
-        """The number of this very request, if it waits; 0: it does not."""
+        """Return the request number if this exact request is waiting, otherwise 0."""
         return locks.waiting_request(self._store, command)
 
     def is_fully_granted(self, request: int) -> bool:
-        """Whether it holds all it asked for."""
-        places = self.tickets_of(request)
-        return bool(places) and places[-1].fence > 0 and not places[-1].remaining
+        """Return whether a request holds all of its locks."""
+        tickets = self.tickets_of(request)
+        return bool(tickets) and tickets[-1].fence > 0 and not tickets[-1].remaining
 
     def held_by(self, session: str, limit: int) -> list[LockTicket]:
-        """What hangs on a session, oldest first."""
-        places = self._store.tickets.records
-        held = (places.get(number) for number in self._store.lock_index.by_lease.get(session, ()))
-        return list(islice((place for place in held if place is not None), limit))
+        """Return up to `limit` tickets owned by a session, oldest first."""
+        tickets = self._store.tickets.records
+        held = (tickets.get(number) for number in self._store.lock_index.by_lease.get(session, ()))
+        return list(islice((ticket for ticket in held if ticket is not None), limit))
 
     def addresses(self, kind: str, namespace: str, prefix: str, after: str) -> Iterator[Address]:
-        """Those in use whose names begin with `prefix`, behind the name `after`, in order."""
+        """Iterate in name order over the primitives in use whose names start with `prefix` and sort after `after`."""
         return _scan_names(self._store.lock_index.addresses, kind, namespace, prefix, after)
 
-    # --- barriers and latches -------------------------------------------------------------------------------------
     def generation(self, number: int) -> BarrierGeneration | None:
-        """A round at a barrier or a latch, as long as anybody may ask for it."""
+        """Return a barrier or latch generation by number, or None if it is no longer retained."""
         return self._store.generations.records.get(number)
 
     def current_generation(self, address: Address) -> BarrierGeneration | None:
-        """The one that waits for its parties, or has passed once for all."""
+        """Return the open generation of a barrier, or the passed generation of a one-shot barrier."""
         number = self._store.barrier_index.current.get(address)
         return None if number is None else self._store.generations.records[number]
 
     def arrivals(self, number: int, limit: int) -> list[BarrierArrival]:
-        """The first `limit` parties of a round."""
+        """Return the first `limit` arrivals of a generation."""
         members = self._store.barrier_index.members.get(number, {})
-        return [self._store.arrivals.records[one] for one in islice(members, limit)]
+        return [self._store.arrivals.records[arrival] for arrival in islice(members, limit)]
 
     def barrier_addresses(self, kind: str, namespace: str, prefix: str, after: str) -> Iterator[Address]:
-        """As `addresses`, of barriers or latches."""
+        """Iterate in name order over the barriers or latches whose names start with `prefix` and sort after `after`."""
         return _scan_names(self._store.barrier_index.addresses, kind, namespace, prefix, after)
 
     def vote(self, namespace: str, name: str) -> VoteRecord | None:
@@ -94,28 +90,28 @@ class CoordinationQueries:
         return None if number is None else self.votes[number]
 
     def vote_addresses(self, namespace: str, prefix: str, after: str) -> Iterator[Address]:
-        """As `addresses`."""
+        """Iterate in name order over the votes whose names start with `prefix` and sort after `after`."""
         return _scan_names(self._store.vote_index.addresses, "vote", namespace, prefix, after)
 
     @property
     def ticket_counts(self) -> Mapping[tuple[str, bool], int]:
-        """How many places there are of each (kind, held rather than waiting)."""
+        """Number of tickets by (primitive kind, whether the ticket is granted)."""
         return self._store.lock_index.ticket_counts
 
     def ticket_count_of(self, session: str) -> int:
-        """How much hangs on it, held or waited for; arrivals at barriers aside."""
+        """Return the number of locks that a session holds or waits for, excluding barrier arrivals."""
         return len(self._store.lock_index.by_lease.get(session, ())) - self._store.barrier_index.count_by_lease.get(
             session, 0
         )
 
-    def ahead_of(self, place: LockTicket) -> int:
-        """How many that wait there are served before."""
-        line = self._store.lock_index.queues.get(place.address)
-        return 0 if line is None or line.waiting is None or place.fence else line.waiting.bisect_left(place.rank)
+    def ahead_of(self, ticket: LockTicket) -> int:
+        """Return the number of waiters ahead of a ticket."""
+        queue = self._store.lock_index.queues.get(ticket.address)
+        return 0 if queue is None or queue.waiting is None or ticket.fence else queue.waiting.bisect_left(ticket.rank)
 
     @property
     def count(self) -> int:
-        """Locks and their like there are."""
+        """Number of locks, semaphores, elections and token rings in the state."""
         return len(self._store.primitives.records)
 
     @property

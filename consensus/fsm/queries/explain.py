@@ -1,7 +1,6 @@
-"""How a ready task stands: its place in line, and what keeps it from each peer.
+"""Explains why a ready task is not running: its queue position and its eligibility on each peer.
 
-Law: it asks the gates that decide, and changes nothing. What it tells is what a person would have to know to move the
-task.
+Invariant: explanations use the same checks as claims and do not change the state.
 """
 
 import msgspec
@@ -25,8 +24,11 @@ NO_HANDLER = "no_handler"
 
 
 class PeerEligibility(msgspec.Struct, frozen=True):
-    """`obstacle`: `no_handler`, `no_suitable_peer`, `no_free_peer`, `paused`, `circuit_open`, `busy` ...; "": it may
-    have the task at once. `missing`: what exactly, in words."""
+    """Whether one peer can run a task.
+
+    `blocking_reason` is a code such as `no_handler`, `paused` or `busy`, or "" if the peer can start the task now.
+    `missing` describes the unmet requirements.
+    """
 
     peer: str
     blocking_reason: str
@@ -35,44 +37,48 @@ class PeerEligibility(msgspec.Struct, frozen=True):
 
 class TaskExplanation(msgspec.Struct, frozen=True):
     ahead: int
-    """Tasks of its queue that stand before it."""
+    """Number of tasks ahead of this one in its queue."""
     priority_offset_ms: int
     run_ms: int
-    """How long attempts of its handler take; 0: not known yet."""
+    """Mean run time of the task's handler, or 0 if it is unknown."""
     slots: int
-    """Attempts that the peers which may have it can run at once."""
+    """Total number of slots on the eligible peers."""
     peers: tuple[PeerEligibility, ...]
     pauses: tuple[PauseRecord, ...]
-    """Those that keep it from every peer."""
+    """Pauses that block the task on every peer."""
     quota: tuple[int, int] | None
-    """(running, allowed) in its namespace, if there is such a limit."""
+    """(running tasks, limit) of the task's namespace, if it has such a limit."""
     throttle: ThrottleState | None
     breaker: Breaker | None
-    """Of its handler, unless closed."""
+    """The circuit breaker of the task's handler, unless it is closed."""
 
 
 def explain_task(store: Store, task: Task) -> TaskExplanation:
     sessions = [store.sessions.records[peer] for peer in sorted(store.sessions.records)]
     peers = peer_eligibility(store, task)
-    fit = [session.slots for session, at in zip(sessions, peers, strict=True) if at.blocking_reason in ("", BUSY)]
-    space = store.namespaces.records.get(task.namespace)
+    slots = [
+        session.slots
+        for session, eligibility in zip(sessions, peers, strict=True)
+        if eligibility.blocking_reason in ("", BUSY)
+    ]
+    namespace = store.namespaces.records.get(task.namespace)
     throttle = key_of(task)
     breaker = store.breakers.records.get(("handler", task.current_handler))
     return TaskExplanation(
         _ahead(store, task),
         priority_offset_of(task),
         expected_ms(store, task.current_handler),
-        sum(fit),
+        sum(slots),
         peers,
         pauses.blocking_pauses(store, task),
-        (store.running_in(task.namespace), space.running) if space is not None and space.running else None,
+        (store.running_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
         None if throttle is None else store.throttles.records.get(throttle),
         breaker if breaker is not None and breaker.state != "closed" else None,
     )
 
 
 def peer_eligibility(store: Store, task: Task) -> tuple[PeerEligibility, ...]:
-    """What would keep each peer from the task if it were ready, by name in order."""
+    """Return each peer's eligibility to run the task if it were ready, sorted by peer ID."""
     return tuple(
         [_eligibility_on(store, task, store.sessions.records[peer]) for peer in sorted(store.sessions.records)]
     )
@@ -96,23 +102,25 @@ def _eligibility_on(store: Store, task: Task, session: PeerSession) -> PeerEligi
 
 
 def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
-    """Of the version of its handler, of the place and the resources it demands."""
-    words = []
+    """Describe the handler version, constraints and resources that a peer lacks."""
+    missing = []
     if not has_version(store, session, task):
-        there = ", ".join(versions_of(session.info, task.current_handler))
-        words.append(f"version {version_for(store, task, session.peer)} of {task.current_handler}: it has {there}")
+        available = ", ".join(versions_of(session.info, task.current_handler))
+        missing.append(
+            f"version {version_for(store, task, session.peer)} of {task.current_handler}: it has {available}"
+        )
     if task.options is None:
-        return tuple(words)
+        return tuple(missing)
     total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
-    words += [
+    missing += [
         format_constraint(constraint)
         for constraint in unmet_constraints(session.peer, session.info, task.options.where)
     ]
     for name, amount in sorted(task.options.requires.items()):
-        has = total.get(name, 0)
-        free = has - held.get(name, 0)
-        if has < amount:
-            words.append(f"{name} {to_units(amount)}: it has {to_units(has)}")
+        capacity = total.get(name, 0)
+        free = capacity - held.get(name, 0)
+        if capacity < amount:
+            missing.append(f"{name} {to_units(amount)}: it has {to_units(capacity)}")
         elif free < amount:
-            words.append(f"{name} {to_units(amount)}: {to_units(max(0, free))} of {to_units(has)} is free")
-    return tuple(words)
+            missing.append(f"{name} {to_units(amount)}: {to_units(max(0, free))} of {to_units(capacity)} is free")
+    return tuple(missing)

@@ -1,4 +1,4 @@
-"""What may be asked of groups, read from the state as it is."""
+"""Queries for task groups and their members."""
 
 from collections.abc import Iterator, Mapping
 from itertools import islice
@@ -12,7 +12,7 @@ NO_GROUP = TaskId("")
 
 
 class GroupQueries:
-    """Every record is as it stands: to be rendered, not kept."""
+    """Read-only view of task groups. Later entries modify the returned records in place, so do not retain them."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -24,22 +24,22 @@ class GroupQueries:
         return self._store.groups.records.get(group)
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
-        """The group of that key, as long as its record is kept."""
+        """Return the ID of the group with this idempotency key, if the group is still retained."""
         return self._store.group_index.keys.get((namespace, key))
 
     def group_for_children(self, task: Task) -> TaskId:
-        """The group that what an attempt of the task submits joins: its own, but what undoes a step adds none."""
+        """Return the group that tasks submitted by `task` join. Tasks submitted by a compensation join no group."""
         if task.options is None or task.options.stage == COMPENSATION_STAGE:
             return NO_GROUP
         return TaskId(task.options.group)
 
     def mode_of(self, task: Task) -> str:
-        """Of the group that `joined_by` names; "" if there is none."""
+        """Return the mode of the group that the task's children would join, or "" if there is none."""
         group = self._store.groups.records.get(self.group_for_children(task))
         return "" if group is None else group.mode
 
     def work_queue_is_idle(self, worker: TaskId) -> bool:
-        """Whether, as far as is known here, a worker that holds nothing would be told to wait."""
+        """Return whether the local state shows that a worker would have to wait for an item."""
         task = self._store.tasks.records.get(worker)
         group = self._store.groups.records.get(TaskId(task.options.group)) if task and task.options else None
         if group is None or not group.open or worker in self._store.group_index.taken:
@@ -47,29 +47,29 @@ class GroupQueries:
         return group.id not in self._store.group_index.waiting
 
     def newest(self, below: int) -> Iterator[GroupRecord]:
-        """Groups with `seq < below`, newest first."""
+        """Iterate over groups with `seq < below`, newest first."""
         return self._store.group_index.newest(below)
 
     def member(self, task: TaskId) -> GroupMember | None:
         return self._store.members.records.get(task)
 
     def members(self, group: TaskId, above: int, limit: int) -> list[GroupMember]:
-        """Those with `number > above`, in order. Numbers are given in turn, from 1."""
+        """Return up to `limit` members with `number > above`. Members are numbered consecutively from 1."""
         tasks = self._store.group_index.members.get(group, [])
         return [self._store.members.records[task] for task in tasks[above : above + limit]]
 
     def unsuccessful(self, group: TaskId, limit: int) -> list[TaskId]:
-        """The first members that have failed or were cancelled."""
+        """Return up to `limit` members that failed or were cancelled."""
         records = self._store.members.records
         tasks = self._store.group_index.members.get(group, [])
         return list(islice((task for task in tasks if records[task].outcome in ("failed", "cancelled")), limit))
 
     def live_counts(self, group: TaskId) -> Mapping[State, int]:
-        """Of its live tasks, compensations included."""
+        """Count the group's live tasks by state, including compensations."""
         return self._store.group_index.states.get(group, {})
 
     def work_queue(self, group: TaskId) -> list[WorkItem]:
-        """The items that are not done yet, in order."""
+        """Return the unfinished items of the group's work queue, in order."""
         items = self._store.items.records
         return [items[address] for address in sorted(items) if address[0] == group]
 
@@ -83,6 +83,6 @@ class GroupQueries:
         return running
 
     def pending_compensations(self, group: TaskId) -> list[GroupMember]:
-        """Steps of a saga that would have to be undone, the first to be undone first."""
+        """Return the saga steps that a rollback would compensate, in compensation order."""
         ends = reversed(list(self._store.group_index.uncompensated.get(group, ())))
         return [self._store.members.records[self._store.group_index.by_end[end]] for end in ends]

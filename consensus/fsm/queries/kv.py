@@ -1,7 +1,4 @@
-"""What is kept for users beside their tasks, for reading: values and checkpoints.
-
-Law: nothing here changes anything; whoever reads treats the records as read-only.
-"""
+"""Queries for key-value entries and checkpoints. Callers must not modify the returned records."""
 
 from collections.abc import Callable
 from typing import Any
@@ -37,7 +34,7 @@ class KvQueries:
         return self._store.values.records.get((namespace, key))
 
     def values(self, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
-        """In the order of their keys."""
+        """Return up to `limit` entries whose keys start with `prefix` and sort after `after`, in key order."""
         return kv.select(self._store, namespace, prefix, after, limit)
 
     @property
@@ -56,5 +53,5 @@ class KvQueries:
         return self._store.checkpoint_index.size
 
     def resume_candidates(self, task: TaskId) -> tuple[SavedCheckpoint, ...]:
-        """What the next attempt may begin from, the best first."""
+        """Return the checkpoints from which the task's next attempt may resume, newest first."""
         return checkpoint_retention.resume_candidates(self._store, task)

@@ -1,7 +1,4 @@
-"""Branches and conflicts, for reading, the newest first.
-
-Law: nothing here changes anything; whoever reads treats the records as read-only.
-"""
+"""Queries for partition episodes and conflicts. Callers must not modify the returned records."""
 
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, EpisodeKey, ReconciliationRecord
 from quorate.consensus.fsm.store.store import Store
@@ -15,29 +12,30 @@ class ReconciliationQueries:
         return self._store.reconciliations.records.get(key)
 
     def latest_partition_ms(self, peer: str) -> int:
-        """Of the branches of this peer; 0: there are none."""
-        return max((cut_ms for one, cut_ms in self._store.reconciliations.records if one == peer), default=0)
+        """Return the start time of a peer's latest partition episode, or 0 if it has none."""
+        return max(
+            (started_ms for owner, started_ms in self._store.reconciliations.records if owner == peer), default=0
+        )
 
     def conflict(self, number: int) -> ConflictRecord | None:
         return self._store.conflicts.records.get(number)
 
     def episode_by_number(self, number: int) -> ReconciliationRecord | None:
-        """The one of that number."""
         found = next(iter(self._store.conflict_index.episodes.irange((number, ("", 0)), None, (True, False))), None)
         return self._store.reconciliations.records[found[1]] if found is not None and found[0] == number else None
 
     def episodes(self, below: int | None = None) -> list[ReconciliationRecord]:
-        """Those with a lower number (None: all)."""
+        """Return the episodes numbered below `below` (all if None), newest first."""
         end = None if below is None else (below, ("", 0))
         found = self._store.conflict_index.episodes.irange(None, end, (True, False), reverse=True)
         return [self._store.reconciliations.records[key] for _, key in found]
 
     def conflicts(self, below: int | None = None) -> list[ConflictRecord]:
-        """As `branches`."""
+        """Return the conflicts numbered below `below` (all if None), newest first."""
         found = self._store.conflict_index.numbers.irange(None, below, (True, False), reverse=True)
         return [self._store.conflicts.records[number] for number in found]
 
     @property
     def open_count(self) -> int:
-        """Conflicts that are not settled."""
+        """Number of unresolved conflicts."""
         return len(self._store.conflict_index.open)

@@ -1,8 +1,10 @@
-"""Room for what requires much: which peer keeps free, for a ready task that fits nowhere, what others give back.
+"""Capacity reservations, which prevent small tasks from starving a task with large resource requests.
 
-Law: read from the state alone, so all peers read the same. It is advice to planners: claims obey the gates, no more.
-Without it small tasks, which fit into every gap, would pass a large one for ever. It stands in its order all the same:
-what stands before it goes first (Lifka, 1995: EASY backfilling, without its look at the expected ends).
+One peer stops giving the required resources to tasks queued behind the starved task. Tasks ahead of it still go first.
+This is EASY backfilling (Lifka, 1995) without run time estimates.
+
+Invariant: reservations are computed from the state alone, so all peers agree on them. They guide planners, but claims
+do not enforce them.
 """
 
 from collections.abc import Iterable
@@ -18,56 +20,58 @@ from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
 
 STARVATION_MS = 10_000
-"""So long others may pass a ready task for which there is no room: one step of priority."""
+"""How long a ready task waits for resources before it gets a reservation. This equals one priority step."""
 MAX_STARVED_CLASSES = 16
-"""Of those for which there is no room, the first in order: more than there are peers to keep it."""
+"""Maximum number of starved scheduling classes considered at once. This exceeds the usual number of peers."""
 
 
 def assignment_candidates(store: Store, session: PeerSession, limit: int) -> list[Task]:
-    """The first ready tasks that may be granted to this session now, in order. Between them stand the first of the
-    lanes passed over for too long; they do not count towards the limit."""
-    by_seq = store.by_seq
-    passed_over: set[int] = set()
+    """Return the first `limit` tasks that may be granted to a peer, in order.
 
-    def shown(keys: SortedInts) -> Iterable[int] | None:
+    The first task of each starved scheduling class is included at its position and does not count towards `limit`.
+    """
+    by_seq = store.by_seq
+    starved: set[int] = set()
+
+    def select(keys: SortedInts) -> Iterable[int] | None:
         first = keys.head[0]
         task = by_seq[first & SEQ_MASK]
-        name = class_blocking_reason(store, task, session)
-        if not name:
+        reason = class_blocking_reason(store, task, session)
+        if not reason:
             return runnable_keys(store, session, keys)
-        if name != NO_FREE_PEER or not _is_starved(store, task):
+        if reason != NO_FREE_PEER or not _is_starved(store, task):
             return None
-        passed_over.add(task.seq)
+        starved.add(task.seq)
         return (first,)
 
     found: list[Task] = []
-    left, lanes = limit, MAX_STARVED_CLASSES
-    for seq in store.ready.iter_seqs(session.info.handlers, shown):
-        if seq not in passed_over:
+    left, starved_left = limit, MAX_STARVED_CLASSES
+    for seq in store.ready.iter_seqs(session.info.handlers, select):
+        if seq not in starved:
             found.append(by_seq[seq])
             left -= 1
             if not left:
                 break
-        elif lanes:
+        elif starved_left:
             found.append(by_seq[seq])
-            lanes -= 1
+            starved_left -= 1
     return found
 
 
 def reserving_peer(store: Store, task: Task) -> str:
-    """The peer that gives nothing of what this ready task lacks to tasks that stand behind it; "": there is no need."""
+    """Return the peer that reserves capacity for a starved task, or "" if no reservation is needed."""
     if not _is_starved(store, task):
         return ""
-    able = []
+    suitable = []
     for session in store.sessions.records.values():
         if task.current_handler not in session.info.handlers or not session.slots:
             continue
-        name = blocking_reason(store, task, session)
-        if not name and session.running < session.slots:
+        reason = blocking_reason(store, task, session)
+        if not reason and session.running < session.slots:
             return ""
-        if name == NO_FREE_PEER:
-            able.append(session.peer)
-    return by_affinity(task.id, able)[0] if able else ""
+        if reason == NO_FREE_PEER:
+            suitable.append(session.peer)
+    return by_affinity(task.id, suitable)[0] if suitable else ""
 
 
 def _is_starved(store: Store, task: Task) -> bool:

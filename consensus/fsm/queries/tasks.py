@@ -1,11 +1,9 @@
-"""Which tasks somebody means: by what they say of themselves, and by when they came or ended.
+"""Task filters and queries over live tasks.
 
-Law: a filter asks the record alone, so live tasks, stubs and history are filtered by one rule; only the reason of a
-ready task is not in its record (`reason_of` in `reads.py`).
-
-Reads of the live tasks.
-
-Law: bounded: a selection looks at no more tasks than it was allowed to, and says where to go on.
+Invariants:
+- A filter reads only the task record, so the same code filters live tasks, tombstones and history. The exception is the
+  blocking reason of a ready task, which `reason_of` computes.
+- A query scans a bounded number of tasks and reports where to continue.
 """
 
 from collections.abc import Iterator
@@ -18,11 +16,11 @@ from quorate.consensus.fsm.tasks.eligibility import blocking_reason
 from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
 
 LAST_SEQ = 1 << 62
-"""Above every `seq`."""
+"""An upper bound for every task sequence number."""
 
 
 class TaskFilter(msgspec.Struct, frozen=True):
-    """All that is said must hold; None or empty: any."""
+    """Criteria for selecting tasks. A task must match every field that is set."""
 
     namespace: str | None = None
     queue: str | None = None
@@ -31,19 +29,19 @@ class TaskFilter(msgspec.Struct, frozen=True):
     labels: tuple[tuple[str, str], ...] = ()
     group: str | None = None
     schedule: str | None = None
-    """As `namespace/name`."""
+    """Schedule name, as `namespace/name`."""
     reason: str | None = None
     error: str | None = None
-    """The type of the last error."""
+    """Type of the task's last error."""
     submitted_before_ms: Ms | None = None
     submitted_after_ms: Ms | None = None
     ended_before_ms: Ms | None = None
-    """Wall ms, not included; also `ended_after_ms`: a task that lives matches neither."""
+    """Exclusive bound in Unix ms. Live tasks match neither this field nor `ended_after_ms`."""
     ended_after_ms: Ms | None = None
     ids: frozenset[TaskId] | None = None
 
     def matches(self, task: Task) -> bool:
-        """But for the reason, which the state knows better than the record."""
+        """Return whether a task matches all criteria except `reason`, which requires the store."""
         return (
             (self.namespace is None or self.namespace == task.namespace)
             and (self.queue is None or self.queue == task.queue)
@@ -54,7 +52,7 @@ class TaskFilter(msgspec.Struct, frozen=True):
 
     @property
     def is_simple(self) -> bool:
-        """Nothing is asked but the four that are in every event."""
+        """Whether the filter uses only the fields that every task event has: namespace, queue, state and handler."""
         return not (
             self.labels
             or self.group is not None
@@ -68,12 +66,12 @@ class TaskFilter(msgspec.Struct, frozen=True):
         )
 
     def _matches_extended(self, task: Task) -> bool:
-        terms, labels = task.options, task.labels or {}
+        options, labels = task.options, task.labels or {}
         submitted_ms, ended_ms = task.submitted_stamp >> 16, task.ended_stamp >> 16
         return (
             all(labels.get(name) == value for name, value in self.labels)
-            and (self.group is None or (terms is not None and terms.group == self.group))
-            and (self.schedule is None or (terms is not None and terms.schedule == self.schedule))
+            and (self.group is None or (options is not None and options.group == self.group))
+            and (self.schedule is None or (options is not None and options.schedule == self.schedule))
             and (self.error is None or (task.error is not None and task.error.type == self.error))
             and (self.ids is None or task.id in self.ids)
             and (self.submitted_before_ms is None or submitted_ms < self.submitted_before_ms)
@@ -84,47 +82,47 @@ class TaskFilter(msgspec.Struct, frozen=True):
 
 
 class SeqRange(msgspec.Struct, frozen=True):
-    """Tasks with `above < seq < below`, in which order."""
+    """The range of tasks with `above < seq < below`, and the order in which to list them."""
 
     above: int = 0
     below: int = LAST_SEQ
     order: Literal["newest", "oldest"] = "newest"
 
     def after(self, seq: int) -> "SeqRange":
-        """What comes after that task."""
+        """Return the part of the range that follows the task with sequence number `seq`."""
         if self.order == "newest":
             return SeqRange(self.above, seq, "newest")
         return SeqRange(seq, self.below, "oldest")
 
 
 class TaskSelection(msgspec.Struct, frozen=True):
-    """`tasks` in the order asked for. `stopped_at`: the `seq` looked at last, if there may be more beyond it."""
+    """One page of tasks. `stopped_at` is the last `seq` scanned, or None if the scan reached the end."""
 
     tasks: list[Task]
     stopped_at: int | None
 
 
-def select(store: Store, wanted: TaskFilter, seqs: Iterator[int], limit: int, scan: int) -> TaskSelection:
-    """The first `limit` wanted ones along `seqs`, after looking at `scan` of them at most."""
+def select(store: Store, task_filter: TaskFilter, seqs: Iterator[int], limit: int, scan: int) -> TaskSelection:
+    """Return up to `limit` matching tasks, scanning at most `scan` entries of `seqs`."""
     chosen: list[Task] = []
-    for looked_at, seq in enumerate(seqs, start=1):
+    for scanned, seq in enumerate(seqs, start=1):
         task = store.by_seq[seq]
-        if wanted.matches(task) and (wanted.reason is None or wanted.reason == reason_of(store, task)):
+        if task_filter.matches(task) and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
             chosen.append(task)
-        if len(chosen) == limit or looked_at == scan:
+        if len(chosen) == limit or scanned == scan:
             return TaskSelection(chosen, seq)
     return TaskSelection(chosen, None)
 
 
 def reason_of(store: Store, task: Task) -> str:
-    """Why a live task stays where it is, in a stable word; "" if there is nothing to say."""
+    """Return the code that explains why a live task is waiting, or "" if there is none."""
     if task.reason or task.state is not State.READY:
         return task.reason
     return blocking_reason(store, task, None)
 
 
 def counts(store: Store) -> dict[str, dict[State, int]]:
-    """Live tasks by queue and state, zeros left out."""
+    """Count live tasks by queue and state, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
     live = [state for state in State if state not in TERMINAL_STATES]
     for name in sorted(store.counts):

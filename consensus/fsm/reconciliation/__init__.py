@@ -1,1 +1,1 @@
-"""What the log makes of the deeds of islands (`consensus/islands/DESIGN.md`)."""
+"""Reconciliation of results produced on islands (minority partitions). See `consensus/islands/DESIGN.md`."""

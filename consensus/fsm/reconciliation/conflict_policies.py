@@ -1,10 +1,12 @@
-"""What the rule of a conflict says, as far as it can be said now, and what follows from it.
+"""Automatic resolution of conflicts according to each task's `on_conflict` policy.
 
-Laws:
-- `keep_first` and `keep_latest` compare ends by (clock stamp, peer), and what has failed loses to all else: whatever
-  order islands heal in, the same end stands. So it is among islands by `keep_majority`, which is `keep_first` for them.
-- A merged result replaces the end it was made from, and no other: if there is another one by then, it is made anew.
-- The cluster's word stands until its rule or a person has decided.
+Invariants:
+- `keep_first` and `keep_latest` compare outcomes by (timestamp, peer), and a failure loses to any other outcome. The
+  winner therefore does not depend on the order in which partitions heal. Between two offline results, `keep_majority`
+  behaves like `keep_first`.
+- A merged result replaces only the outcome from which it was computed. If that outcome has changed, the merge runs
+  again.
+- The cluster's outcome stays in effect until the policy or an operator decides otherwise.
 """
 
 from quorate.consensus.fsm.reconciliation import adoption, conflicts, resolution_tasks
@@ -22,7 +24,7 @@ FAILED, CANCELLED = State.FAILED, State.CANCELLED
 
 
 def decide(store: Store, conflict: ConflictRecord) -> None:
-    """As soon as the record is there, and when the task has ended for which it waited."""
+    """Apply a conflict's policy. This runs when the conflict is created and again when the awaited task ends."""
     island, cluster, rule = conflict.island, conflict.cluster, conflict.rule
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
@@ -37,14 +39,14 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster.state in TERMINAL_STATES:
         _compare(store, conflict, rule, cluster)
     elif rule == "keep_first":
-        accept_island_result(store, conflict)  # who still runs it has not ended it
+        accept_island_result(store, conflict)  # The cluster's attempt is still running, so it is later.
     else:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
 
 
 def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: ConflictSide) -> None:
     if rule != "merge":
-        ends = [(one.ended_stamp, one.peer) for one in (conflict.island, cluster)]
+        ends = [(side.ended_stamp, side.peer) for side in (conflict.island, cluster)]
         wins = ends[0] > ends[1] if rule == "keep_latest" else ends[0] < ends[1]
         if wins:
             accept_island_result(store, conflict)
@@ -57,9 +59,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
 
 
 def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
-    """Whether its rule is to keep what a majority has said, and one has. An end that another island has brought is
-    nobody's but that island's, and an attempt that runs may yet come to nothing.
-    """
+    """Return whether `keep_majority` applies: the task has ended, and not with another offline result."""
     if conflict.rule != "keep_majority" or conflict.cluster is None or conflict.cluster.state not in TERMINAL_STATES:
         return False
     task = current_task(store, conflict)
@@ -67,69 +67,66 @@ def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
 
 
 def _may_have_effects(island: ConflictSide) -> bool:
-    """A handler that raises an error of its own says that nothing is left."""
+    """Return False only if the handler raised its own error, which is assumed to leave no side effects."""
     return island.state is not FAILED or (island.error is not None and island.error.type in AMBIGUOUS_ERRORS)
 
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
-    """The task as it is now, live or ended; None: it was forgotten."""
+    """Return the conflict's live or ended task, or None if it was purged."""
     live = store.tasks.records.get(conflict.task)
     if live is not None:
         return live
-    stub = store.tombstones.records.get(conflict.task)
-    if stub is not None and stub.packed:
-        return stub.record
+    tombstone = store.tombstones.records.get(conflict.task)
+    if tombstone is not None and tombstone.packed:
+        return tombstone.record
     task = unpack_task(conflict.record) if conflict.record else None
     if task is None or is_purged(store, task.end_seq):
         return None
-    return None if stub is not None or (task.key and (task.namespace, task.key) in store.keys) else task
+    return None if tombstone is not None or (task.key and (task.namespace, task.key) in store.keys) else task
 
 
 def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
-    """The island's result stands."""
+    """Resolve a conflict in favor of the offline result."""
     assert conflict.offline_result is not None
     _replace_result(store, conflict, conflict.offline_result, "island")
 
 
-def _replace_result(store: Store, conflict: ConflictRecord, deed: OfflineResult, outcome: Outcome) -> None:
-    """The task ends anew, with what that deed has brought, if that can be."""
-    task, why_not = current_task(store, conflict), check_replaceable(store, conflict, deed)
-    if task is None or why_not:
-        conflicts.settle(store, conflict, "cluster", f"the cluster's word had to stand: {why_not}")
+def _replace_result(store: Store, conflict: ConflictRecord, offline_result: OfflineResult, outcome: Outcome) -> None:
+    """Replace the task's outcome with an offline result if possible, and settle the conflict."""
+    task, problem = current_task(store, conflict), check_replaceable(store, conflict, offline_result)
+    if task is None or problem:
+        conflicts.settle(store, conflict, "cluster", f"the cluster's word had to stand: {problem}")
         return
     if task.state in TERMINAL_STATES:
         adoption.revive(store, task)
-    adoption.adopt(store, task, deed)
+    adoption.adopt(store, task, offline_result)
     conflicts.settle(store, conflict, outcome)
 
 
-def check_replaceable(store: Store, conflict: ConflictRecord, deed: OfflineResult) -> str:
-    """Why the task cannot have what that deed has brought; "": it can."""
+def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> str:
+    """Return why an offline result cannot replace the task's outcome, or "" if it can."""
     task = current_task(store, conflict)
     if task is None:
         return "the task was forgotten"
     if conflict.cause == "key_reused":
         return "the key is that of another task"
-    refused = validate_member_retry(store, task) if task.state in TERMINAL_STATES else None
-    return adoption.check_effects(store, deed) if refused is None else refused.detail
-
-
-# --- what follows from the ends of tasks ---------------------------------------------------------
+    rejection = validate_member_retry(store, task) if task.state in TERMINAL_STATES else None
+    return adoption.check_effects(store, offline_result) if rejection is None else rejection.detail
 
 
 def advance_one(store: Store) -> bool:
-    """One unit of derived work: the first conflict whose task has ended."""
+    """Advance the next conflict whose awaited task has ended. Return False if there is none."""
     if not store.conflict_index.due.head:
         return False
     conflict = store.conflicts.records[store.conflict_index.due.head[0]]
-    stub = store.tombstones.records.get(conflict.awaits)
-    ended = None if stub is None else stub.record
+    tombstone = store.tombstones.records.get(conflict.awaits)
+    ended = None if tombstone is None else tombstone.record
     if conflict.phase == "waiting":
         _decide_by_end(store, conflict, ended)
     elif ended is None or ended.state is not State.SUCCEEDED:
-        why = "was lost" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
+        reason = "was lost" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
         conflicts.set_phase(
-            store, conflict, "asked", detail=f"task {conflict.awaits}, which was {conflict.phase}, {why}"
+            store, conflict, "asked", detail=f"task {conflict.awaits}, which was {conflict.phase}, {reason}"
         )
     elif conflict.phase == "undoing":
         conflicts.settle(store, conflict, "undone")
@@ -139,7 +136,7 @@ def advance_one(store: Store) -> bool:
 
 
 def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -> None:
-    """None: it has been forgotten already. There is no other end to wait for."""
+    """Decide a conflict after the cluster's attempt has ended. `ended` is None if the task was already purged."""
     if ended is None:
         conflicts.settle(store, conflict, "cluster", "the task has ended and was forgotten")
         return
@@ -149,16 +146,16 @@ def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -
 
 
 def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None:
-    """By compare-and-set."""
+    """Commit a merged result by compare-and-set on the task's `end_seq`."""
     task = current_task(store, conflict)
     if task is None or task.end_seq == conflict.merge_base:
-        deed = conflict.offline_result
-        assert deed is not None
-        made = OfflineResult(
-            deed.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp,
+        offline_result = conflict.offline_result
+        assert offline_result is not None
+        merged_result = OfflineResult(
+            offline_result.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp,
             (SetResult(merged.result or b"null"),),
         )  # fmt: skip
-        _replace_result(store, conflict, made, "merged")
+        _replace_result(store, conflict, merged_result, "merged")
         return
     conflicts.set_phase(store, conflict, "asked")
     if task.state in TERMINAL_STATES:

@@ -1,7 +1,7 @@
-"""Conflicts: what was done on an island although the cluster has something else to say of the task.
+"""Conflicts between an offline result and the cluster's state of the same task.
 
-Law: none is dropped in silence. Each is a record with what both sides say, its rule and its outcome; settled ones go
-with the history, the oldest first, or earlier when there are too many; open ones never.
+Invariant: every conflict is recorded with both sides, its policy and its outcome. Open conflicts are never deleted.
+Settled conflicts expire with history retention, oldest first, or earlier if there are too many.
 """
 
 from quorate.consensus.fsm.reconciliation import episodes
@@ -29,50 +29,53 @@ DEFAULT_OPTIONS = IslandOptions()
 
 
 def is_full(store: Store) -> bool:
-    """Whether there is no room for another one, however many settled ones are forgotten."""
-    diverged = store.conflict_index
-    return len(diverged.open) >= CONFLICTS_MAX or (not diverged.settled.head and diverged.size >= CONFLICT_BYTES_MAX)
+    """Return whether the conflict table would be full even after deleting all settled conflicts."""
+    index = store.conflict_index
+    return len(index.open) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
 
 
-def create(store: Store, branch: ReconciliationRecord, deed: OfflineResult, met: TaskMatch) -> ConflictRecord:
-    """A record of it, with all that either decision needs."""
-    assert met.cause is not None
+def create(
+    store: Store, episode: ReconciliationRecord, offline_result: OfflineResult, match: TaskMatch
+) -> ConflictRecord:
+    """Record a new conflict with all the data needed to resolve it either way."""
+    assert match.cause is not None
     store.now.reconciled += 1
-    task = met.task
-    known = task if task is not None else deed.new
-    terms = _island_options(deed, task)
+    task = match.task
+    known = task if task is not None else offline_result.new
+    options = _island_options(offline_result, task)
     conflict = ConflictRecord(
         store.now.reconciled,
-        branch.key,
-        deed.task if task is None else task.id,
+        episode.key,
+        offline_result.task if task is None else task.id,
         "" if known is None else known.namespace,
         "" if known is None else known.handler,
-        met.cause,
-        terms.on_conflict,
-        _island_side(deed),
+        match.cause,
+        options.on_conflict,
+        _island_side(offline_result),
         None if task is None else cluster_side(task),
         store.now.stamp,
-        offline_result=deed,
+        offline_result=offline_result,
         record=encode(task) if task is not None and task.state in TERMINAL_STATES else b"",
-        options=terms,
+        options=options,
         phase="asked",
         principal="" if known is None else known.principal,
     )
     store.conflicts.put(conflict.number, conflict)
     store.conflict_index.add_conflict(conflict)
-    branch.conflicts += 1
-    episodes.add_open_conflict(store, branch)
+    episode.conflicts += 1
+    episodes.add_open_conflict(store, episode)
     return conflict
 
 
-def _island_options(deed: OfflineResult, task: Task | None) -> IslandOptions:
-    """What was said of it when it was submitted."""
-    terms = deed.new.options if deed.new is not None else task.options if task is not None else None
-    return terms.island if terms is not None and terms.island is not None else DEFAULT_OPTIONS
+def _island_options(offline_result: OfflineResult, task: Task | None) -> IslandOptions:
+    options = (
+        offline_result.new.options if offline_result.new is not None else task.options if task is not None else None
+    )
+    return options.island if options is not None and options.island is not None else DEFAULT_OPTIONS
 
 
 def set_phase(store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: str = "") -> None:
-    """It stays open."""
+    """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
     store.conflicts.touch(conflict.number)
     if conflict.awaits:
         store.conflict_index.stop_waiting(conflict)
@@ -82,22 +85,22 @@ def set_phase(store: Store, conflict: ConflictRecord, phase: Phase, awaits: Task
 
 
 def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: str = "") -> None:
-    """It is decided. What was kept to carry out either decision goes."""
+    """Record a conflict's outcome and discard the data that was retained to resolve it."""
     set_phase(store, conflict, "settled", detail=detail)
     store.conflict_index.remove_conflict(conflict)
     conflict.outcome, conflict.settled_stamp = outcome, store.now.stamp
     conflict.until = store.now.elapsed + store.bounds.history_ms
     conflict.offline_result, conflict.record, conflict.options = None, b"", None
     store.conflict_index.add_conflict(conflict)
-    branch = store.reconciliations.records.get(conflict.episode)
-    if branch is not None:
-        store.reconciliations.touch(branch.key)
-        branch.open -= 1
-        episodes.close_if_settled(store, branch)
+    episode = store.reconciliations.records.get(conflict.episode)
+    if episode is not None:
+        store.reconciliations.touch(episode.key)
+        episode.open -= 1
+        episodes.close_if_settled(store, episode)
 
 
 def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> None:
-    """The cluster's attempt has ended, or the task has another end than before."""
+    """Update a conflict with the cluster's latest outcome of the task."""
     store.conflicts.touch(conflict.number)
     store.conflict_index.remove_conflict(conflict)
     conflict.cluster, conflict.record = cluster_side(task), encode(task)
@@ -105,21 +108,21 @@ def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> N
 
 
 def record_ended_tasks(store: Store) -> None:
-    """What has ended in this entry may have conflicts that are decided long after its stub is gone."""
+    """Copy the tasks that ended in this entry into their open conflicts, which may outlive the tombstones."""
     for task in store.rows:
         for number in store.conflict_index.open_for(task.id):
             update_cluster_side(store, store.conflicts.records[number], task)
 
 
 def restore_conflict(store: Store, conflict: ConflictRecord) -> None:
-    """Of a snapshot."""
+    """Index a conflict from a snapshot."""
     store.conflict_index.add_conflict(conflict)
     if conflict.awaits:
         store.conflict_index.wait(conflict, is_live=conflict.awaits in store.tasks.records)
 
 
 def expire_one(store: Store) -> bool:
-    """One unit of derived work: the settled conflict that is the next to go."""
+    """Delete the next expired conflict. Return False if none is due."""
     due = next_expiry(store)
     if due is None or due > store.now.elapsed:
         return False
@@ -130,7 +133,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Elapsed ms; 0: there are too many."""
+    """Return the cluster time (ms) at which the next conflict expires, 0 if a limit is exceeded, or None."""
     if not store.conflict_index.settled.head:
         return None
     has_too_many = len(store.conflicts.records) > CONFLICTS_MAX or store.conflict_index.size > CONFLICT_BYTES_MAX
@@ -138,17 +141,22 @@ def next_expiry(store: Store) -> int | None:
 
 
 def cluster_side(task: Task) -> ConflictSide:
-    """What the cluster has to say."""
+    """Summarize the cluster's state of a task for a conflict record."""
     state = State.FAILED if is_in_failure_handler(task) else task.state
     ended = attempt_end_stamp(task, task.ended_stamp) if task.state in TERMINAL_STATES else 0
     return ConflictSide(state, task.peer, task.attempt, task.started_stamp, ended, task.result, task.error)
 
 
-def _island_side(deed: OfflineResult) -> ConflictSide:
-    told = deed.peer, deed.attempts, deed.started_stamp, max(1, deed.ended_stamp)
-    for op in deed.ops:
+def _island_side(offline_result: OfflineResult) -> ConflictSide:
+    attempt_fields = (
+        offline_result.peer,
+        offline_result.attempts,
+        offline_result.started_stamp,
+        max(1, offline_result.ended_stamp),
+    )
+    for op in offline_result.ops:
         if isinstance(op, SetResult):
-            return ConflictSide(State.SUCCEEDED, *told, op.result)
+            return ConflictSide(State.SUCCEEDED, *attempt_fields, op.result)
         if isinstance(op, SetError):
-            return ConflictSide(State.FAILED, *told, None, op.error)
-    return ConflictSide(State.FAILED, *told)
+            return ConflictSide(State.FAILED, *attempt_fields, None, op.error)
+    return ConflictSide(State.FAILED, *attempt_fields)

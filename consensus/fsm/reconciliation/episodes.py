@@ -1,7 +1,7 @@
-"""Branches: how far each has been heard, and what became of it.
+"""Upload progress and retention of partition episodes. An episode is one peer's period without quorum.
 
-Law: one of which something is open is never forgotten; the others go with the history, or earlier when there are too
-many.
+Invariant: an episode with open conflicts is never deleted. Closed episodes expire with history retention, or earlier if
+there are too many.
 """
 
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
@@ -12,22 +12,22 @@ MAX_EPISODES = 1_000
 
 
 def check_capacity(store: Store) -> Refused | None:
-    """Whether there is room for another one. Those that are over make some."""
+    """Return a rejection if too many episodes are still being reconciled."""
     if len(store.reconciliations.records) - len(store.conflict_index.closed_episodes) < MAX_EPISODES:
         return None
     return Refused("too_many_branches", f"{MAX_EPISODES:,} branches are being reconciled already")
 
 
-def begin(store: Store, branch: PartitionEpisode) -> ReconciliationRecord:
+def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
     store.now.reconciled += 1
-    record = ReconciliationRecord(branch, store.now.reconciled, store.now.stamp)
+    record = ReconciliationRecord(episode, store.now.reconciled, store.now.stamp)
     store.reconciliations.put(record.key, record)
     store.conflict_index.add_episode(record)
     return record
 
 
 def close_if_settled(store: Store, record: ReconciliationRecord) -> None:
-    """All of it is told, and nothing of it open."""
+    """Close an episode if its upload is complete and it has no open conflicts."""
     if record.uploaded_stamp and not record.open:
         store.reconciliations.touch(record.key)
         store.conflict_index.remove_episode(record)
@@ -36,7 +36,7 @@ def close_if_settled(store: Store, record: ReconciliationRecord) -> None:
 
 
 def add_open_conflict(store: Store, record: ReconciliationRecord) -> None:
-    """Something of it is open, maybe anew: a peer that was killed before it heard that all was told may tell more."""
+    """Count an open conflict. This may reopen the episode, since a restarted peer can upload more results."""
     record.open += 1
     if record.until:
         store.conflict_index.remove_episode(record)
@@ -45,7 +45,7 @@ def add_open_conflict(store: Store, record: ReconciliationRecord) -> None:
 
 
 def expire_one(store: Store) -> bool:
-    """One unit of derived work: the branch that is the next to go."""
+    """Delete the next expired episode. Return False if none is due."""
     due = next_expiry(store)
     if due is None or due > store.now.elapsed:
         return False
@@ -56,7 +56,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Elapsed ms; 0: there are too many."""
+    """Return the cluster time (ms) at which the next episode expires, 0 if there are too many, or None."""
     if not store.conflict_index.closed_episodes.head:
         return None
     return 0 if len(store.reconciliations.records) > MAX_EPISODES else store.conflict_index.closed_episodes.head[0][0]

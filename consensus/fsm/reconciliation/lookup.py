@@ -1,7 +1,4 @@
-"""What the cluster has under the id or the key of a deed.
-
-Law: it looks, and changes nothing.
-"""
+"""Read-only lookup of the cluster task that matches an offline result, by task ID or idempotency key."""
 
 import msgspec
 
@@ -18,58 +15,58 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 class TaskMatch(msgspec.Struct, frozen=True):
     task: Task | None
-    """Live or ended; None: nothing is known of it."""
+    """The matching live or ended task, or None if there is none."""
     cause: Cause | None = None
-    """What stands against the deed; None: nothing does."""
+    """Why the offline result conflicts with the task, or None if it does not."""
     is_duplicate: bool = False
-    """The deed is the very end that it has."""
+    """Whether the task has already ended with this same result."""
 
 
-def match_task(store: Store, deed: OfflineResult) -> TaskMatch:
-    task = _task_of(store, deed)
+def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
+    task = _task_of(store, offline_result)
     if task is None:
-        # Of some that have ended the state keeps the result alone, for who depends on it.
-        is_new = deed.new is not None and deed.task not in store.tombstones.records
+        # Some tombstones hold only a result for dependents, without the task record.
+        is_new = offline_result.new is not None and offline_result.task not in store.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
-    if deed.new is not None and task.id != deed.task and task.digest != deed.new.digest:
+    if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
         return TaskMatch(task, "key_reused")
     if task.state in TERMINAL_STATES:
-        return TaskMatch(task, _cause_of(task), _is_end_of(task, deed))
+        return TaskMatch(task, _cause_of(task), _is_end_of(task, offline_result))
     if task.state is State.RUNNING:
-        return TaskMatch(task, None if task.fence == deed.fence else "running")
+        return TaskMatch(task, None if task.fence == offline_result.fence else "running")
     return TaskMatch(task, "ended" if is_in_failure_handler(task) else None)
 
 
-def is_in_state(store: Store, deed: OfflineResult) -> bool:
-    """Whether the state itself knows it, so that history need not be asked."""
-    task = id_of(store, deed)
+def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
+    """Return whether the state has the task's full record, so that no history lookup is needed."""
+    task = id_of(store, offline_result)
     if task is None:
         return False
-    stub = store.tombstones.records.get(task)
-    return stub is None or bool(stub.packed)
+    tombstone = store.tombstones.records.get(task)
+    return tombstone is None or bool(tombstone.packed)
 
 
-def id_of(store: Store, deed: OfflineResult) -> TaskId | None:
-    """Of the live task, or stub, of its id or else its key."""
-    if deed.task in store.tasks.records or deed.task in store.tombstones.records:
-        return deed.task
-    new = deed.new
+def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
+    """Return the ID of the live task or tombstone that matches by ID, or else by idempotency key."""
+    if offline_result.task in store.tasks.records or offline_result.task in store.tombstones.records:
+        return offline_result.task
+    new = offline_result.new
     return store.keys.get((new.namespace, new.key)) if new is not None and new.key else None
 
 
-def _task_of(store: Store, deed: OfflineResult) -> Task | None:
-    task = id_of(store, deed)
+def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
+    task = id_of(store, offline_result)
     if task is not None:
-        stub = store.tombstones.records.get(task)
-        record = store.tasks.records[task] if stub is None else stub.record
+        tombstone = store.tombstones.records.get(task)
+        record = store.tasks.records[task] if tombstone is None else tombstone.record
         if record is not None:
             return record
-    return _from_history(store, deed)
+    return _from_history(store, offline_result)
 
 
-def _from_history(store: Store, deed: OfflineResult) -> Task | None:
-    """The record that the peer found. It was ours once, but comes from outside: what cannot be ours is passed over."""
-    task = unpack_untrusted(deed.record) if deed.record else None
+def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
+    """Decode the history record supplied by the uploading peer. Return None if it is implausible or does not match."""
+    task = unpack_untrusted(offline_result.record) if offline_result.record else None
     if (
         task is None
         or task.state not in TERMINAL_STATES
@@ -77,9 +74,9 @@ def _from_history(store: Store, deed: OfflineResult) -> Task | None:
         or is_purged(store, task.end_seq)
     ):
         return None
-    new = deed.new
+    new = offline_result.new
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
-    return task if task.id == deed.task or is_same_key else None
+    return task if task.id == offline_result.task or is_same_key else None
 
 
 def _cause_of(task: Task) -> Cause:
@@ -88,10 +85,10 @@ def _cause_of(task: Task) -> Cause:
     return "deadline" if task.reason == DEADLINE else "cancelled"
 
 
-def _is_end_of(task: Task, deed: OfflineResult) -> bool:
-    course = task.runtime
-    if course is not None and course.island_stamp:
-        return course.island_stamp == max(1, deed.ended_stamp) and task.peer == deed.peer
-    has_failed = any(isinstance(op, SetError) for op in deed.ops)
+def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
+    runtime = task.runtime
+    if runtime is not None and runtime.island_stamp:
+        return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
+    has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
     expected = State.FAILED if has_failed else State.SUCCEEDED
-    return bool(deed.fence) and task.fence == deed.fence and task.state is expected
+    return bool(offline_result.fence) and task.fence == offline_result.fence and task.state is expected

@@ -1,6 +1,7 @@
-"""A person decides a conflict.
+"""Manual resolution of conflicts by an operator.
 
-Law: what is settled stays so; what is being merged or undone is not decided a second time beside it.
+Invariant: a settled conflict cannot be changed, and a conflict cannot be resolved while its merge or compensation task
+is live.
 """
 
 from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, resolution_tasks
@@ -10,7 +11,7 @@ from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveC
 from quorate.scheduling.model.task import State
 
 OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo": "undone"}
-"""What each verdict comes to."""
+"""The conflict outcome that each resolution produces."""
 
 
 def resolve(store: Store, command: ResolveConflict) -> Applied:
@@ -24,9 +25,9 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
     if conflict.phase in ("merging", "undoing"):
         detail = f"task {conflict.awaits} is {conflict.phase} it; cancel that task to decide otherwise"
         return Refused("under_way", detail)
-    why_not = _check_verdict(store, conflict, command)
-    if why_not:
-        return Refused("impossible", why_not, "verdict")
+    rejection = _check_verdict(store, conflict, command)
+    if rejection:
+        return Refused("impossible", rejection, "verdict")
     store.conflicts.touch(conflict.number)
     conflict.by = command.principal
     match command.resolution:
@@ -42,13 +43,13 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
 
 
 def _check_verdict(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> str:
-    terms, deed = conflict.options, conflict.offline_result
+    options, offline_result = conflict.options, conflict.offline_result
     if command.resolution == "island":
-        return "" if deed is None else conflict_policies.check_replaceable(store, conflict, deed)
-    if command.resolution == "undo" and (terms is None or terms.undo is None):
+        return "" if offline_result is None else conflict_policies.check_replaceable(store, conflict, offline_result)
+    if command.resolution == "undo" and (options is None or options.undo is None):
         return "the task does not say how it is undone; undo it yourself and say `cluster`"
     if command.resolution == "merge":
-        if terms is None or not terms.merge:
+        if options is None or not options.merge:
             return "the task names no handler that merges"
         task = conflict_policies.current_task(store, conflict)
         if task is None or task.state is not State.SUCCEEDED or conflict.island.state is not State.SUCCEEDED:

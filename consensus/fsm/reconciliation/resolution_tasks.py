@@ -1,7 +1,7 @@
-"""Tasks that settle a conflict: one that makes one result of two, one that undoes what an island did.
+"""Merge and compensation tasks that resolve conflicts.
 
-Law: they are tasks like all others, with retries; the results they are handed are kept as long as they live. If they
-fail in the end a person is asked.
+Invariant: these are ordinary tasks with retries, and their input results are retained while they are live. If one fails
+permanently, the conflict is left to an operator.
 """
 
 from quorate.consensus.fsm.reconciliation import conflicts
@@ -14,20 +14,22 @@ from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskId
 
 MERGE_RETRIES = 20
 ID_ENTROPY = 1 << 79
-"""In place of the chance in an id: the state draws none."""
+"""Replaces the random part of a generated ULID, because the state machine must not use randomness."""
 
 
 def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
-    """The handler is called with two keywords, `cluster` and `island`: the results."""
-    terms = conflict.options
-    if task is None or terms is None or not terms.merge:
+    """Submit the merge handler, passing both results as the keyword arguments `cluster` and `island`."""
+    options = conflict.options
+    if task is None or options is None or not options.merge:
         conflicts.set_phase(store, conflict, "asked", detail="there is nothing to merge, or nobody who could")
         return
     results = _store_result(store, task.result), _store_result(store, conflict.island.result)
-    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % tuple([one.encode() for one in results])
+    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % tuple(
+        [result_id.encode() for result_id in results]
+    )
     new = NewTask(
         _new_id(store),
-        terms.merge,
+        options.merge,
         args,
         namespace=task.namespace,
         queue=task.queue,
@@ -44,22 +46,22 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
 
 
 def compensate(store: Store, conflict: ConflictRecord) -> None:
-    """As a step of a saga is undone; what its arguments say of its own result is the island's."""
-    deed, how = conflict.offline_result, None if conflict.options is None else conflict.options.undo
-    if deed is None or how is None:
+    """Submit the task's compensation. References to the task's own result resolve to the offline result."""
+    offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.undo
+    if offline_result is None or spec is None:
         conflicts.set_phase(store, conflict, "asked", detail="nobody has said how it is undone")
         return
     result = _store_result(store, conflict.island.result)
     new = NewTask(
         _new_id(store),
-        how.handler,
-        how.args.replace(deed.task.encode(), result.encode()),  # ids are equally long
+        spec.handler,
+        spec.args.replace(offline_result.task.encode(), result.encode()),  # All task IDs have the same length.
         namespace=conflict.namespace,
-        queue=how.queue,
+        queue=spec.queue,
         after=(result,),
         run_after_failure=True,
-        timeout_ms=how.timeout_ms,
-        retry=Retry(max=how.retries),
+        timeout_ms=spec.timeout_ms,
+        retry=Retry(max=spec.retries),
         principal=conflict.principal,
     )
     _submit(store, new)
@@ -67,7 +69,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _store_result(store: Store, result: bytes | None) -> TaskId:
-    """Under an id of its own, for whoever names it in `after`."""
+    """Store a result in a new tombstone, so that a task can reference it as a dependency."""
     name = _new_id(store)
     restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))
     return name

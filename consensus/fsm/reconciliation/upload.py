@@ -1,7 +1,10 @@
-"""The deeds of a branch, as they come.
+"""The `Reconcile` command, which uploads the results that a peer produced while it had no quorum.
 
-Laws: the state remembers how many of a branch it has heard, so a repetition changes nothing and an interrupted one goes
-on. Each deed is decided alone: taken, joined, known already, or a conflict, which is a record.
+Invariants:
+- The state counts the results received for each partition episode, so a repeated upload changes nothing and an
+  interrupted one can resume.
+- Each result is handled independently. It creates a task, completes an existing task, is recognized as a duplicate, or
+  is recorded as a conflict.
 """
 
 from quorate.consensus.fsm.reconciliation import conflicts, episodes
@@ -17,61 +20,61 @@ from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Re
 
 
 def reconcile(store: Store, command: Reconcile) -> Applied:
-    branch = store.reconciliations.records.get((command.episode.peer, command.episode.started_ms))
-    told = 0 if branch is None else branch.uploaded
-    if command.first > told:
-        return Refused("gap", f"{told} deeds of this branch were heard, and these begin with {command.first}", "first")
-    fresh = command.results[told - command.first :]
-    if any(outcome_of(deed) is None for deed in fresh):
+    episode = store.reconciliations.records.get((command.episode.peer, command.episode.started_ms))
+    uploaded = 0 if episode is None else episode.uploaded
+    if command.first > uploaded:
+        return Refused(
+            "gap", f"{uploaded} deeds of this branch were heard, and these begin with {command.first}", "first"
+        )
+    fresh = command.results[uploaded - command.first :]
+    if any(outcome_of(offline_result) is None for offline_result in fresh):
         return Refused("malformed", "a deed ends with a result and what was staged with it, or with an error", "deeds")
-    if any(deed.new is not None and deed.new.id != deed.task for deed in fresh):
+    if any(offline_result.new is not None and offline_result.new.id != offline_result.task for offline_result in fresh):
         return Refused("malformed", "a deed is of the task that it brings along", "deeds")
-    refused = episodes.check_capacity(store) if branch is None else None
-    if refused is None and fresh:
-        refused = _check_admissible(store, command, fresh[0])
-    if refused is not None:
-        return refused
-    branch = branch or episodes.begin(store, command.episode)
+    rejection = episodes.check_capacity(store) if episode is None else None
+    if rejection is None and fresh:
+        rejection = _check_admissible(store, command, fresh[0])
+    if rejection is not None:
+        return rejection
+    episode = episode or episodes.begin(store, command.episode)
     outcomes = ["known"] * (len(command.results) - len(fresh))
-    store.reconciliations.touch(branch.key)
-    for deed in fresh:
-        if branch.uploaded > told and _check_admissible(store, command, deed) is not None:
+    store.reconciliations.touch(episode.key)
+    for offline_result in fresh:
+        if episode.uploaded > uploaded and _check_admissible(store, command, offline_result) is not None:
             return Done(outcomes)
-        outcomes.append(_reconcile_one(store, branch, deed))
-        branch.uploaded += 1
-    if fresh or not branch.uploaded_stamp:
-        branch.episode = command.episode  # it may have gone on since it was told of first
-    if command.last and not branch.uploaded_stamp:
-        branch.uploaded_stamp = store.now.stamp
-        episodes.close_if_settled(store, branch)
+        outcomes.append(_reconcile_one(store, episode, offline_result))
+        episode.uploaded += 1
+    if fresh or not episode.uploaded_stamp:
+        episode.episode = command.episode  # The episode may have continued since the first upload.
+    if command.last and not episode.uploaded_stamp:
+        episode.uploaded_stamp = store.now.stamp
+        episodes.close_if_settled(store, episode)
     return Done(outcomes)
 
 
-def _check_admissible(store: Store, command: Reconcile, deed: OfflineResult) -> Refused | None:
-    """What keeps a deed from being heard now, whatever it is."""
+def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> Refused | None:
     if conflicts.is_full(store):
         detail = f"{conflicts.CONFLICTS_MAX:,} conflicts are open; settle some, for none is dropped"
         return Refused("too_many_conflicts", detail)
-    is_stale = command.lookup_index < store.now.lookup_floor and not is_in_state(store, deed)
-    return STALE_LOOKUP if is_stale or has_stale_submission(store, deed) else None
+    is_stale = command.lookup_index < store.now.lookup_floor and not is_in_state(store, offline_result)
+    return STALE_LOOKUP if is_stale or has_stale_submission(store, offline_result) else None
 
 
-def _reconcile_one(store: Store, branch: ReconciliationRecord, deed: OfflineResult) -> str:
-    """What becomes of it."""
-    met = match_task(store, deed)
-    if met.is_duplicate:
-        branch.known += 1
+def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: OfflineResult) -> str:
+    match = match_task(store, offline_result)
+    if match.is_duplicate:
+        episode.known += 1
         return "known"
-    if met.cause is not None:
-        decide(store, conflicts.create(store, branch, deed, met))
+    if match.cause is not None:
+        decide(store, conflicts.create(store, episode, offline_result, match))
         return "conflict"
-    if met.task is not None:
-        adopt(store, met.task, deed)
-        branch.joined += 1
+    if match.task is not None:
+        adopt(store, match.task, offline_result)
+        episode.joined += 1
         return "joined"
-    assert deed.new is not None
-    if store.namespaces.records and namespaces.check_quotas(store, (deed.new,)) is not None:
-        branch.over_quota += 1
-    adopt(store, admit(store, deed.new), deed)
-    branch.taken += 1
+    assert offline_result.new is not None
+    if store.namespaces.records and namespaces.check_quotas(store, (offline_result.new,)) is not None:
+        episode.over_quota += 1
+    adopt(store, admit(store, offline_result.new), offline_result)
+    episode.taken += 1
     return "taken"

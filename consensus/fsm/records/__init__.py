@@ -1,0 +1,1 @@
+"""The record types that make up the replicated state, and their in-memory indexes."""

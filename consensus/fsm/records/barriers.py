@@ -1,7 +1,7 @@
-"""The records of those who wait for each other, and where they are found.
+"""Barrier and latch records, and their index.
 
-Law: a round is over in the entry that ends it, for all its parties at once: what an arrival comes to is not written
-into it but read from its round. `Rounds` is derived and never stored. Field order is the storage format: append only.
+Invariant: the outcome is stored in the generation and not in each arrival, so one entry ends a generation for all
+parties at once. Field order is the storage format, so only append fields.
 """
 
 from collections import Counter
@@ -17,10 +17,10 @@ GenerationState = Literal["open", "passed", "broken", "timed_out", "cleared"]
 
 
 class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
-    """One gathering of parties at a barrier or a latch. The next one is another record."""
+    """One use of a barrier or latch. A cyclic barrier has a new record for each generation."""
 
     number: Count
-    """Rises with every round and place given out."""
+    """Unique, increasing number, taken from the same sequence as lock tickets."""
     kind: str
     namespace: str
     name: str
@@ -29,18 +29,19 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     style: str
     retention_ms: Ms
     until: Instant
-    """Elapsed ms: while it is open, when the patience of the first of them ends; afterwards, when it is forgotten.
-    0: neither, while its parties are inside a double barrier."""
+    """Cluster time (ms) of the timeout while the generation is open, and of its deletion afterwards. 0 while its
+    parties are inside a double barrier.
+    """
     since: HlcTimestamp
     present: Count = 0
     lost: Count = 0
-    """Parties that are not waited for any more, because they have died."""
+    """Number of parties that are no longer awaited because their lease ended."""
     state: GenerationState = "open"
     detail: str = ""
     entry_generation: Count = 0
-    """The number of the round that its parties have passed together and now leave; 0: they come."""
+    """In the exit phase of a double barrier, the number of the generation that entered. Otherwise 0."""
     exit_generation: Count = 0
-    """The number of the round in which they leave again."""
+    """For a double barrier that has been entered, the number of the generation in which its parties leave."""
 
     @property
     def address(self) -> Address:
@@ -52,12 +53,12 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def is_current(self) -> bool:
-        """Whether the next to come belongs to it."""
+        """Whether new arrivals belong to this generation."""
         return self.state == "open" or (self.state == "passed" and self.style == "once")
 
 
 class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
-    """That a party is there. One that comes again, for another round, has another record; its old one goes."""
+    """A party's arrival at a barrier. Its arrival in a later generation replaces this record."""
 
     number: Count
     kind: str
@@ -65,13 +66,13 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
     name: str
     party: str
     keys: list[str]
-    """Of its latest arrivals, the last one being this."""
+    """Idempotency keys of the party's recent arrivals, ending with this one."""
     lease: str
     generation: Count
     since: HlcTimestamp
     principal: str
     is_lost: bool = False
-    """It has died, and the others go on without it; but it may come back."""
+    """Whether the party's lease has ended. The barrier continues without it, but it may rejoin."""
 
     @property
     def address(self) -> Address:
@@ -79,35 +80,35 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
 
 
 class BarrierIndex:
-    """Rounds and arrivals by what they are looked for by."""
+    """In-memory index of barrier generations and arrivals, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.current: dict[Address, int] = {}
-        """The one round at each address to which the next to come belongs."""
+        """Number of each barrier's current generation."""
         self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
         self.parties: dict[tuple[Address, str], int] = {}
-        """The arrival of each party at each address."""
+        """Arrival number by (barrier, party name)."""
         self.members: dict[int, dict[int, None]] = {}
-        """The arrivals of each round, lowest first."""
+        """Arrival numbers of each generation, in ascending order."""
         self.count_by_lease: Counter[str] = Counter()
-        """Arrivals by the life on which they hang."""
+        """Number of arrivals that each lease owns."""
         self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(`until`, number)."""
+        """(timeout or deletion time, generation number) for each generation."""
 
-    def add(self, round_: BarrierGeneration) -> None:
-        """A record has come, or has changed."""
-        if round_.is_current:
-            self.current[round_.address] = round_.number
-            self.addresses.add(round_.address)
-        if round_.until:
-            self.timers.add((round_.until, round_.number))
+    def add(self, generation: BarrierGeneration) -> None:
+        """Index a new or changed generation."""
+        if generation.is_current:
+            self.current[generation.address] = generation.number
+            self.addresses.add(generation.address)
+        if generation.until:
+            self.timers.add((generation.until, generation.number))
 
-    def remove(self, round_: BarrierGeneration) -> None:
-        """The reverse, before the record changes."""
-        if round_.is_current:
-            del self.current[round_.address]
-            self.addresses.discard(round_.address)
-        self.timers.discard((round_.until, round_.number))
+    def remove(self, generation: BarrierGeneration) -> None:
+        """Remove a generation from the index. Call this before changing the record."""
+        if generation.is_current:
+            del self.current[generation.address]
+            self.addresses.discard(generation.address)
+        self.timers.discard((generation.until, generation.number))
 
     def attach(self, arrival: BarrierArrival) -> None:
         self.parties[arrival.address, arrival.party] = arrival.number

@@ -1,7 +1,7 @@
-"""What the state remembers of a circuit breaker.
+"""Circuit breaker records and their index.
 
-Law: a record is there only while it may matter: from the first failure until the window has passed over the last end
-it counts, or as long as it is open. Field order is the storage format: append only.
+Invariant: a record exists only from the first failure until its last counted outcome leaves the window, or while the
+breaker is not closed. Field order is the storage format, so only append fields.
 """
 
 from typing import Literal
@@ -13,8 +13,10 @@ from quorate.scheduling.model.breaker import BreakerRule, WindowBucket
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
 
 BreakerKind = Literal["handler", "peer", "peers"]
-"""`peers`: there was a failure on one of them lately, so ends on all are counted; it never opens, and is shown to
-nobody."""
+"""`peers` is an internal marker that never opens.
+
+It exists after a recent failure on any peer, and makes the state machine count outcomes on all peers.
+"""
 BreakerState = Literal["closed", "open", "half_open"]
 Key = tuple[str, str]
 
@@ -25,16 +27,16 @@ class Breaker(msgspec.Struct, array_like=True, gc=False):
     rule: BreakerRule
     state: BreakerState = "closed"
     due: Instant = 0
-    """Elapsed ms; closed: when nothing counts any more; open: when probes are let through; half-open: 0."""
+    """Cluster time (ms) at which a closed breaker is deleted or an open one becomes half-open. 0 while half-open."""
     slots: list[WindowBucket] = []
     probe_fences: list[Count] = []
-    """Fences of the probes under way."""
+    """Fencing tokens of the probe attempts that are running."""
     probes_passed: Count = 0
-    """Probes that have succeeded since it is half-open."""
+    """Number of successful probes since the breaker became half-open."""
     opened: Count = 0
-    """How often it has opened since it was last at rest."""
+    """Number of times the breaker has opened since this record was created."""
     since: HlcTimestamp = 0
-    """Of its state."""
+    """Time of the last state change."""
 
     @property
     def key(self) -> Key:
@@ -42,23 +44,23 @@ class Breaker(msgspec.Struct, array_like=True, gc=False):
 
 
 class BreakerIndex:
-    """Breakers by what they are looked for by: derived, never stored."""
+    """In-memory index of circuit breakers, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.timers: SortedIndex[tuple[int, str, str]] = SortedIndex()
-        """Those that wait for a time: (elapsed, kind, name)."""
+        """Pending timers as (cluster time in ms, kind, name)."""
         self.tripped: dict[Key, Breaker] = {}
-        """Those that are open or half-open: no others keep anything from being granted."""
+        """Open and half-open breakers. Only these can block a claim."""
 
     def add(self, breaker: Breaker) -> None:
-        """A record has come, or has changed."""
+        """Index a new or changed breaker."""
         if breaker.due:
             self.timers.add((breaker.due, breaker.kind, breaker.name))
         if breaker.state != "closed":
             self.tripped[breaker.key] = breaker
 
     def remove(self, breaker: Breaker) -> None:
-        """The reverse, before its time changes."""
+        """Remove a breaker from the index. Call this before changing `due`."""
         if breaker.due:
             self.timers.remove((breaker.due, breaker.kind, breaker.name))
         self.tripped.pop(breaker.key, None)

@@ -1,6 +1,4 @@
-"""The record of a task's checkpoints, and what is derived from all of them: their size, and which of ended tasks go
-first.
-"""
+"""Checkpoint records, and an index of their total size and expiry order."""
 
 import msgspec
 
@@ -12,19 +10,19 @@ from quorate.scheduling.model.task import Count, Instant, TaskId
 class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
     task: TaskId
     last: Count = 0
-    """The number given last."""
+    """Number of the most recently saved checkpoint."""
     saved: list[SavedCheckpoint] = []
-    """The last few, oldest first."""
+    """Retained checkpoints, oldest first."""
     chosen: Count = 0
-    """Attempts granted after `chosen_at` begin from this one; 0: from the newest."""
+    """Checkpoint selected by an operator for attempts granted after `chosen_at`. 0 selects the newest."""
     chosen_at: Count = 0
-    """The greatest fence when it was chosen."""
+    """Highest fencing token issued when `chosen` was set."""
     final: Count = 0
-    """The one that was committed with the result."""
+    """Number of the checkpoint committed with the task's result."""
     until_elapsed: Instant = 0
-    """The task has ended, and they go then; 0: it lives."""
+    """Cluster time (ms) at which the checkpoints expire, or 0 while the task is live."""
     resumable: bool = True
-    """Another attempt may come."""
+    """Whether the task can still have another attempt."""
 
     @property
     def size(self) -> int:
@@ -32,26 +30,26 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
 
 
 class CheckpointIndex:
-    """Derived, never stored."""
+    """In-memory index of checkpoints, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.size = 0
         self.ended: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(when they go, task) of those whose task has ended."""
+        """(expiry time, task ID) for each ended task that has checkpoints."""
         self._ended_sizes: dict[TaskId, int] = {}
 
-    def add(self, kept: TaskCheckpoints) -> None:
-        self.size += kept.size
-        if kept.until_elapsed:
-            self.ended.add((kept.until_elapsed, kept.task))
-            self._ended_sizes[kept.task] = kept.size
+    def add(self, record: TaskCheckpoints) -> None:
+        self.size += record.size
+        if record.until_elapsed:
+            self.ended.add((record.until_elapsed, record.task))
+            self._ended_sizes[record.task] = record.size
 
-    def remove(self, kept: TaskCheckpoints) -> None:
-        self.size -= kept.size
-        if kept.until_elapsed:
-            self.ended.remove((kept.until_elapsed, kept.task))
-            del self._ended_sizes[kept.task]
+    def remove(self, record: TaskCheckpoints) -> None:
+        self.size -= record.size
+        if record.until_elapsed:
+            self.ended.remove((record.until_elapsed, record.task))
+            del self._ended_sizes[record.task]
 
     def evictable_bytes(self, count: int) -> int:
-        """What the `count` that go first take together."""
+        """Return the total checkpoint size of the `count` ended tasks that expire first."""
         return sum([self._ended_sizes[self.ended[n][1]] for n in range(min(count, len(self.ended)))])

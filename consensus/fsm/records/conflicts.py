@@ -1,4 +1,4 @@
-"""The records of reconciliation, and where they are found. Field order is the storage format: append only."""
+"""Records for partition episodes and conflicts. Field order is the storage format, so only append fields."""
 
 from typing import Literal
 
@@ -10,47 +10,52 @@ from quorate.scheduling.model.options import IslandOptions, OnConflict
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
 
 EpisodeKey = tuple[str, int]
-"""Peer, and when it was cut off."""
+"""(peer ID, time at which the peer lost quorum)."""
 
 Cause = Literal["running", "ended", "cancelled", "deadline", "key_reused", "gone"]
-"""What the cluster had to say of the task: it runs; it has ended; it was cancelled, by a person or by its deadline; its
-key is that of another one; it was forgotten."""
+"""Why an offline result conflicts.
+
+In the cluster, the task is running, has ended, was cancelled by a user or at its deadline, has a different body under
+the same idempotency key, or was purged.
+"""
 
 Outcome = Literal["", "cluster", "island", "merged", "undone"]
-"""Whose result stands, or one made of both; `undone`: the cluster's, and what the island did is undone. "": open."""
+"""Which result is kept, or "" while the conflict is open.
+
+`compensated` keeps the cluster's result after compensating the offline attempt.
+"""
 
 Phase = Literal["settled", "waiting", "merging", "undoing", "asked"]
-"""While it is open: the cluster's attempt has yet to end; a handler makes one result of two, or undoes the island's; a
-person has to decide."""
+"""An open conflict waits for the cluster's attempt, a merge task, a compensation task or an operator."""
 
 
 NO_TASK = TaskId("")
 
 
 class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
-    """One branch, and what became of it."""
+    """The reconciliation progress of one partition episode."""
 
     episode: PartitionEpisode
     number: Count
-    """Branches and conflicts are numbered as they come."""
+    """Sequence number, from a counter shared with conflicts."""
     since: HlcTimestamp
-    """When the log first heard of it."""
+    """Time of the episode's first upload."""
     uploaded: Count = 0
-    """Deeds heard so far."""
+    """Number of offline results received."""
     taken: Count = 0
     joined: Count = 0
     known: Count = 0
     conflicts: Count = 0
     open: Count = 0
-    """Of the conflicts, those that are not settled."""
+    """Number of unresolved conflicts."""
     over_quota: Count = 0
-    """Of those taken, the ones that the quota of their namespace would have refused."""
+    """Number of tasks that were accepted although they exceeded their namespace's quota."""
     uploaded_stamp: HlcTimestamp = 0
-    """When its last deed was heard; 0: more follow."""
+    """Time at which the upload completed, or 0 if it is incomplete."""
     settled_stamp: HlcTimestamp = 0
-    """When nothing of it was open any more."""
+    """Time at which the upload was complete and all conflicts were resolved."""
     until: Instant = 0
-    """Elapsed ms at which it may be forgotten; 0: not yet."""
+    """Cluster time (ms) at which the record expires, or 0 while the episode is open."""
 
     @property
     def key(self) -> EpisodeKey:
@@ -58,7 +63,7 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one side has to say of a task."""
+    """The outcome of a task on one side of a partition."""
 
     state: State
     peer: str
@@ -70,75 +75,75 @@ class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
-    """A deed of which the cluster has something else to say."""
+    """A conflict between an offline result and the cluster's state of the same task."""
 
     number: Count
     episode: EpisodeKey
     task: TaskId
-    """As the cluster knows it."""
+    """The task's ID in the cluster."""
     namespace: str
     handler: str
     cause: Cause
     rule: OnConflict
     island: ConflictSide
     cluster: ConflictSide | None
-    """None: it has forgotten it."""
+    """The cluster's outcome, or None if the task was purged."""
     since: HlcTimestamp
     outcome: Outcome = ""
     settled_stamp: HlcTimestamp = 0
     until: Instant = 0
-    """As of a branch."""
+    """Cluster time (ms) at which the record expires, or 0 while the conflict is open."""
     offline_result: OfflineResult | None = None
-    """Of an open one, as it came."""
+    """The uploaded result, retained while the conflict is open."""
     record: bytes = b""
-    """Of an open one: the ended task, complete, as msgpack."""
+    """The ended task as msgpack, retained while the conflict is open."""
     phase: Phase = "settled"
     options: IslandOptions | None = None
-    """Of an open one: what was said of cuts when the task was submitted."""
+    """The task's partition options, retained while the conflict is open."""
     awaits: TaskId = NO_TASK
-    """The task whose end is next: its own, or the one that merges or undoes."""
+    """The task that must end next: the conflicting task itself, or a merge or compensation task."""
     merge_base: Count = 0
-    """The `end_seq` that a merged result replaces, and no other."""
+    """The `end_seq` of the outcome that the merged result may replace."""
     detail: str = ""
-    """Why a person is asked, or why its rule could not be followed."""
+    """Why the conflict needs an operator, or why its policy could not be applied."""
     by: str = ""
-    """The principal that decided."""
+    """The principal that resolved the conflict."""
     principal: str = ""
-    """The one that had submitted the task: what merges or undoes is run in its name."""
+    """The principal that submitted the task. Merge and compensation tasks run as this principal."""
 
     @property
     def size(self) -> int:
-        """Of what it keeps, roughly."""
-        told = sum([len(side.result or b"") for side in (self.island, self.cluster) if side is not None])
+        """Approximate size of the retained data, in bytes."""
+        result_bytes = sum([len(side.result or b"") for side in (self.island, self.cluster) if side is not None])
         return (
-            told
+            result_bytes
             + len(self.record)
             + (0 if self.offline_result is None else len(msgspec.msgpack.encode(self.offline_result)))
         )
 
 
 class ConflictIndex:
-    """Branches and conflicts by what they are looked for by: derived, never stored."""
+    """In-memory index of partition episodes and conflicts, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.episodes: UniqueSortedIndex[tuple[int, EpisodeKey]] = UniqueSortedIndex()
-        """(number, key) of all."""
+        """(number, key) of every episode."""
         self.closed_episodes: UniqueSortedIndex[tuple[int, int, EpisodeKey]] = UniqueSortedIndex()
-        """(until, number, key) of those that may be forgotten."""
+        """(expiry time, number, key) of each closed episode."""
         self.settled: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(until, number) of conflicts."""
+        """(expiry time, number) of each settled conflict."""
         self.numbers: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Of all conflicts."""
+        """Numbers of all conflicts."""
         self.open: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Of those that are not settled."""
+        """Numbers of the open conflicts."""
         self.awaiting: dict[TaskId, list[int]] = {}
-        """Of those that await the end of a task, by its id."""
+        """Conflict numbers by the ID of the task that they await."""
         self.due: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Of those whose task has ended."""
+        """Numbers of the conflicts whose awaited task has ended."""
         self.disputed: UniqueSortedIndex[tuple[TaskId, int]] = UniqueSortedIndex()
-        """(task, number) of those that are not settled."""
+        """(task ID, number) of each open conflict."""
         self.size = 0
-        """Of all conflicts."""
+        """Total size of all conflicts, in bytes."""
 
     def add_episode(self, record: ReconciliationRecord) -> None:
         self.episodes.add((record.number, record.key))
@@ -146,7 +151,7 @@ class ConflictIndex:
             self.closed_episodes.add((record.until, record.number, record.key))
 
     def remove_episode(self, record: ReconciliationRecord) -> None:
-        """The reverse, before the record changes."""
+        """Remove an episode from the index. Call this before changing the record."""
         self.episodes.discard((record.number, record.key))
         self.closed_episodes.discard((record.until, record.number, record.key))
 
@@ -160,7 +165,7 @@ class ConflictIndex:
             self.disputed.add((conflict.task, conflict.number))
 
     def remove_conflict(self, conflict: ConflictRecord) -> None:
-        """The reverse, before the record changes."""
+        """Remove a conflict from the index. Call this before changing the record."""
         self.size -= conflict.size
         self.numbers.discard(conflict.number)
         self.settled.discard((conflict.until, conflict.number))
@@ -168,11 +173,11 @@ class ConflictIndex:
         self.disputed.discard((conflict.task, conflict.number))
 
     def open_for(self, task: TaskId) -> list[int]:
-        """Conflicts of that task that are not settled."""
+        """Return the numbers of a task's open conflicts."""
         return [number for _, number in self.disputed.irange((task, 0), (task, 1 << 63), (True, True))]
 
     def wait(self, conflict: ConflictRecord, *, is_live: bool) -> None:
-        """`is_live`: the task that it awaits has not ended yet."""
+        """Register a conflict as waiting for a task. It is due immediately unless that task `is_live`."""
         self.awaiting.setdefault(conflict.awaits, []).append(conflict.number)
         if not is_live:
             self.due.add(conflict.number)
@@ -185,7 +190,7 @@ class ConflictIndex:
         self.due.discard(conflict.number)
 
     def mark_live(self, task: TaskId) -> None:
-        """A task has come, or come back."""
+        """Make conflicts wait again for a task that has become live."""
         for number in self.awaiting.get(task, ()):
             self.due.discard(number)
 

@@ -1,7 +1,7 @@
-"""The kinds of records the state is made of, beside `Task`.
+"""Core records of the replicated state, other than `Task`.
 
-Law: what stands in a record is replicated, hashed and kept in snapshots; nothing that can be derived from other records
-stands in one. Field order is the storage format: append only.
+Invariant: every field is replicated, hashed and included in snapshots. Data that can be derived from other records
+belongs in an index. Field order is the storage format, so only append fields.
 """
 
 from enum import IntEnum
@@ -15,40 +15,40 @@ from quorate.scheduling.placement.candidate import PeerLoad
 
 
 class StateCounters(msgspec.Struct, array_like=True, gc=False):
-    """The single numbers of the state. None ever falls."""
+    """Global counters and clocks. None of them ever decreases."""
 
     index: Count = 0
     term: Count = 0
     elapsed: Ms = 0
     stamp: HlcTimestamp = 0
     seq: Count = 0
-    """Tasks accepted so far."""
+    """Number of tasks accepted."""
     fence: Count = 0
-    """The last one given out."""
+    """The most recently issued fencing token."""
     end_seq: Count = 0
-    """Tasks ended so far."""
+    """Number of tasks ended."""
     lookup_floor: Count = 0
-    """The greatest log index at which a task ended whose stub is gone: only history knows of ends up to here."""
+    """Highest log index at which a task ended whose tombstone has been deleted. Only history covers such tasks."""
     groups: Count = 0
-    """Groups accepted so far."""
+    """Number of groups accepted."""
     version: Count = 0
-    """The last one given to a kept value."""
+    """The most recently issued key-value version."""
     tickets: Count = 0
-    """Places given out so far, in lines and elsewhere."""
+    """The last number given to a lock ticket, barrier generation, arrival or vote."""
     idempotency_seq: Count = 0
-    """Commands remembered so far by a key of their own."""
+    """Number of idempotency records created."""
     reconciled: Count = 0
-    """Branches and conflicts of islands numbered so far."""
+    """The last number given to a partition episode or conflict."""
     clients_renewed: Ms = 0
-    """Elapsed ms at which a new leader's first entry renewed the sessions of all clients."""
+    """Cluster time (ms) at which a new leader last renewed all client sessions."""
     failures: Count = 0
-    """Failures of peers assessed so far."""
+    """Number of peer failures recorded."""
     level: Count = 1
-    """The feature level (`consensus/protocol/levels.py`): nothing of a higher one is in the log."""
+    """The cluster's feature level. The log contains no command of a higher level."""
 
 
 class PeerSession(msgspec.Struct, array_like=True):
-    """The life sign of one peer, on which all it holds hangs."""
+    """A peer's session, which acts as the lease for all of its running attempts."""
 
     peer: str
     incarnation: Count
@@ -57,45 +57,45 @@ class PeerSession(msgspec.Struct, array_like=True):
     info: PeerDescriptor
     slots: Slots
     running: Count = 0
-    """Attempts it holds."""
+    """Number of attempts running on the peer."""
     load: PeerLoad = PeerLoad()
-    """As it said when it was renewed last."""
+    """The load reported in the last renewal."""
 
 
 class NotifyState(IntEnum):
-    """What of an ended task is still owed to those that wait for it."""
+    """Whether all dependents of an ended task have been notified."""
 
     PENDING = 1
-    """Dependants are told one by one; those up to `Ended.told` have been."""
+    """Notification is in progress and has reached `Tombstone.notified_seq`."""
     COMPLETE = 2
 
 
 class Tombstone(msgspec.Struct, array_like=True, gc=False):
-    """What stays of an ended task until everybody can find it in history: its stub."""
+    """The record of an ended task, retained until every peer can find the task in history."""
 
     id: TaskId
     seq: Count
-    """0: ended before a submitter looked it up (`Found`); no more is known than state and result."""
+    """The task's sequence number, or 0 if only its state and result were recovered from a history lookup."""
     namespace: str
     key: str
     digest: bytes
     state: State
     result: bytes | None
     index: Count
-    """Of the log entry in which it ended."""
+    """Index of the log entry in which the task ended."""
     end_seq: Count
     until_elapsed: Instant
-    """It stays at least so long, and as long as a live task depends on it."""
+    """Earliest cluster time (ms) of deletion. The tombstone also remains while a live task depends on it."""
     size: Count
-    """Of arguments and result, as it counts towards `Limits.live_bytes`."""
+    """Size of the arguments and result, which counts towards `Limits.live_bytes`."""
     packed: bytes
-    """The last record, without the result, as msgpack; empty if only looked up."""
+    """The final task record without its result, as msgpack. Empty if the tombstone came from a history lookup."""
     notify_state: NotifyState = NotifyState.COMPLETE
     notified_seq: Count = 0
 
     @property
     def record(self) -> Task | None:
-        """The ended task, complete; None if it was only looked up."""
+        """The complete ended task, or None if the tombstone came from a history lookup."""
         if not self.packed:
             return None
         task = unpack_task(self.packed)
@@ -104,16 +104,16 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
 
 
 class ProposerRecord(msgspec.Struct, array_like=True, gc=False):
-    """One life of one peer, as a sender of operations."""
+    """One incarnation of a peer that proposes operations."""
 
     peer: str
     incarnation: Count
     floor: Count
-    """Its lowest number still unanswered, as it says."""
+    """The lowest operation number for which the proposer still awaits a result."""
 
 
 class ProposalResults(msgspec.Struct, array_like=True):
-    """What one entry told one client: the outcomes of its operations by number."""
+    """The results of one proposer's operations in one log entry."""
 
     peer: str
     incarnation: Count
@@ -122,42 +122,42 @@ class ProposalResults(msgspec.Struct, array_like=True):
 
 
 class PeerLoss(msgspec.Struct, array_like=True):
-    """The unexpected end of a session, as long as it may turn out to be part of a greater calamity (`deaths.py`)."""
+    """A peer failure that may still turn out to be correlated with others. See `tasks.poison`."""
 
     peer: str
     incarnation: Count
     counted: list[TaskId]
-    """The tasks for which it was counted."""
+    """Tasks whose peer failure count was incremented."""
     awaited: list[str]
-    """The peers that have shown no life since, in order."""
+    """Sorted IDs of the peers that have shown no activity since the failure."""
 
 
 class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
-    """A handler that a session has offered once. `declared`: what the last session said of it that said anything."""
+    """A handler that some peer has registered, with its most recent declaration."""
 
     name: str
     declared: Declaration | None = None
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What was told of a command that came with a key of its own (`once.py`)."""
+    """The result of a command that was sent with an idempotency key."""
 
     key: str
     number: Count
-    """They are forgotten in the order in which they came."""
+    """Sequence number, which determines the order of expiry."""
     until: Instant
-    """Elapsed ms."""
+    """Cluster time (ms) at which the record expires."""
     digest: bytes
-    """Of the command."""
+    """Hash of the command, used to detect reuse of the key for a different command."""
     result: Done
 
 
 PURGED_BLOCK_SIZE = 4_096
-"""Ends in one record: half a kilobyte."""
+"""Number of bits in one block of the bitmap of purged tasks."""
 
 
 class PurgedBlock(msgspec.Struct, array_like=True, gc=False):
-    """Which of the ends `block * FORGOTTEN_BLOCK` and following were forgotten: one bit each, the lowest first."""
+    """A bitmap of purged `end_seq` values starting at `block * PURGED_BLOCK_SIZE`, least significant bit first."""
 
     block: Count
     bits: bytes

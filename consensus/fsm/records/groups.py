@@ -1,7 +1,7 @@
-"""What the state keeps of groups and their members.
+"""Records for task groups, their members and work queue items.
 
-Law: the record of a group and those of its members say all that is to follow, so that a restored state goes on where
-the old one was; they outlive the members' own records and stubs. Field order is the storage format: append only.
+Invariant: these records alone determine a group's next step, so a restored state continues at the same point. They
+outlive the members' task records and tombstones. Field order is the storage format, so only append fields.
 """
 
 import msgspec
@@ -15,7 +15,7 @@ from quorate.scheduling.model.types import Priority
 class GroupRecord(msgspec.Struct, array_like=True):
     id: TaskId
     seq: Count
-    """Order of acceptance."""
+    """Sequence number in submission order."""
     mode: Mode
     namespace: str
     name: str
@@ -31,45 +31,45 @@ class GroupRecord(msgspec.Struct, array_like=True):
     phase: GroupPhase = "running"
     outcome: GroupOutcome = ""
     cause: str = ""
-    """Why it is cancelled or undone, or what it is parked on."""
+    """Why the group was cancelled, is compensating or needs intervention."""
     members: Count = 0
-    """Accepted so far, without compensations."""
+    """Number of members accepted so far, excluding compensations."""
     succeeded: Count = 0
     failed: Count = 0
     cancelled: Count = 0
     failovers: Count = 0
-    """Attempts that were lost with their peer."""
+    """Number of attempts lost to peer failures."""
     ran_ms: Ms = 0
-    """Of the members that succeeded, together."""
+    """Total run time of the successful members."""
     by_peer: dict[str, tuple[Count, Count]] = {}
-    """Members that succeeded and that failed there."""
+    """(succeeded, failed) member counts for each peer."""
     last: Count = 0
-    """Number of the member or compensation accepted last."""
+    """Number of the most recently added member or compensation."""
     compensation_task: TaskId = TaskId("")
-    """The compensation that runs, or that failed and waits for a person."""
+    """The compensation that is running, or that failed and needs an operator."""
     compensated: Count = 0
     resolved: Count = 0
-    """Steps a person has undone by hand."""
+    """Number of steps that an operator compensated manually."""
     ended_stamp: HlcTimestamp = 0
     ended_elapsed: Instant = 0
-    """0 of one that has ended: it is being forgotten before its time."""
+    """Cluster time (ms) at which the group ended. Reset to 0 when an ended group is evicted early."""
     items: Count = 0
-    """Put into its bag so far."""
+    """Number of items ever added to the work queue."""
     items_done: Count = 0
 
 
 class WorkItem(msgspec.Struct, array_like=True, gc=False):
-    """Of a worker pool's bag; one that is done is gone."""
+    """An unfinished item in a worker pool's work queue."""
 
     group: TaskId
     number: Count
     value: bytes
     worker: TaskId = TaskId("")
-    """The worker whose attempt holds it; "": it waits."""
+    """The task whose attempt holds the item, or "" while the item is queued."""
 
 
 class GroupMember(msgspec.Struct, array_like=True, gc=False):
-    """A task that belongs, or belonged, to a group."""
+    """A live or ended task of a group."""
 
     task: TaskId
     group: TaskId
@@ -86,13 +86,18 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     end_seq: Count = 0
     error: str = ""
     result: bytes | None = None
-    """JSON; kept for steps of a saga only, whose compensations need it, until it has ended."""
+    """JSON result of a saga step, retained for its compensation until the saga ends."""
     compensation_state: str = ""
-    """"" while there is nothing to undo, then `owed`, and `undone` or `resolved`."""
+    """Empty until the step may have had effects.
+
+    Then `pending`, and finally `compensated` or `resolved` (manually).
+    """
     compensates: TaskId = TaskId("")
-    """Of a compensation: the step."""
+    """For a compensation, the step that it compensates."""
     effects_unknown: bool = False
-    """Of a step: an attempt of it ended so that what it did may stand, whatever a later one says."""
+    """Whether an attempt of this step ended ambiguously, so that it may have had effects whatever later attempts
+    report.
+    """
     priority: Priority = 0
     labels: dict[str, str] | None = None
-    """Of a step that can be undone: its compensation has the same."""
+    """Labels of a saga step, which its compensation inherits."""

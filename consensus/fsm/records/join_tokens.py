@@ -1,4 +1,4 @@
-"""What is kept of invitations to join."""
+"""The stored record of a join token."""
 
 from typing import Literal
 
@@ -10,12 +10,12 @@ from quorate.scheduling.model.task import Count
 class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
     name: str
     secret: bytes
-    """SHA-256 of it."""
+    """SHA-256 digest of the token's secret."""
     uses: Count
-    """As many newcomers may come with it, those that have come included."""
+    """Total number of peers that may join with this token."""
     until_ms: Count
-    """Unix ms by the stamps of the log."""
+    """Expiry time in Unix ms, compared with log timestamps."""
     role: Literal["voter", "nonvoter"]
     by: str
     joined: dict[str, bytes] = {}
-    """Who came with it: peer id -> SHA-256 of that newcomer's secret."""
+    """For each peer that joined with this token, the SHA-256 digest of that peer's own secret."""

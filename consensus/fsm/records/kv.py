@@ -1,7 +1,4 @@
-"""The record of a kept value, and where values are found by name.
-
-Law: the index is derived, never stored: rebuilt as records of a snapshot come.
-"""
+"""Key-value records and their in-memory index, which is rebuilt on restore."""
 
 from bisect import insort
 from collections.abc import Iterator
@@ -15,11 +12,11 @@ from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
 
 ValueKey = tuple[str, str]
-"""(namespace, key)."""
+"""The (namespace, key) of an entry."""
 
 
 class PreviousVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a value was before."""
+    """An earlier version of a key-value entry."""
 
     version: Count
     stamp: HlcTimestamp
@@ -30,20 +27,20 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     namespace: str
     key: str
     value: bytes
-    """JSON."""
+    """The value, encoded as JSON."""
     version: Count
     stamp: HlcTimestamp
     task: str
-    """The one whose attempt wrote it; "": written from outside."""
+    """ID of the task that wrote the entry, or "" if a client wrote it."""
     principal: str
     until: Instant = 0
-    """Elapsed ms at which it goes; 0: not by itself."""
+    """Cluster time (ms) at which the entry expires, or 0 if it has no TTL."""
     session: str = ""
-    """With whose end it goes."""
+    """The session or attempt whose end deletes the entry, if any."""
     keep_versions: Count = 0
-    """So many older contents."""
+    """Number of previous versions to retain."""
     previous: tuple[PreviousVersion, ...] = ()
-    """The latest first."""
+    """Previous versions, newest first."""
 
     @property
     def address(self) -> ValueKey:
@@ -51,12 +48,12 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def size(self) -> int:
-        """What it counts towards the limit; more than 0 whatever it is."""
-        return len(self.key) + len(self.value) + 1 + sum(len(one.value) + 1 for one in self.previous)
+        """Bytes counted towards the storage limit. Always positive."""
+        return len(self.key) + len(self.value) + 1 + sum(len(version.value) + 1 for version in self.previous)
 
 
 class SortedStrings(Protocol):
-    """What we use of `sortedcontainers.SortedList`, which has no types of its own."""
+    """The methods used from `sortedcontainers.SortedList`, which has no type annotations."""
 
     def add(self, value: str, /) -> None: ...
     def remove(self, value: str, /) -> None: ...
@@ -65,17 +62,17 @@ class SortedStrings(Protocol):
 
 
 class KvIndex:
-    """Names in order, and sums."""
+    """Sorted keys, expiry times and total size of the key-value entries."""
 
     def __init__(self) -> None:
         self.size = 0
         self._keys: dict[str, SortedStrings] = {}
         self.expiring: UniqueSortedIndex[tuple[int, ValueKey]] = UniqueSortedIndex()
-        """(elapsed ms, key) of those that go by themselves."""
+        """(expiry time, key) of each entry that has a TTL."""
         self.by_lease: dict[str, list[ValueKey]] = {}
-        """By the session with which they go, sorted."""
+        """Sorted keys of the entries that each session or attempt owns."""
         self.orphans: UniqueSortedIndex[ValueKey] = UniqueSortedIndex()
-        """Those whose session has ended."""
+        """Entries whose session has ended and that await deletion."""
 
     def add(self, value: KvRecord) -> None:
         self.size += value.size
@@ -89,7 +86,7 @@ class KvIndex:
         keys.add(value.key)
 
     def remove(self, value: KvRecord) -> None:
-        """The reverse of `add`, before the record goes."""
+        """Remove an entry from the index. Call this before deleting the record."""
         self.size -= value.size
         if value.until:
             self.expiring.discard((value.until, value.address))
@@ -108,10 +105,10 @@ class KvIndex:
         return len(self._keys.get(namespace, ()))
 
     def select(self, namespace: str, prefix: str, after: str, limit: int) -> list[str]:
-        """The first `limit` keys with this prefix behind `after`, in order."""
+        """Return up to `limit` keys that start with `prefix` and sort after `after`."""
         keys = self._keys.get(namespace)
         if keys is None:
             return []
-        # Behind a cursor, or at the prefix itself: whichever comes later.
+        # Start after the cursor or at the prefix, whichever is later.
         found = keys.irange(after, None, (False, True)) if after >= prefix else keys.irange(prefix, None, (True, True))
         return list(islice(takewhile(lambda key: key.startswith(prefix), found), limit))

@@ -1,8 +1,7 @@
-"""The records of coordination, and where they are found.
+"""Records for locks, client sessions and rate limiters, and the lock index.
 
-Laws: what stands in a record is replicated, hashed and kept in snapshots; `Lines` is derived from them and never
-stored. Whatever changes a place or a primitive takes it out of the lines first and puts it back afterwards. Field order
-is the storage format: append only.
+Invariant: code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards. The
+index is not stored. Field order is the storage format, so only append fields.
 """
 
 from bisect import bisect_left, insort
@@ -16,9 +15,9 @@ from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 
 Address = tuple[str, str, str]
-"""(kind, namespace, name) of a primitive."""
+"""The (kind, namespace, name) that identifies a lock, barrier or other primitive."""
 Party = tuple[str, str]
-"""(life, owner): who has a place."""
+"""The (lease, owner name) that identifies a holder or waiter. A lease is a client session or a running attempt."""
 TicketKey = tuple[str, str, str, str, str, str]
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
@@ -26,12 +25,12 @@ SessionState = Literal["live", "closed", "expired"]
 
 
 class ClientSession(msgspec.Struct, array_like=True, gc=False):
-    """The life sign of an outside client. One that has ended stays until nothing hangs on it any more."""
+    """The session of an external client. An ended session remains until everything it owns has been released."""
 
     id: str
     ttl_ms: Ms
     expires_elapsed: Instant
-    """By its own renewals; a new leader may have given it more (`sessions.ends_at`)."""
+    """Expiry time set by the last keepalive. A leader change may extend it; see `sessions.expires_at`."""
     label: str
     principal: str
     since: HlcTimestamp
@@ -39,7 +38,7 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
 
 
 class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """That a person took it from somebody. Remembered until `until_elapsed`."""
+    """Audit record of a lock that an operator revoked, retained until `until_elapsed`."""
 
     stamp: HlcTimestamp
     principal: str
@@ -50,19 +49,19 @@ class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Primitive(msgspec.Struct, array_like=True, gc=False):
-    """A lock, a semaphore, an election ...: there while somebody has a place at it, or it remembers something."""
+    """A lock, semaphore, election or token ring. It exists while it has tickets, a lock delay or an audit record."""
 
     kind: str
     namespace: str
     name: str
     limit: Count
-    """Of the shares held at once."""
+    """Maximum number of permits held at once."""
     delayed_until: Instant = 0
-    """Elapsed ms: until then nobody gets a place, because an owner has died; 0: it does not rest."""
+    """Cluster time (ms) until which grants are blocked because a holder lost its lease. 0 means no lock delay."""
     broken: ForcedRelease | None = None
-    """The last time."""
+    """The most recent forced release."""
     ring_position: int = 0
-    """Of a ring: the priority of the last that had the token."""
+    """For a token ring, the position (priority) of the last member that held the token."""
 
     @property
     def address(self) -> Address:
@@ -70,34 +69,34 @@ class Primitive(msgspec.Struct, array_like=True, gc=False):
 
 
 class LockTicket(msgspec.Struct, array_like=True, gc=False):
-    """What one party has at a primitive: a place in the line, or, with a fence, what it waited for."""
+    """A holder of or waiter for a lock. The ticket receives a fencing token when the lock is granted."""
 
     number: Count
-    """Rises with every place given out."""
+    """Unique, increasing ticket number."""
     kind: str
     namespace: str
     name: str
     lease: str
     owner: str
     keys: list[str]
-    """Of the requests that hold it."""
+    """Idempotency keys of the requests that hold the ticket, one per reentrant acquisition."""
     share: Count
     priority: int
-    """Also what was lent to it by those that wait for its party."""
+    """Effective priority, including any inherited from waiters that this party blocks."""
     until: Instant
-    """Elapsed ms at which it gives up if it still waits, or, with `hold_ms`, has to let go; 0: never."""
+    """Cluster time (ms) at which the wait times out or, once granted with `hold_ms`, the hold ends. 0 means never."""
     delay_ms: Ms
     data: bytes
     principal: str
     since: HlcTimestamp
     fence: Count = 0
-    """0: it waits."""
+    """Fencing token of the grant, or 0 while waiting."""
     first: Count = 0
-    """The number of the first place of the same request: its own unless several are taken together."""
+    """Number of the first ticket of the same request. For a single lock, this equals `number`."""
     remaining: tuple[str, ...] = ()
-    """What is taken after this one."""
+    """Names of the locks that the request acquires after this one."""
     hold_ms: Ms = 0
-    """For how long it may be held; 0: for ever."""
+    """Maximum hold time, or 0 for no limit."""
 
     @property
     def address(self) -> Address:
@@ -109,71 +108,71 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def identity(self) -> TicketKey:
-        """What a party has once: permits of a semaphore add up, anything else is held again."""
+        """Key that detects reentrant requests. Semaphore requests are never reentrant; their permits add up."""
         return *self.address, *self.party, self.keys[0] if self.kind == "semaphore" else ""
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Where it stands in the line."""
+        """Sort key in the wait queue."""
         return -self.priority, self.number
 
 
 class LimiterRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A rate limiter that has been used (`limiters.py`)."""
+    """State of a recently used rate limiter."""
 
     namespace: str
     name: str
     busy_until: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-    """Elapsed time in microseconds: when all that was let through would be done at its rate."""
+    """Cluster time in microseconds at which the limiter's full burst is available again."""
 
 
 class WaitQueue:
-    """Who is at one primitive."""
+    """The holders and waiters of one primitive."""
 
     __slots__ = ("held", "taken", "waiting")
 
     def __init__(self) -> None:
         self.held: list[int] = []
-        """Numbers of the places that hold, lowest first."""
+        """Numbers of the granted tickets, in ascending order."""
         self.taken = 0
-        """Their shares together."""
+        """Total number of permits held."""
         self.waiting: UniqueSortedIndex[tuple[int, int]] | None = None
-        """Ranks; only while somebody waits: most locks are never waited for."""
+        """Sort keys of the waiting tickets. Allocated on demand, because most locks are uncontended."""
 
 
 class LockIndex:
-    """Places by what they are looked for by."""
+    """In-memory index of tickets, primitives and client sessions, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.queues: dict[Address, WaitQueue] = {}
         self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
         self.by_identity: dict[TicketKey, int] = {}
         self.parties: dict[Party, list[int]] = {}
-        """The places of each party, by number."""
+        """Sorted ticket numbers of each party."""
         self.by_lease: dict[str, list[int]] = {}
-        """What hangs on each life: places, and arrivals at barriers."""
+        """Numbers of the tickets and barrier arrivals that each lease owns."""
         self.by_request: dict[int, list[int]] = {}
-        """Places of one request, by the number of its first, while there are several."""
+        """Ticket numbers of each multi-lock request, keyed by its first ticket."""
         self.timeouts: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(elapsed ms, number) of places that wait, or may be held only so long."""
+        """(cluster time in ms, ticket number) for each wait timeout and hold limit."""
         self.lock_delays: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
         self.break_expiry: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
-        """(elapsed ms until which it is remembered that it was broken, address)."""
+        """(expiry time, address) for each record of a forced release."""
         self.expiring: UniqueSortedIndex[tuple[int, str]] = UniqueSortedIndex()
-        """(elapsed ms by its own renewals, id) of live sessions."""
+        """(expiry time, session ID) for each live client session."""
         self.orphans: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Places and arrivals whose life has ended."""
+        """Tickets and barrier arrivals whose lease has ended and that await removal."""
         self.ticket_counts: Counter[tuple[str, bool]] = Counter()
-        """How many places there are of each (kind, held rather than waiting)."""
+        """Number of tickets by (primitive kind, whether the ticket is granted)."""
         self.grantable: UniqueSortedIndex[Address] = UniqueSortedIndex()
-        """Where the next in line can be granted what it waits for."""
+        """Primitives whose first waiter can be granted now."""
 
     def add_session(self, session: ClientSession) -> None:
         if session.state == "live":
             self.expiring.add((session.expires_elapsed, session.id))
 
     def remove_session(self, session: ClientSession) -> None:
-        """The reverse, before the record changes; as the following one."""
+        """Remove a session from the index. Call this before changing the record."""
         self.expiring.discard((session.expires_elapsed, session.id))
 
     def add_primitive(self, primitive: Primitive) -> None:
@@ -187,67 +186,67 @@ class LockIndex:
         if primitive.broken is not None:
             self.break_expiry.discard((primitive.broken.until_elapsed, primitive.address))
 
-    def attach_to_lease(self, life: str, number: int) -> None:
-        """What has that number goes when `life` ends. "": it hangs on nothing."""
-        if life:
-            insort(self.by_lease.setdefault(life, []), number)
+    def attach_to_lease(self, lease: str, number: int) -> None:
+        """Register a ticket or arrival for removal when `lease` ends. An empty lease is ignored."""
+        if lease:
+            insort(self.by_lease.setdefault(lease, []), number)
 
-    def detach_from_lease(self, life: str, number: int) -> None:
-        if life:
-            _remove_number(self.by_lease, life, number)
+    def detach_from_lease(self, lease: str, number: int) -> None:
+        if lease:
+            _remove_number(self.by_lease, lease, number)
 
-    def attach(self, place: LockTicket, limit: int) -> None:
-        """A place has come, or has changed. `limit`: of its primitive."""
-        line = self.queues.get(place.address)
-        if line is None:
-            line = self.queues[place.address] = WaitQueue()
-            self.addresses.add(place.address)
-        if place.fence:
-            insort(line.held, place.number)
-            line.taken += place.share or limit
-            if place.hold_ms:
-                self.timeouts.add((place.until, place.number))
+    def attach(self, ticket: LockTicket, limit: int) -> None:
+        """Index a new or changed ticket. `limit` is the permit limit of its primitive."""
+        queue = self.queues.get(ticket.address)
+        if queue is None:
+            queue = self.queues[ticket.address] = WaitQueue()
+            self.addresses.add(ticket.address)
+        if ticket.fence:
+            insort(queue.held, ticket.number)
+            queue.taken += ticket.share or limit
+            if ticket.hold_ms:
+                self.timeouts.add((ticket.until, ticket.number))
         else:
-            if line.waiting is None:
-                line.waiting = UniqueSortedIndex()
-            line.waiting.add(place.rank)
-            if place.until:
-                self.timeouts.add((place.until, place.number))
-        self.ticket_counts[place.kind, place.fence > 0] += 1
-        self.by_identity[place.identity] = place.number
-        insort(self.parties.setdefault(place.party, []), place.number)
-        self.attach_to_lease(place.lease, place.number)
-        if place.first != place.number or place.remaining:
-            insort(self.by_request.setdefault(place.first, []), place.number)
+            if queue.waiting is None:
+                queue.waiting = UniqueSortedIndex()
+            queue.waiting.add(ticket.rank)
+            if ticket.until:
+                self.timeouts.add((ticket.until, ticket.number))
+        self.ticket_counts[ticket.kind, ticket.fence > 0] += 1
+        self.by_identity[ticket.identity] = ticket.number
+        insort(self.parties.setdefault(ticket.party, []), ticket.number)
+        self.attach_to_lease(ticket.lease, ticket.number)
+        if ticket.first != ticket.number or ticket.remaining:
+            insort(self.by_request.setdefault(ticket.first, []), ticket.number)
 
-    def detach(self, place: LockTicket, limit: int) -> None:
-        """The reverse, before the record changes."""
-        line = self.queues[place.address]
-        if place.fence:
-            del line.held[bisect_left(line.held, place.number)]
-            line.taken -= place.share or limit
-            self.timeouts.discard((place.until, place.number))
-        elif line.waiting is not None:
-            line.waiting.discard(place.rank)
-            self.timeouts.discard((place.until, place.number))
-            if not line.waiting.head:
-                line.waiting = None
-        if not line.held and line.waiting is None:
-            del self.queues[place.address]
-            self.addresses.discard(place.address)
-        figure = place.kind, place.fence > 0
-        self.ticket_counts[figure] -= 1
-        if not self.ticket_counts[figure]:
-            del self.ticket_counts[figure]
-        del self.by_identity[place.identity]
-        _remove_number(self.parties, place.party, place.number)
-        self.detach_from_lease(place.lease, place.number)
-        if place.first in self.by_request:
-            _remove_number(self.by_request, place.first, place.number)
+    def detach(self, ticket: LockTicket, limit: int) -> None:
+        """Remove a ticket from the index. Call this before changing the record."""
+        queue = self.queues[ticket.address]
+        if ticket.fence:
+            del queue.held[bisect_left(queue.held, ticket.number)]
+            queue.taken -= ticket.share or limit
+            self.timeouts.discard((ticket.until, ticket.number))
+        elif queue.waiting is not None:
+            queue.waiting.discard(ticket.rank)
+            self.timeouts.discard((ticket.until, ticket.number))
+            if not queue.waiting.head:
+                queue.waiting = None
+        if not queue.held and queue.waiting is None:
+            del self.queues[ticket.address]
+            self.addresses.discard(ticket.address)
+        count_key = ticket.kind, ticket.fence > 0
+        self.ticket_counts[count_key] -= 1
+        if not self.ticket_counts[count_key]:
+            del self.ticket_counts[count_key]
+        del self.by_identity[ticket.identity]
+        _remove_number(self.parties, ticket.party, ticket.number)
+        self.detach_from_lease(ticket.lease, ticket.number)
+        if ticket.first in self.by_request:
+            _remove_number(self.by_request, ticket.first, ticket.number)
 
 
 def attempt_lease(task: Task) -> str:
-    """What its current attempt's places hang on."""
+    """Return the ID of the lease under which the task's current attempt owns locks."""
     return attempt_owner_id(task.id, task.fence)
 
 

@@ -1,6 +1,6 @@
-"""The records about order: shares, namespaces, pauses, throttles.
+"""Records that control dispatch: namespace settings, fair-share times, pauses, throttles and mean run times.
 
-Law: as in `records.py`.
+Field order is the storage format, so only append fields.
 """
 
 import msgspec
@@ -12,8 +12,7 @@ ThrottleKey = tuple[str, str]
 
 
 class VirtualTime(msgspec.Struct, array_like=True, gc=False):
-    """A virtual time (`fair.py`). `kind`: `clock` (of all namespaces), `namespace`, `clock of queues` (of one
-    namespace), `queue`."""
+    """A fair-share virtual time. `kind` is `namespace`, `queue`, `clock` (global) or `queue_clock` (per namespace)."""
 
     kind: str
     namespace: str
@@ -22,7 +21,7 @@ class VirtualTime(msgspec.Struct, array_like=True, gc=False):
 
 
 class NamespaceRecord(msgspec.Struct, array_like=True):
-    """What a namespace was given. One without a record has weight 1 and no limits."""
+    """Settings of a namespace. A namespace without a record has weight 1 and no limits."""
 
     name: str
     weight: Count
@@ -34,7 +33,7 @@ class NamespaceRecord(msgspec.Struct, array_like=True):
     queues: dict[str, Count]
     retry: bytes
     tokens: Count = 0
-    """Of its bucket of submissions, in thousandths, when it was last looked at."""
+    """Level of the submission token bucket at `filled_elapsed`, in thousandths of a task."""
     filled_elapsed: Instant = 0
 
 
@@ -45,11 +44,14 @@ class PauseRecord(msgspec.Struct, array_like=True):
     principal: str
     since_stamp: HlcTimestamp
     drain_deadline: Instant | None = None
-    """Of a peer that is drained: the elapsed ms at which it gives back what still runs."""
+    """For a draining peer, the cluster time (ms) at which it requeues the attempts that are still running."""
 
 
 class ThrottleState(msgspec.Struct, array_like=True):
-    """As the task accepted last said. Stands as long as a live task names it, or a start still counts."""
+    """A throttle, with the limits of the latest task that used it.
+
+    It exists while it has live tasks or recent starts.
+    """
 
     namespace: str
     key: str
@@ -57,11 +59,11 @@ class ThrottleState(msgspec.Struct, array_like=True):
     starts: Count
     per_ms: Ms
     recent: list[Instant]
-    """Elapsed ms of the starts that count, oldest first; at most the highest `starts` in that time."""
+    """Cluster times (ms) of the starts in the current window, oldest first. Bounded by the highest recent `starts`."""
 
 
 class RunTime(msgspec.Struct, array_like=True, gc=False):
-    """How long attempts of a handler take that succeed: a running mean in 256ths of a millisecond."""
+    """Moving average of a handler's successful run times, in units of 1/256 ms."""
 
     handler: str
     mean: Count

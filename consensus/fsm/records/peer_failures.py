@@ -1,4 +1,4 @@
-"""What is kept of the failure of a peer."""
+"""The stored record of a peer failure."""
 
 from typing import Literal
 
@@ -7,15 +7,19 @@ import msgspec
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, TaskId
 
 PeerFailureKind = Literal["silent", "restarted"]
-"""`silent`: no sign of life for a session's time. It died, hangs, or is cut off; the log cannot tell these apart.
-`restarted`: it was back, without what it had held, before that time was over."""
+"""`silent`: the session expired because the peer crashed, hung or was partitioned.
+
+`restarted`: the peer restarted, losing its attempts, before its session expired.
+"""
 FailoverPlan = Literal["none", "elsewhere", "await"]
-"""`none`: it held nothing. `elsewhere`: other peers run what it held. `await`: some of that can run nowhere until a
-peer comes that serves it."""
+"""`none`: no tasks need to run again.
+
+`elsewhere`: other peers can run them. `await`: some tasks must wait for a peer that has their handler.
+"""
 
 
 class PeerFailure(msgspec.Struct, array_like=True):
-    """Assessment, plan and result. What has not been reckoned is 0."""
+    """The impact of a peer failure, the failover plan and its progress. Unknown values are 0."""
 
     number: Count
     peer: str
@@ -24,20 +28,20 @@ class PeerFailure(msgspec.Struct, array_like=True):
     stamp: HlcTimestamp
     at_elapsed: Instant
     correlated: bool
-    """Another peer was lost that had shown no life since: one calamity."""
+    """Whether the peer probably failed together with another peer."""
     lost: Count
-    """Attempts it was running."""
+    """Number of attempts that the peer was running."""
     quarantined: Count
-    """... of which so many are held, as suspected of killing peers."""
+    """Number of the lost tasks that are held because they may have crashed the peer."""
     dependants: Count
-    """Live tasks that wait for what it was running."""
+    """Number of live tasks that depend on the lost tasks."""
     unserved: list[str]
-    """Handlers of these that no other peer serves, in order."""
+    """Sorted names of the lost tasks' handlers that no other peer provides."""
     plan: FailoverPlan
     expected_ms: Ms
-    """Until all of it runs again, as reckoned when it failed."""
+    """Estimate, made at the time of failure, of how long it takes until all lost tasks run again."""
     open: list[TaskId]
-    """What does not run again yet, and has not ended; in order."""
+    """Sorted IDs of the lost tasks that have neither restarted nor ended."""
     recovered_elapsed: Instant = 0
     returned_elapsed: Instant = 0
-    """When a session of this peer was opened again."""
+    """Cluster time (ms) at which the peer opened a new session."""

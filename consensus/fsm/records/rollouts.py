@@ -1,6 +1,7 @@
-"""What the state remembers of a rollout: who gets the new, how both have done, and who decided what when.
+"""Rollout records: scope, statistics for both variants, and change history.
 
-Law: bounded, however long it lasts. Field order is the storage format: append only.
+Invariant: a record's size is bounded, however long the rollout lasts. Field order is the storage format, so only append
+fields.
 """
 
 import msgspec
@@ -13,21 +14,25 @@ MAX_HISTORY = 32
 
 
 class VariantStats(msgspec.Struct, array_like=True, gc=False):
-    """How attempts with the old, or with the new, have ended while it was under way."""
+    """Attempt outcomes of the old or new variant while the rollout was in progress."""
 
     succeeded: Count = 0
     failed: Count = 0
-    """With an error of the handler, or out of time."""
+    """Number of attempts that raised an error or timed out."""
     lost: Count = 0
-    """With their peer, when no other died with it."""
+    """Number of attempts lost to an isolated peer failure."""
     run_ms: Count = 0
-    """Of those that succeeded, all together."""
+    """Total run time of the successful attempts."""
     slots: list[WindowBucket] = []
-    """Of the window of the rule."""
+    """Buckets of the sliding window for automatic rollback."""
 
 
 class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """did: `started`, `changed`, `promoted`, `rolled_back`. principal: "" if the rule did it, or nobody logged in."""
+    """One change to a rollout.
+
+    `action` is `started`, `changed`, `promoted` or `rolled_back`. `principal` is empty for automatic or unauthenticated
+    changes.
+    """
 
     stamp: HlcTimestamp
     action: str
@@ -48,6 +53,6 @@ class RolloutRecord(msgspec.Struct, array_like=True, gc=False):
     old_stats: VariantStats = msgspec.field(default_factory=VariantStats)
     new_stats: VariantStats = msgspec.field(default_factory=VariantStats)
     history: list[RolloutStep] = []
-    """The last `STEPS_KEPT`, oldest first."""
+    """The last `MAX_HISTORY` changes, oldest first."""
     steps: Count = 0
-    """So far."""
+    """Total number of changes."""

@@ -1,7 +1,7 @@
-"""The record of a recurring task, and what is derived from it.
+"""Schedule records and their index.
 
-Law: what an occasion has brought about is told by the counters; which of its tasks live is derived from the tasks
-themselves, so the two can never disagree.
+Invariant: a record stores only counters for past occurrences. Its live tasks are derived from the task table, so the
+two cannot disagree.
 """
 
 import msgspec
@@ -11,43 +11,43 @@ from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
 
 Address = tuple[str, str]
-"""(namespace, name)."""
+"""The (namespace, name) of a schedule."""
 Due = tuple[int, str, str]
 
 
 class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What was answered to a key."""
+    """The task created by a manual trigger with an idempotency key."""
 
     key: str
     task: TaskId
 
 
 class ScheduleRecord(msgspec.Struct, array_like=True):
-    """Field order is the storage format: append only."""
+    """A schedule and its progress. Field order is the storage format, so only append fields."""
 
     namespace: str
     name: str
     spec: ScheduleSpec
     generation: Count
-    """The log index of its last change: whoever reckons for an older one reckons for something else."""
+    """Log index of the last change. Commands computed for an older generation are rejected."""
     next_ms: Ms
-    """The occasion that is decided next; 0: there is none."""
+    """Time of the next occurrence, or 0 if there is none."""
     set_stamp: HlcTimestamp
     paused: bool = False
     problem: str = ""
-    """Why no further occasion could be reckoned, or why the last one created no task."""
+    """Why the next occurrence could not be computed, or why the last one created no task."""
     last_ms: Ms = 0
-    """The last occasion that fired."""
+    """Time of the last occurrence that fired."""
     last_task: str = ""
     fired: Count = 0
     skipped: Count = 0
-    """Occasions that created no task because one of an earlier occasion was live, or too many waited or lived."""
+    """Number of occurrences that created no task because of the overlap policy or a limit."""
     missed: Count = 0
-    """Occasions that nobody could fire in time and that were not caught up."""
+    """Number of occurrences that were not fired in time and were not caught up."""
     triggered: Count = 0
     waiting: list[QueuedOccurrence] = []
     triggers: list[TriggerRecord] = []
-    """The last keys, oldest first."""
+    """Recent manual triggers, oldest first."""
 
     @property
     def address(self) -> Address:
@@ -59,20 +59,20 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
 
 
 class ScheduleIndex:
-    """Derived: by next occasion, live tasks by schedule, and schedules whose waiting occasion may go on."""
+    """In-memory index of schedules, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.due: SortedIndex[Due] = SortedIndex()
-        """(next occasion, namespace, name)."""
+        """(time of the next occurrence, namespace, name) for each active schedule."""
         self.releasable: SortedIndex[Due] = SortedIndex()
-        """(0, namespace, name) of those with a waiting occasion and no live task."""
+        """(0, namespace, name) for each schedule that has a queued occurrence and no live task."""
         self.live: dict[str, dict[TaskId, None]] = {}
         """Live tasks by the full name of their schedule."""
         self.stopped: dict[Address, None] = {}
-        """Those that have no next occasion, although they are not paused."""
+        """Schedules that are not paused but have no next occurrence."""
 
     def add(self, schedule: ScheduleRecord) -> None:
-        """A record has come, or has changed."""
+        """Index a new or changed schedule."""
         if schedule.next_ms and not schedule.paused:
             self.due.add((schedule.next_ms, *schedule.address))
         elif not schedule.paused:
@@ -81,7 +81,7 @@ class ScheduleIndex:
             self.releasable.add((0, *schedule.address))
 
     def remove(self, schedule: ScheduleRecord) -> None:
-        """The reverse, before the record changes."""
+        """Remove a schedule from the index. Call this before changing the record."""
         if schedule.next_ms and not schedule.paused:
             self.due.remove((schedule.next_ms, *schedule.address))
         elif not schedule.paused:
@@ -90,7 +90,7 @@ class ScheduleIndex:
             self.releasable.remove((0, *schedule.address))
 
     def begin(self, task: Task, full_name: str, schedules: dict[Address, ScheduleRecord]) -> None:
-        """A task of a schedule has become live."""
+        """Record that a task of a schedule has become live."""
         live = self.live.setdefault(full_name, {})
         schedule = schedules.get(_address(full_name)) if not live else None
         if schedule is not None and self._is_releasable(schedule):
@@ -98,7 +98,7 @@ class ScheduleIndex:
         live[task.id] = None
 
     def end(self, task: Task, full_name: str, schedules: dict[Address, ScheduleRecord]) -> None:
-        """A task of a schedule is live no more."""
+        """Record that a task of a schedule has ended."""
         live = self.live[full_name]
         del live[task.id]
         if live:

@@ -1,7 +1,7 @@
-"""Where a ready task stands.
+"""Integer sort keys for ready tasks and timers.
 
-Law: derived, never stored. A ready task's key does not change while it is ready: whatever would change it takes the
-task out first.
+Invariant: a task's key does not change while the task is in the ready queue. Code that changes an input of the key must
+remove the task first. Keys are computed and never stored.
 """
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
@@ -17,7 +17,7 @@ SortedInts = SortedIndex[int]
 
 
 def with_seq(value: int, seq: int) -> int:
-    """One number that sorts by `value`, then by `seq`; cheaper to compare and to keep than a pair."""
+    """Pack `value` and `seq` into one integer that sorts like the pair, but is smaller and faster to compare."""
     return value << SEQ_BITS | seq
 
 
@@ -26,16 +26,16 @@ def seq_in(number: int) -> int:
 
 
 def order_key(task: Task) -> int:
-    """Where a ready task stands among those of its queue: by the time it became ready less its head start."""
-    if task.options is None and task.runtime is None:  # plain: without a call
+    """Return a task's sort key within its queue: the time it became ready minus its priority offset."""
+    if task.options is None and task.runtime is None:  # Inlined fast path.
         return (wall_ms_of(task.ready_stamp) - task.priority * PRIORITY_STEP_MS) << SEQ_BITS | task.seq
     return with_seq(wall_ms_of(task.ready_stamp) - priority_offset_of(task), task.seq)
 
 
 def priority_offset_of(task: Task) -> int:
-    """As it stands in the record: what a policy decided, or the steps of its priority; and what was reckoned last."""
-    terms, course = task.options, task.runtime
-    if terms is not None and terms.head_start_ms is not None:
-        return terms.head_start_ms
+    """Return the offset in ms set by a priority policy, or else the one derived from the task's priority and boost."""
+    options, runtime = task.options, task.runtime
+    if options is not None and options.head_start_ms is not None:
+        return options.head_start_ms
     own = task.priority * PRIORITY_STEP_MS
-    return own if course is None else own + course.boost_ms
+    return own if runtime is None else own + runtime.boost_ms

@@ -1,9 +1,9 @@
-"""Values in ascending order, the least of them at hand.
+"""Sorted collections with fast access to the smallest value.
 
-Law: what `sorted` would give, at any time. All but iteration takes O(log n), however many there are.
+Every log entry checks the first value of many timers and queues, most of which are short. The smallest values are
+therefore kept in a plain list that can be read without a method call. The rest overflow into a `SortedList`.
 
-Lanes, timers and lines are asked for their first value in every entry, and nearly always hold few: those stand in a
-plain list, which is read without a call. What does not fit there is kept by `sortedcontainers`.
+Invariant: iteration order always equals that of `sorted`. All other operations take O(log n).
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -14,9 +14,9 @@ from typing import Any, Generic, Protocol, TypeVar
 from sortedcontainers import SortedList
 
 MAX_HEAD_SIZE = 1_000
-"""At hand: a value more or less among them is a matter of a tenth of a microsecond."""
+"""Maximum length of the head list. At this size an insertion or removal takes about 0.1 microseconds."""
 REFILL_SIZE = 100
-"""That many close up when the last of those at hand has gone: seldom, and not for long."""
+"""Number of values moved from the tail when the head becomes empty."""
 
 
 class Comparable(Protocol):
@@ -28,13 +28,18 @@ T = TypeVar("T", bound=Comparable)
 
 
 class SortedIndex(Generic[T]):
+    """A sorted list that exposes its smallest values as `head`."""
+
     __slots__ = ("_tail", "head")
 
     def __init__(self) -> None:
         self.head: list[T] = []
-        """The least values, for reading: the first one, and whether there are any. It is this list for ever."""
+        """The smallest values (read-only).
+
+        The list object is never replaced, so callers may keep a reference to it.
+        """
         self._tail: SortedList | None = None
-        """Those greater than all of these, if there are any."""
+        """Values greater than every value in `head`, or None if there are none."""
 
     def add(self, value: T) -> None:
         head = self.head
@@ -46,7 +51,7 @@ class SortedIndex(Generic[T]):
             self._spill_to_tail()
 
     def remove(self, value: T) -> None:
-        """ValueError if it is not there."""
+        """Remove a value. Raise ValueError if it is absent."""
         head = self.head
         if self._tail is not None and value > head[-1]:
             self._tail.remove(value)
@@ -64,12 +69,12 @@ class SortedIndex(Generic[T]):
         else:
             self._tail.update(greater)
 
-    def _refill_head(self, behind: SortedList) -> None:
-        self.head.extend([behind.pop(0) for _ in range(min(REFILL_SIZE, len(behind)))])
-        self._tail = behind or None
+    def _refill_head(self, tail: SortedList) -> None:
+        self.head.extend([tail.pop(0) for _ in range(min(REFILL_SIZE, len(tail)))])
+        self._tail = tail or None
 
     def bisect_left(self, value: T) -> int:
-        """How many are less."""
+        """Return the number of values less than `value`."""
         if self._tail is None or not value > self.head[-1]:
             return bisect_left(self.head, value)
         return len(self.head) + int(self._tail.bisect_left(value))
@@ -82,14 +87,14 @@ class SortedIndex(Generic[T]):
         *,
         reverse: bool = False,
     ) -> Iterator[T]:
-        """Those from `minimum` up to `maximum`. None: without a bound."""
+        """Iterate over the values between `minimum` and `maximum`. A bound of None is unlimited."""
         head, (with_minimum, with_maximum) = self.head, inclusive
         first = 0 if minimum is None else (bisect_left if with_minimum else bisect_right)(head, minimum)
-        beyond = len(head) if maximum is None else (bisect_right if with_maximum else bisect_left)(head, maximum)
-        near, far = head[first:beyond], iter(())
+        stop = len(head) if maximum is None else (bisect_right if with_maximum else bisect_left)(head, maximum)
+        from_head, from_tail = head[first:stop], iter(())
         if self._tail is not None:
-            far = self._tail.irange(minimum, maximum, inclusive, reverse=reverse)
-        return chain(far, reversed(near)) if reverse else chain(near, far)
+            from_tail = self._tail.irange(minimum, maximum, inclusive, reverse=reverse)
+        return chain(from_tail, reversed(from_head)) if reverse else chain(from_head, from_tail)
 
     def __getitem__(self, position: int) -> T:
         head = self.head
@@ -108,7 +113,7 @@ class SortedIndex(Generic[T]):
 
 
 class UniqueSortedIndex(SortedIndex[T]):
-    """Each value once, however often it is added or discarded."""
+    """A sorted set. Adding a duplicate or discarding an absent value has no effect."""
 
     __slots__ = ()
 
@@ -128,5 +133,5 @@ class UniqueSortedIndex(SortedIndex[T]):
         head = self.head
         if self._tail is not None and value > head[-1]:
             return value in self._tail
-        at = bisect_left(head, value)
-        return at < len(head) and head[at] == value
+        position = bisect_left(head, value)
+        return position < len(head) and head[position] == value

@@ -1,4 +1,4 @@
-"""The records of votes, and where they are found. Field order is the storage format: append only."""
+"""Vote records and their index. Field order is the storage format, so only append fields."""
 
 from collections import Counter
 
@@ -23,13 +23,13 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False):
     quorum: Count
     retention_ms: Ms
     until: Instant
-    """Elapsed ms: while it is open, when it is decided by what was cast; afterwards, when it is forgotten."""
+    """Cluster time (ms) of the timeout while the vote is open, and of its deletion afterwards."""
     since: HlcTimestamp
     principal: str
     cast: dict[str, Choice] = {}
-    """By voter."""
+    """Choices by voter name."""
     state: str = OPEN
-    """Or a `Decision`."""
+    """`open`, or a `VoteDecision`."""
     detail: str = ""
 
     @property
@@ -42,7 +42,7 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def tally(self) -> Tally:
-        """Heads, or weights where they count."""
+        """The current vote counts, weighted if the rule is `weighted`."""
         weights: Counter[str] = Counter()
         for voter in self.voters:
             weights[self.cast.get(voter.name, "")] += self.weight_of(voter)
@@ -54,13 +54,13 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class VoteIndex:
-    """Votes by what they are looked for by: derived, never stored."""
+    """In-memory index of votes, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.by_address: dict[Address, int] = {}
         self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
         self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(`until`, number)."""
+        """(timeout or deletion time, vote number) for each vote."""
 
     def add(self, vote: VoteRecord) -> None:
         self.by_address[vote.address] = vote.number
@@ -68,7 +68,7 @@ class VoteIndex:
         self.timers.add((vote.until, vote.number))
 
     def remove(self, vote: VoteRecord) -> None:
-        """The reverse, before the record changes."""
+        """Remove a vote from the index. Call this before changing the record."""
         del self.by_address[vote.address]
         self.addresses.discard(vote.address)
         self.timers.discard((vote.until, vote.number))

@@ -1,12 +1,13 @@
-"""Circuit breakers: of a handler that fails everywhere, of a peer on which everything fails.
+"""Circuit breakers for handlers that fail on every peer and for peers on which every handler fails.
 
-Laws:
-- Closed: ends are counted in a window (`scheduling.breaker`). Too many failures: open, and nothing is granted. After
-  its time: half-open, and only so many probes at once are granted. All of them succeed: closed. One fails: open again.
-- What was granted before it opened decides nothing any more, however it ends.
-- A peer opens only while others succeed: what fails everywhere is the handler's fault, not the peer's.
-- Counting begins with a failure and ends when the window has passed, so what never fails costs nothing. Ends on peers
-  are counted on all of them as long as there was a failure on one.
+Invariants:
+- A closed breaker counts outcomes in a sliding window and opens after too many failures. An open breaker blocks all
+  claims until it becomes half-open and admits a limited number of probes. It closes if all probes succeed and reopens
+  if one fails.
+- Attempts that started before the breaker opened no longer affect it.
+- A peer's breaker opens only while other peers succeed. Failures on all peers are attributed to the handler.
+- Counting starts at the first failure and stops when the window has passed, so healthy workloads cost nothing. After a
+  failure on any peer, outcomes are counted on all peers.
 """
 
 from quorate.consensus.fsm.records.breakers import Breaker, BreakerKind, BreakerState
@@ -20,28 +21,25 @@ from quorate.scheduling.model.task import Task
 
 CIRCUIT_OPEN = "circuit_open"
 ALL_PEERS = ("peers", "")
-"""Stands while ends on peers are counted."""
+"""Key of the marker record that exists while outcomes are counted for all peers."""
 HEALTHY_RATE_DIVISOR = 2
-"""A peer is at fault while the others' share of failures is less than the rule's, divided by this."""
+"""Other peers count as healthy while their failure rate is below the rule's threshold divided by this number."""
 
 SUCCEEDED, FAILED = WindowTotals(1, 0), WindowTotals(0, 1)
 
 
-# --- what attempts tell ------------------------------------------------------------------------------------------
-
-
 def record_success(store: Store, task: Task) -> None:
-    """The running attempt of `task` has succeeded; before it is taken from its peer."""
+    """Count a successful attempt. Call this while `task.peer` is still set."""
     _record_outcome(store, task, SUCCEEDED)
 
 
 def record_failure(store: Store, task: Task) -> None:
-    """It has failed, for whatever its handler or its peer did."""
+    """Count a failed attempt against its handler and its peer."""
     _record_outcome(store, task, FAILED)
 
 
 def start_probe(store: Store, task: Task) -> None:
-    """It was granted just now, while something is tripped: a probe, where a breaker is half-open."""
+    """Register a newly granted attempt as a probe of each half-open breaker that covers it."""
     for breaker in _tripped_for(store, task):
         if breaker.state == "half_open":
             store.breakers.touch(breaker.key)
@@ -49,8 +47,7 @@ def start_probe(store: Store, task: Task) -> None:
 
 
 def end_probe(store: Store, task: Task) -> None:
-    """The running attempt of `task` ends, however, while something is tripped: if it was a probe, another one may
-    go."""
+    """Free the probe slots of an attempt that is ending, whatever its outcome."""
     for breaker in _tripped_for(store, task):
         if task.fence in breaker.probe_fences:
             store.breakers.touch(breaker.key)
@@ -65,19 +62,19 @@ def _tripped_for(store: Store, task: Task) -> list[Breaker]:
     return [breaker for breaker in found if breaker is not None]
 
 
-def _record_outcome(store: Store, task: Task, ended: WindowTotals) -> None:
+def _record_outcome(store: Store, task: Task, totals: WindowTotals) -> None:
     rule, records, handler = store.bounds.peer_breaker, store.breakers.records, task.current_handler
-    if ended.failed or ("handler", handler) in records:
-        _update_breaker(store, "handler", handler, task.fence, ended)
-    if rule is not None and ended.failed:
-        together = _get_or_create(store, "peers", "", rule)
-        store.breakers.touch(together.key)
-        _set_due(store, together, store.now.elapsed + rule.window_ms)
+    if totals.failed or ("handler", handler) in records:
+        _update_breaker(store, "handler", handler, task.fence, totals)
+    if rule is not None and totals.failed:
+        marker = _get_or_create(store, "peers", "", rule)
+        store.breakers.touch(marker.key)
+        _set_due(store, marker, store.now.elapsed + rule.window_ms)
     if ALL_PEERS in records or ("peer", task.peer) in records:
-        _update_breaker(store, "peer", task.peer, task.fence, ended)
+        _update_breaker(store, "peer", task.peer, task.fence, totals)
 
 
-def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, ended: WindowTotals) -> None:
+def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
     rule = rule_of(store, kind, name)
     if rule is None:
         breaker = store.breakers.records.get((kind, name))
@@ -86,15 +83,15 @@ def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, ende
         return
     breaker = _get_or_create(store, kind, name, rule)
     if breaker.state == "closed":
-        _count(store, breaker, ended)
-        if ended.failed and _should_open(store, breaker):
+        _count(store, breaker, totals)
+        if totals.failed and _should_open(store, breaker):
             _open(store, breaker)
     elif breaker.state == "half_open" and fence in breaker.probe_fences:
-        _record_probe(store, breaker, ended)
+        _record_probe(store, breaker, totals)
 
 
-def _record_probe(store: Store, breaker: Breaker, ended: WindowTotals) -> None:
-    if ended.failed:
+def _record_probe(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
+    if totals.failed:
         _open(store, breaker)
         return
     store.breakers.touch(breaker.key)
@@ -104,7 +101,7 @@ def _record_probe(store: Store, breaker: Breaker, ended: WindowTotals) -> None:
 
 
 def rule_of(store: Store, kind: str, name: str) -> BreakerRule | None:
-    """None: there is no such breaker."""
+    """Return the rule of a breaker, or None if no such breaker is configured."""
     if kind != "handler":
         return store.bounds.peer_breaker
     handler = store.handlers.records.get(name)
@@ -115,7 +112,7 @@ def rule_of(store: Store, kind: str, name: str) -> BreakerRule | None:
 
 
 def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule) -> Breaker:
-    """The record; a new one if there is none, or another rule holds by now."""
+    """Return the breaker's record, replacing it if the rule has changed."""
     breaker = store.breakers.records.get((kind, name))
     if breaker is not None and breaker.rule == rule:
         return breaker
@@ -126,16 +123,16 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
     return breaker
 
 
-def _count(store: Store, breaker: Breaker, ended: WindowTotals) -> None:
+def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     store.breakers.touch(breaker.key)
     elapsed = store.now.elapsed
-    record_outcomes(breaker.slots, breaker.rule, elapsed, ended.succeeded, ended.failed)
-    together = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
-    if together is None:
-        if ended.failed or breaker.kind == "peer":
+    record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
+    marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
+    if marker is None:
+        if totals.failed or breaker.kind == "peer":
             _set_due(store, breaker, elapsed + breaker.rule.window_ms)
-    elif breaker.due != together.due:
-        _set_due(store, breaker, together.due)
+    elif breaker.due != marker.due:
+        _set_due(store, breaker, marker.due)
 
 
 def _should_open(store: Store, breaker: Breaker) -> bool:
@@ -150,13 +147,10 @@ def _should_open(store: Store, breaker: Breaker) -> bool:
 
 
 def _count_other_peers(store: Store, breaker: Breaker) -> WindowTotals:
-    """What ended lately on the other peers. One that is at fault itself has a clean slate, and is no measure."""
+    """Sum the recent outcomes on other peers. Tripped peers have empty windows, so they do not contribute."""
     found = [store.breakers.records.get(("peer", peer)) for peer in store.sessions.records if peer != breaker.name]
-    ended = [window_totals(one.slots, one.rule, store.now.elapsed) for one in found if one is not None]
-    return WindowTotals(sum([one.succeeded for one in ended]), sum([one.failed for one in ended]))
-
-
-# --- from state to state -----------------------------------------------------------------------------------------
+    totals = [window_totals(other.slots, other.rule, store.now.elapsed) for other in found if other is not None]
+    return WindowTotals(sum([other.succeeded for other in totals]), sum([other.failed for other in totals]))
 
 
 def _open(store: Store, breaker: Breaker) -> None:
@@ -166,11 +160,11 @@ def _open(store: Store, breaker: Breaker) -> None:
 
 
 def advance_one_breaker(store: Store) -> bool:
-    """One unit of derived work: the breaker whose time has come lets probes through, or is at rest again."""
-    breaking = store.breaker_index.timers.head
-    if not breaking or breaking[0][0] > store.now.elapsed:
+    """Half-open or delete the next breaker whose timer has expired. Return False if none is due."""
+    timers = store.breaker_index.timers.head
+    if not timers or timers[0][0] > store.now.elapsed:
         return False
-    _, kind, name = breaking[0]
+    _, kind, name = timers[0]
     breaker = store.breakers.records[kind, name]
     if breaker.state == "open":
         _set_state(store, breaker, "half_open", 0)
@@ -180,11 +174,10 @@ def advance_one_breaker(store: Store) -> bool:
     return True
 
 
-def _close(store: Store, breaker: Breaker, told: str) -> None:
-    """With a clean slate."""
+def _close(store: Store, breaker: Breaker, event_kind: str) -> None:
     store.breakers.touch(breaker.key)
     breaker.state = "closed"
-    _emit(store, breaker, told)
+    _emit(store, breaker, event_kind)
     _delete(store, breaker)
 
 
@@ -212,7 +205,7 @@ def _emit(store: Store, breaker: Breaker, kind: str) -> None:
 
 
 def reset(store: Store, command: ResetBreaker) -> Applied:
-    """By a person: closed at once, with a clean slate."""
+    """Close a breaker immediately and clear its counters, at an operator's request."""
     breaker = store.breakers.records.get((command.kind, command.name))
     if breaker is not None:
         _close(store, breaker, "reset")
@@ -222,11 +215,8 @@ def reset(store: Store, command: ResetBreaker) -> Applied:
     return Done()
 
 
-# --- the gate ----------------------------------------------------------------------------------------------------
-
-
 def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """`circuit_open` for a task whose handler's breaker lets nothing through, or that peer's."""
+    """Return `circuit_open` if the breaker of the task's handler or of the peer blocks a claim, otherwise ""."""
     tripped = store.breaker_index.tripped
     if not tripped:
         return ""

@@ -1,6 +1,7 @@
-"""Named configurations in the state.
+"""Named task configs.
 
-Law: what names a configuration is accepted only with its current version, and only while it is active.
+Invariant: a task or group that references a config is accepted only if the config is active and the referenced version
+is current.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,7 +25,7 @@ def put(store: Store, command: PutConfig) -> Applied:
     if known is None and len(store.configs.records) >= CONFIGS_MAX:
         return Refused("too_many_configurations", f"there are {CONFIGS_MAX:,} already; delete some", "name")
     if known is not None and known.config == command.config:
-        return Done([str(version)])  # asked again: nothing changes
+        return Done([str(version)])  # An unchanged config keeps its version.
     now = store.now
     record = TaskConfigRecord(command.name, max(now.index, version + 1), command.config, now.stamp, command.principal)
     store.configs.put(command.name, record)
@@ -39,12 +40,12 @@ def drop(store: Store, command: DeleteConfig) -> Applied:
 
 
 def validate_task_configs(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
-    """Whether each that names a configuration was made with what it says now."""
+    """Reject the tasks if any of them references a missing, outdated or inactive config."""
     for task in tasks:
         if task.options is not None and task.options.config:
-            refused = validate_config_reference(store, task.options.config)
-            if refused is not None:
-                return refused
+            rejection = validate_config_reference(store, task.options.config)
+            if rejection is not None:
+                return rejection
     return None
 
 

@@ -1,8 +1,10 @@
-"""Kept values: small pieces of state by (namespace, key), changed by attempts and by whoever asks.
+"""The replicated key-value store, written by clients and by the staged effects of tasks.
 
-Laws: every change gives the value a version greater than any before in the cluster, so a version names one content for
-ever, deleted and written again included. Changes that belong together are examined first and applied all or none; what
-they expect is compared with how it stood before the first of them.
+Invariants:
+- Every write gets a version greater than all earlier versions in the cluster. A version is never reused, even after the
+  key is deleted.
+- A batch of changes is validated first and applied atomically. Expected versions are compared with the state before the
+  batch.
 """
 
 import msgspec
@@ -17,16 +19,16 @@ from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, Increment
 
 Change = PutValue | DeleteValue | IncrementValue
 MAX_EVENT_BYTES = 4_096
-"""A larger value is not told with the event of its change: whoever watches reads it."""
+"""Larger values are omitted from change events, so watchers must read them."""
 
 
 class KvChanges(msgspec.Struct):
-    """Changes that were examined and can all be made."""
+    """A validated batch of key-value changes."""
 
     versions: int = 0
-    """So many new contents, the ones that are replaced at once among them."""
+    """Number of versions that the batch uses, including those overwritten within the batch."""
     after: dict[ValueKey, KvRecord | None] = {}
-    """What each key will hold."""
+    """The final record for each key, or None if the key is deleted."""
 
 
 def change(store: Store, command: ChangeValue) -> Applied:
@@ -41,13 +43,13 @@ def change(store: Store, command: ChangeValue) -> Applied:
     return Done([str(record.version), *counted])
 
 
-def plan_changes(store: Store, wanted: list[Change]) -> KvChanges | Refused:
-    """Whether all of these can be made; changes nothing."""
+def plan_changes(store: Store, writes: list[Change]) -> KvChanges | Refused:
+    """Validate a batch of changes without modifying the state."""
     changes = KvChanges()
-    for one in wanted:
-        key = _key(one)
+    for write in writes:
+        key = _key(write)
         old = changes.after[key] if key in changes.after else store.values.records.get(key)
-        new = _check_version(store, one) or _new_record(store, changes, old, one)
+        new = _check_version(store, write) or _new_record(store, changes, old, write)
         if isinstance(new, Refused):
             return new
         changes.after[key] = new
@@ -55,7 +57,7 @@ def plan_changes(store: Store, wanted: list[Change]) -> KvChanges | Refused:
 
 
 def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -> None:
-    """Make what was examined, as the work of a task ("": of no task) and a principal."""
+    """Apply validated changes, attributing them to `principal` and to `task` ("" for a client write)."""
     store.now.version += changes.versions
     for key, new in changes.after.items():
         old = store.values.records.get(key)
@@ -74,14 +76,14 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
 
 
 def index_value(store: Store, value: KvRecord) -> None:
-    """A new one, or one of a snapshot. What is counted up keeps its session, even one that has ended."""
+    """Index a new or restored entry. Its session may have ended, because an increment keeps the existing session."""
     store.value_index.add(value)
     if value.session and not is_alive(store, value.session):
         store.value_index.orphans.add(value.address)
 
 
 def expire_one(store: Store) -> bool:
-    """One whose time is over, or whose session has ended."""
+    """Delete one entry whose TTL or session has ended. Return False if there is none."""
     index = store.value_index
     expiring, orphans = index.expiring.head, index.orphans.head
     if expiring and expiring[0][0] <= store.now.elapsed:
@@ -103,7 +105,6 @@ def _key(change: Change) -> ValueKey:
 
 
 def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: Change) -> KvRecord | Refused | None:
-    """What the key will hold."""
     if isinstance(change, DeleteValue):
         return None
     if isinstance(change, IncrementValue):
@@ -166,7 +167,7 @@ def _check_version(store: Store, change: Change) -> Refused | None:
 
 
 def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
-    """Only what grows can be too much, so that everybody may always delete."""
+    """Reject growth beyond the limits. Deleting and shrinking entries is always allowed."""
     bounds, more_bytes = store.bounds, 0
     more_keys: dict[str, int] = {}
     for key, new in changes.after.items():
@@ -184,10 +185,10 @@ def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
 
 
 def _emit(store: Store, kind: str, value: KvRecord) -> None:
-    told = value.value if kind == "put" and len(value.value) <= MAX_EVENT_BYTES else b""
-    store.events.append(ValueEvent(kind, value.namespace, value.key, value.version, told, store.now.stamp))
+    payload = value.value if kind == "put" and len(value.value) <= MAX_EVENT_BYTES else b""
+    store.events.append(ValueEvent(kind, value.namespace, value.key, value.version, payload, store.now.stamp))
 
 
 def select(store: Store, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
-    """The first `limit` values of a namespace with keys that begin with `prefix` and stand behind `after`."""
+    """Return up to `limit` entries whose keys start with `prefix` and sort after `after`."""
     return [store.values.records[namespace, key] for key in store.value_index.select(namespace, prefix, after, limit)]

@@ -1,7 +1,7 @@
-"""Namespaces: what a tenant may have at once, how often it may submit, and its weight.
+"""Namespace quotas, submission rate limits and fair-share weights.
 
-Law: a quota is looked at before anything is changed, for the whole request; so it is never exceeded, and a refusal
-takes nothing. Live and running tasks are counted as they come and go; only the bucket of submissions is stored.
+Invariant: quotas are checked for the whole request before any change, so they are never exceeded and a rejected request
+consumes nothing. Task counts are derived; only the token bucket is stored.
 """
 
 from collections import Counter
@@ -16,12 +16,12 @@ from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
 from quorate.scheduling.model.task import NewTask, Task
 
 TOKEN = 1_000
-"""One submission, in the bucket: a rate of 1 per second adds 1 per millisecond."""
+"""Cost of one submission in the token bucket. At this scale, a rate of 1 per second adds 1 per millisecond."""
 DONE = Done()
 
 
 def set_namespace(store: Store, command: SetNamespace) -> Applied:
-    """One that is given nothing but what every namespace has needs no record."""
+    """Replace a namespace's settings. A namespace with only default settings has no record."""
     if not command.name:
         return Refused("malformed", "a namespace has a name", "name")
     if len(command.queues) > MAX_QUEUE_WEIGHTS:
@@ -51,64 +51,65 @@ def set_namespace(store: Store, command: SetNamespace) -> Applied:
 
 
 def _initial_tokens(store: Store, known: NamespaceRecord | None, changed: NamespaceRecord) -> int:
-    """What was used up stays used up: setting a namespace again is no way around its rate."""
+    """Carry over the token bucket's level, so that updating a namespace cannot bypass its rate limit."""
     full = changed.burst * TOKEN
     return full if known is None or not known.rate else min(full, _tokens(store, known))
 
 
-def _tokens(store: Store, space: NamespaceRecord) -> int:
-    return min(space.burst * TOKEN, space.tokens + (store.now.elapsed - space.filled_elapsed) * space.rate)
+def _tokens(store: Store, namespace: NamespaceRecord) -> int:
+    return min(
+        namespace.burst * TOKEN, namespace.tokens + (store.now.elapsed - namespace.filled_elapsed) * namespace.rate
+    )
 
 
 def check_quotas(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
-    """Whether the namespaces of these new tasks take them, all of them."""
+    """Return a rejection if the new tasks would exceed a quota of any of their namespaces."""
     for name, count in sorted(Counter([task.namespace for task in tasks]).items()):
-        space = store.namespaces.records.get(name)
-        refused = _check_quota(store, space, count) if space is not None else None
-        if refused is not None:
-            return refused
+        namespace = store.namespaces.records.get(name)
+        rejection = _check_quota(store, namespace, count) if namespace is not None else None
+        if rejection is not None:
+            return rejection
     return None
 
 
-def _check_quota(store: Store, space: NamespaceRecord, count: int) -> Refused | None:
-    if space.closed:
+def _check_quota(store: Store, namespace: NamespaceRecord, count: int) -> Refused | None:
+    if namespace.closed:
         return Refused(
-            "namespace_closed", f"namespace {quoted(space.name)} is closed: it takes no submissions", "namespace"
+            "namespace_closed", f"namespace {quoted(namespace.name)} is closed: it takes no submissions", "namespace"
         )
-    if space.live and count > space.live:
-        detail = f"namespace {quoted(space.name)} may have {space.live} live tasks, got {count}; send fewer at a time"
+    if namespace.live and count > namespace.live:
+        detail = f"namespace {quoted(namespace.name)} may have {namespace.live} live tasks, got {count}; send fewer at a time"
         return Refused("quota_burst", detail, "namespace")
-    live = store.live_in(space.name)
-    if space.live and live + count > space.live:
-        detail = (
-            f"namespace {quoted(space.name)} has {live} live tasks of {space.live} it may have, and {count} are asked"
-        )
+    live = store.live_in(namespace.name)
+    if namespace.live and live + count > namespace.live:
+        detail = f"namespace {quoted(namespace.name)} has {live} live tasks of {namespace.live} it may have, and {count} are asked"
         return Refused("quota", detail, "namespace")
-    if space.rate and count > space.burst:
-        detail = (
-            f"namespace {quoted(space.name)} may submit {space.burst} tasks at once, got {count}; send fewer at a time"
-        )
+    if namespace.rate and count > namespace.burst:
+        detail = f"namespace {quoted(namespace.name)} may submit {namespace.burst} tasks at once, got {count}; send fewer at a time"
         return Refused("quota_burst", detail, "namespace")
-    if space.rate and _tokens(store, space) < count * TOKEN:
-        detail = f"namespace {quoted(space.name)} may submit {space.rate} tasks per second; wait a little"
+    if namespace.rate and _tokens(store, namespace) < count * TOKEN:
+        detail = f"namespace {quoted(namespace.name)} may submit {namespace.rate} tasks per second; wait a little"
         return Refused("quota_rate", detail, "namespace")
     return None
 
 
 def consume_tokens(store: Store, tasks: Iterable[NewTask]) -> None:
-    """These are taken in: they cost what they cost."""
+    """Charge accepted tasks to the rate limits of their namespaces."""
     for name, count in sorted(Counter([task.namespace for task in tasks]).items()):
-        space = store.namespaces.records.get(name)
-        if space is not None and space.rate:
+        namespace = store.namespaces.records.get(name)
+        if namespace is not None and namespace.rate:
             store.namespaces.touch(name)
-            space.tokens, space.filled_elapsed = max(0, _tokens(store, space) - count * TOKEN), store.now.elapsed
+            namespace.tokens, namespace.filled_elapsed = (
+                max(0, _tokens(store, namespace) - count * TOKEN),
+                store.now.elapsed,
+            )
 
 
 def blocking_reason(store: Store, task: Task, _session: PeerSession | None) -> str:
-    """A gate: the namespace runs as much as it may."""
+    """Return `quota` if the task's namespace has reached its limit of running tasks, otherwise ""."""
     if not store.namespaces.records:
         return ""
-    space = store.namespaces.records.get(task.namespace)
-    if space is None or not space.running:
+    namespace = store.namespaces.records.get(task.namespace)
+    if namespace is None or not namespace.running:
         return ""
-    return "quota" if store.running_in(task.namespace) >= space.running else ""
+    return "quota" if store.running_in(task.namespace) >= namespace.running else ""

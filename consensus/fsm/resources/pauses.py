@@ -1,7 +1,7 @@
-"""Pauses: of the cluster, a namespace, a queue, a handler, a peer.
+"""Pausing the cluster, a namespace, a queue, a handler or a peer.
 
-Law: what is paused is granted nothing; what runs goes on, sessions are renewed, submissions are taken. A pause ends
-when somebody ends it.
+Invariant: a pause blocks only new claims. Running attempts, session renewals and submissions continue. A pause lasts
+until it is explicitly resumed.
 """
 
 from quorate.consensus.fsm.records.core import PeerSession
@@ -17,7 +17,7 @@ DONE = Done()
 
 
 def pause(store: Store, command: Pause) -> Applied:
-    """Pausing what is paused says anew why, and changes nothing else. Draining sets the time anew."""
+    """Create a pause, or update the reason of an existing one. A drain request also resets the drain deadline."""
     if bool(command.name) == (command.kind == "cluster"):
         return Refused("malformed", "a pause has a name, but for that of the cluster", "name")
     if command.drain_ms is not None and command.kind != "peer":
@@ -27,11 +27,11 @@ def pause(store: Store, command: Pause) -> Applied:
     if known is None and len(store.pauses.records) >= MAX_PAUSES:
         return Refused("too_many_pauses", f"there are {MAX_PAUSES} pauses already")
     since = store.now.stamp if known is None else known.since_stamp
-    why, principal = command.reason[:TEXT_CHARS], command.principal[:TEXT_CHARS]
-    empty_by = None if known is None else known.drain_deadline
+    reason, principal = command.reason[:TEXT_CHARS], command.principal[:TEXT_CHARS]
+    drain_deadline = None if known is None else known.drain_deadline
     if command.drain_ms is not None:
-        empty_by = store.now.elapsed + command.drain_ms
-    store.pauses.put(key, PauseRecord(command.kind, command.name, why, principal, since, empty_by))
+        drain_deadline = store.now.elapsed + command.drain_ms
+    store.pauses.put(key, PauseRecord(command.kind, command.name, reason, principal, since, drain_deadline))
     return DONE
 
 
@@ -44,7 +44,7 @@ def resume(store: Store, command: Resume) -> Applied:
 
 
 def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """A gate."""
+    """Return `paused` if a pause applies to the task or the peer, otherwise ""."""
     pauses = store.pauses.records
     if not pauses:
         return ""
@@ -55,7 +55,7 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
 
 
 def blocking_pauses(store: Store, task: Task) -> tuple[PauseRecord, ...]:
-    """The pauses that keep it from every peer; those of peers only if nothing wider does."""
+    """Return the pauses that block a task on every peer. Peer pauses are listed only if no broader pause applies."""
     pauses = store.pauses.records
     wide = [pauses[key] for key in _keys(task) if key in pauses]
     return tuple(wide or _pauses_of_all_peers(store, task))
@@ -71,7 +71,7 @@ def _keys(task: Task) -> tuple[tuple[str, str], ...]:
 
 
 def _pauses_of_all_peers(store: Store, task: Task) -> list[PauseRecord]:
-    """The pauses of the peers that could take it, if every one of those is paused."""
+    """Return the pauses of the peers that could run the task, or an empty list if one of them is not paused."""
     pauses, sessions = store.pauses.records, store.sessions.records
     if not any(("peer", peer) in pauses for peer in sessions):
         return []

@@ -1,9 +1,11 @@
-"""What waited for a task presses on it no longer, or less: it was cancelled, has failed, or has another priority.
+"""Recomputation of inherited priority after a dependent ends or changes its priority.
 
-Law: what is left is what those that still wait would give, to the same coarse steps (`importance.py`), and the change
-goes up the dependencies. Bounded: `REACH` dependants are looked at, and a task for which more than `LOOKED_AT` wait
-keeps what it was given, so that cancelling them one by one costs no square of their number. What changes in one entry
-relieves together, so that thousands that share what they wait for hold nobody up.
+Invariants:
+- A task keeps only the urgency of the dependents that still wait, at the granularity used by `priority`. Changes
+  propagate to its own dependencies.
+- One entry visits at most `MAX_VISITS` tasks. A task with more than `MAX_DEPENDENTS` dependents keeps its inherited
+  values, so cancelling them one by one does not take quadratic time.
+- All changes in one entry are processed together, so a shared dependency is recomputed once.
 """
 
 from quorate.consensus.fsm.resources.priority import (
@@ -19,48 +21,47 @@ from quorate.scheduling.model.task import State, Task, TaskRuntime
 
 MAX_DEPENDANTS = 100
 MAX_VISITS = 10_000
-"""In one entry; about ten milliseconds."""
+"""Maximum number of tasks visited per entry, which takes about 10 ms."""
 
 
 def recompute_priorities(store: Store) -> None:
-    """At the end of an entry: on these less may press. Each is looked at once, however much of what waits for it has
-    changed; the last first."""
-    line, store.stale_priorities = [*store.stale_priorities], {}
-    reach = MAX_VISITS
-    while line and reach > 0:
-        task = store.tasks.records.get(line.pop())
+    """Recompute the inherited urgency of the tasks that the current entry marked as stale, last marked first."""
+    stack, store.stale_priorities = [*store.stale_priorities], {}
+    budget = MAX_VISITS
+    while stack and budget > 0:
+        task = store.tasks.records.get(stack.pop())
         waiting = () if task is None else store.dependants.get(task.id, ())
         if task is None or not (waiting or task.runtime):
             continue
-        reach -= 1 + len(waiting)
+        budget -= 1 + len(waiting)
         if len(waiting) <= MAX_DEPENDANTS and _recompute(
             store, task, [urgency_of(store, store.by_seq[n]) for n in waiting]
         ):
-            line.extend(task.after)
+            stack.extend(task.after)
 
 
-def _recompute(store: Store, task: Task, pressures: list[Urgency]) -> bool:
-    """Whether that changes anything; then it has."""
-    course = EMPTY_RUNTIME if task.runtime is None else task.runtime
+def _recompute(store: Store, task: Task, urgencies: list[Urgency]) -> bool:
+    """Set a task's inherited urgency from its remaining dependents, and return whether it changed."""
+    runtime = EMPTY_RUNTIME if task.runtime is None else task.runtime
     run_ms = expected_ms(store, task.current_handler)
-    highest = max((one.priority for one in pressures), default=task.priority)
-    lift = highest if highest > task.priority else None
-    tail_ms = max((one.tail_ms for one in pressures), default=0)
-    latest_ms = min((max(1, one.latest_ms - run_ms) for one in pressures if one.latest_ms), default=0)
-    shorter = course.tail_ms - tail_ms >= STEP_MS
-    later = bool(course.latest_ms) and (not latest_ms or latest_ms - course.latest_ms >= STEP_MS)
-    if lift == course.lift and not shorter and not later:
+    highest = max((urgency.priority for urgency in urgencies), default=task.priority)
+    inherited = highest if highest > task.priority else None
+    tail_ms = max((urgency.tail_ms for urgency in urgencies), default=0)
+    latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
+    shorter = runtime.tail_ms - tail_ms >= STEP_MS
+    later = bool(runtime.latest_ms) and (not latest_ms or latest_ms - runtime.latest_ms >= STEP_MS)
+    if inherited == runtime.lift and not shorter and not later:
         return False
     store.tasks.touch(task.id)
     is_ready = task.state is State.READY
     if is_ready:
         store.leave(task)
-    task.runtime = course = TaskRuntime() if task.runtime is None else task.runtime
-    course.lift = lift
+    task.runtime = runtime = TaskRuntime() if task.runtime is None else task.runtime
+    runtime.lift = inherited
     if shorter:
-        course.tail_ms = tail_ms
+        runtime.tail_ms = tail_ms
     if later:
-        course.latest_ms = latest_ms
+        runtime.latest_ms = latest_ms
     update_boost(store, task)
     if is_ready:
         store.enter(task)

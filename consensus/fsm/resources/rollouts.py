@@ -1,10 +1,12 @@
-"""Rollouts: begun, changed, settled by a person or by their rule, and how the old and the new compare.
+"""Gradual rollouts: starting, changing, promoting and rolling back, and comparing the old and new variants.
 
-Laws:
-- A settled rollout treats everybody alike, from the next grant on; what runs goes on as it began.
-- Ends are counted while it is under way, and only of tasks that it concerns: like is compared with like.
-- It rolls back by itself when the new fails as often as its rule says *and* more often than the old: what fails
-  everywhere is not the fault of the new.
+Invariants:
+- After promotion or rollback, all new attempts use the same variant. Running attempts keep the variant with which they
+  started.
+- Outcomes are counted only while the rollout is in progress and only for tasks in its scope, so the variants are
+  comparable.
+- Automatic rollback requires that the new variant exceeds the rule's threshold and also fails more often than the old
+  one.
 """
 
 from collections.abc import Callable
@@ -25,18 +27,18 @@ from quorate.scheduling.model.task import Task, TaskRuntime
 TEXT_CHARS = 500
 DONE = Done()
 EXCLUSIVE_KINDS = ("strategy", "policy")
-"""Kinds of which two would contradict each other."""
+"""Kinds that allow only one rollout at a time, because two would conflict."""
 PER_PEER_KINDS = ("handler", "flag")
-"""Kinds that may be limited to peers: the others decide where or when a task runs, before it is on any."""
+"""Kinds that can be limited to certain peers. The other kinds take effect before a task has a peer."""
 
 
 def set_rollout(store: Store, command: SetRollout) -> Applied:
     records = store.rollouts.records
     known = records.get(command.name)
-    why_not = _validate(store, command, known)
-    if why_not is not None:
-        return why_not
-    goes_on = known is not None and (known.old, known.new) == (command.old, command.new)
+    rejection = _validate(store, command, known)
+    if rejection is not None:
+        return rejection
+    same_variants = known is not None and (known.old, known.new) == (command.old, command.new)
     changed = RolloutRecord(
         command.name,
         command.kind,
@@ -49,12 +51,12 @@ def set_rollout(store: Store, command: SetRollout) -> Applied:
     )
     if known is not None:
         changed.history, changed.steps = list(known.history), known.steps
-        if goes_on and known.rule == command.rule:
+        if same_variants and known.rule == command.rule:
             changed.old_stats, changed.new_stats = known.old_stats, known.new_stats
-        elif goes_on:
+        elif same_variants:
             changed.old_stats, changed.new_stats = _without_window(known.old_stats), _without_window(known.new_stats)
     store.rollouts.put(command.name, changed)
-    _record_step(store, changed, "changed" if goes_on else "started", command.principal, _describe(command))
+    _record_step(store, changed, "changed" if same_variants else "started", command.principal, _describe(command))
     return DONE
 
 
@@ -69,7 +71,7 @@ def _validate(store: Store, command: SetRollout, known: RolloutRecord | None) ->
     if known is None and len(records) >= MAX_ROLLOUTS:
         return Refused("too_many_rollouts", f"there are {MAX_ROLLOUTS} rollouts already; delete those that are over")
     if command.kind in EXCLUSIVE_KINDS:
-        others = sorted([one.name for one in records.values() if one.kind == command.kind and one is not known])
+        others = sorted([other.name for other in records.values() if other.kind == command.kind and other is not known])
         if others:
             detail = f"{quoted(others[0])} is a rollout of a {command.kind} already; delete it first"
             return Refused("rollout_exists", detail, "name")
@@ -101,22 +103,19 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
 }
 
 
-# --- what attempts get, and how they do ------------------------------------------------------------------------------
-
-
 def assign_variants(store: Store, task: Task) -> None:
-    """The attempt that begins now keeps what it is given, whatever is decided while it runs."""
+    """Pin the handler version and rollout variants of an attempt that is starting."""
     version = version_for(store, task, task.peer)
-    trials = [one.name for one in store.rollouts.records.values() if _covers(one, task) and _is_new(one, task)]
+    names = [other.name for other in store.rollouts.records.values() if _covers(other, task) and _is_new(other, task)]
     if task.runtime is None:
-        if not version and not trials:
+        if not version and not names:
             return
         task.runtime = TaskRuntime()
-    task.runtime.version, task.runtime.trials = version, tuple(sorted(trials))
+    task.runtime.version, task.runtime.trials = version, tuple(sorted(names))
 
 
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
-    """Whether it is about such tasks: those of its handler, or those that leave the strategy open."""
+    """Return whether a rollout applies to the task. A task with an explicit strategy ignores strategy rollouts."""
     if rollout.kind == "handler":
         return rollout.name == task.current_handler
     return rollout.kind != "strategy" or task.options is None or not task.options.strategy
@@ -126,29 +125,31 @@ def _is_new(rollout: RolloutRecord, task: Task) -> bool:
     return select_variant(rollout, task, task.peer) == rollout.new
 
 
-def record_outcome(store: Store, task: Task, how: Literal["succeeded", "failed", "lost"]) -> None:
-    """The running attempt of `task` ends so; before it is taken from its peer."""
-    tried = task.runtime.trials if task.runtime is not None else ()
+def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "failed", "lost"]) -> None:
+    """Count an attempt's outcome in each rollout that covers it. Call this while `task.peer` is still set."""
+    uses_new = task.runtime.trials if task.runtime is not None else ()
     for name in sorted(store.rollouts.records):
         rollout = store.rollouts.records[name]
         if rollout.state == "under_way" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
             store.rollouts.touch(name)
-            arm = rollout.new_stats if name in tried else rollout.old_stats
-            _count(store, rollout, arm, task, how)
-            if arm is rollout.new_stats and how != "succeeded":
+            stats = rollout.new_stats if name in uses_new else rollout.old_stats
+            _count(store, rollout, stats, task, outcome)
+            if stats is rollout.new_stats and outcome != "succeeded":
                 _roll_back_if_failing(store, rollout)
 
 
-def _count(store: Store, rollout: RolloutRecord, arm: VariantStats, task: Task, how: str) -> None:
-    if how == "succeeded":
-        arm.succeeded += 1
-        arm.run_ms += attempt_duration_ms(task, store.now.stamp)
-    elif how == "failed":
-        arm.failed += 1
+def _count(store: Store, rollout: RolloutRecord, stats: VariantStats, task: Task, outcome: str) -> None:
+    if outcome == "succeeded":
+        stats.succeeded += 1
+        stats.run_ms += attempt_duration_ms(task, store.now.stamp)
+    elif outcome == "failed":
+        stats.failed += 1
     else:
-        arm.lost += 1
+        stats.lost += 1
     if rollout.rule is not None:
-        record_outcomes(arm.slots, rollout.rule, store.now.elapsed, int(how == "succeeded"), int(how != "succeeded"))
+        record_outcomes(
+            stats.slots, rollout.rule, store.now.elapsed, int(outcome == "succeeded"), int(outcome != "succeeded")
+        )
 
 
 def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
@@ -164,32 +165,31 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
         _settle(store, rollout, "rolled_back", "", f"{new.failed} of {sum(new)} attempts with {rollout.new} failed")
 
 
-# --- steps -----------------------------------------------------------------------------------------------------------
-
-
 def _settle(
-    store: Store, rollout: RolloutRecord, state: Literal["promoted", "rolled_back"], principal: str, why: str
+    store: Store, rollout: RolloutRecord, state: Literal["promoted", "rolled_back"], principal: str, reason: str
 ) -> None:
     store.rollouts.touch(rollout.name)
     rollout.state = state
     rollout.old_stats, rollout.new_stats = _without_window(rollout.old_stats), _without_window(rollout.new_stats)
-    _record_step(store, rollout, state, principal, why)
+    _record_step(store, rollout, state, principal, reason)
 
 
-def _without_window(arm: VariantStats) -> VariantStats:
-    return VariantStats(arm.succeeded, arm.failed, arm.lost, arm.run_ms)
+def _without_window(stats: VariantStats) -> VariantStats:
+    return VariantStats(stats.succeeded, stats.failed, stats.lost, stats.run_ms)
 
 
-def _record_step(store: Store, rollout: RolloutRecord, did: str, principal: str, detail: str) -> None:
-    """In its trail. The caller has touched it."""
+def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: str) -> None:
+    """Append to the rollout's history and emit an event. The caller must have called `touch`."""
     principal, detail = principal[:TEXT_CHARS], detail[:TEXT_CHARS]
-    rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, did, principal, detail)]
+    rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, action, principal, detail)]
     rollout.steps += 1
-    _emit(store, rollout, did, principal, detail)
+    _emit(store, rollout, action, principal, detail)
 
 
-def _emit(store: Store, rollout: RolloutRecord, did: str, principal: str, detail: str) -> None:
-    store.events.append(RolloutEvent(did, rollout.kind, rollout.name, rollout.new, principal, detail, store.now.stamp))
+def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: str) -> None:
+    store.events.append(
+        RolloutEvent(action, rollout.kind, rollout.name, rollout.new, principal, detail, store.now.stamp)
+    )
 
 
 def _describe(command: SetRollout) -> str:

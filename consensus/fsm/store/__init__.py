@@ -1,0 +1,1 @@
+"""The replicated tables, the state hash, and the indexes used to schedule tasks."""

@@ -1,7 +1,7 @@
-"""Where a task may run: what its terms demand of a peer, and what the attempts that run there hold.
+"""Placement constraints and resource accounting.
 
-Law: a peer is never granted what it does not have free, whatever it claims; a peer that lowers what it offers keeps
-what it runs. What is held is derived from the running attempts, never stored.
+Invariant: a peer is never granted a task that exceeds its free resources. A peer that reduces its capacity keeps its
+running attempts. Usage is derived from the running attempts and never stored.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -18,15 +18,15 @@ if TYPE_CHECKING:
     from quorate.consensus.fsm.store.store import Store
 
 NO_SUITABLE_PEER: Final = "no_suitable_peer"
-"""No live peer offers the handler, meets `where` and has enough of everything at all."""
+"""No live peer provides the handler, satisfies the constraints and has enough total capacity."""
 NO_FREE_PEER: Final = "no_free_peer"
-"""Suitable peers have given what it requires to others; it runs when one of those ends."""
+"""Suitable peers exist, but other tasks are using the required resources."""
 
 NOTHING: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class ResourceUsage:
-    """Amounts by peer and resource, of the attempts that run."""
+    """Resources allocated to running attempts, by peer and resource name."""
 
     def __init__(self) -> None:
         self._by_peer: dict[str, dict[str, int]] = {}
@@ -35,13 +35,13 @@ class ResourceUsage:
         return self._by_peer.get(peer, NOTHING)
 
     def allocate(self, task: Task) -> None:
-        """A running task has entered."""
+        """Allocate the resources of a task that has started."""
         for name, amount in _required(task):
             held = self._by_peer.setdefault(task.peer, {})
             held[name] = held.get(name, 0) + amount
 
     def release(self, task: Task) -> None:
-        """It leaves."""
+        """Release the resources of a task that has stopped running."""
         for name, amount in _required(task):
             held = self._by_peer[task.peer]
             held[name] -= amount
@@ -52,38 +52,36 @@ class ResourceUsage:
 
 
 def _required(task: Task) -> Iterator[tuple[str, int]]:
-    """What it holds while it runs. Nothing of something is nothing: it leaves no trace that another's end could take
-    away."""
+    """Yield the task's resource requests. Skip zero amounts, since `release` deletes entries that reach zero."""
     if task.options is not None:
         yield from ((name, amount) for name, amount in task.options.requires.items() if amount)
 
 
 def has_requirements(task: Task) -> bool:
-    """Whether it matters where the task runs, beyond who has the handler."""
+    """Return whether a task has placement constraints or resource requests."""
     return task.options is not None and bool(task.options.requires or task.options.where)
 
 
 def is_suitable(session: "PeerSession", task: Task) -> bool:
-    """Whether the peer meets `where` and has enough of everything, if perhaps not now. Of the handler nothing is
-    said."""
-    terms = task.options
-    if terms is None:
+    """Return whether a peer satisfies the task's constraints and has enough total capacity. Ignore handlers."""
+    options = task.options
+    if options is None:
         return True
     info = session.info
-    return fits(terms.requires, info.resources) and satisfies_all(session.peer, info, terms.where)
+    return fits(options.requires, info.resources) and satisfies_all(session.peer, info, options.where)
 
 
 def has_capacity(store: "Store", session: "PeerSession", task: Task) -> bool:
-    """Whether what the task requires is free there now."""
-    terms = task.options
-    if terms is None or not terms.requires:
+    """Return whether a peer currently has enough free resources for the task."""
+    options = task.options
+    if options is None or not options.requires:
         return True
     total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
-    return all(total.get(name, 0) - held.get(name, 0) >= amount for name, amount in terms.requires.items())
+    return all(total.get(name, 0) - held.get(name, 0) >= amount for name, amount in options.requires.items())
 
 
 def blocking_reason(store: "Store", task: Task, session: "PeerSession | None") -> str:
-    """A gate (`gates.Gate`)."""
+    """Return why constraints or resources block the task on a peer (on all peers if None), or ""."""
     if session is None:
         return _cluster_blocking_reason(store, task, store.sessions.records.values())
     if not has_requirements(task):
@@ -95,11 +93,11 @@ def blocking_reason(store: "Store", task: Task, session: "PeerSession | None") -
 
 def _cluster_blocking_reason(store: "Store", task: Task, sessions: "Iterable[PeerSession]") -> str:
     handler = task.current_handler
-    able = [
+    suitable = [
         session
         for session in sessions
         if handler in session.info.handlers and has_version(store, session, task) and is_suitable(session, task)
     ]
-    if not able:
+    if not suitable:
         return NO_SUITABLE_PEER
-    return "" if any(has_capacity(store, session, task) for session in able) else NO_FREE_PEER
+    return "" if any(has_capacity(store, session, task) for session in suitable) else NO_FREE_PEER

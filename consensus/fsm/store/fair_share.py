@@ -1,11 +1,15 @@
-"""Weighted fair shares between those that have ready tasks: start-time fair queueing (Goyal, Vin and Cheng, 1996).
+"""Weighted fair sharing between namespaces and queues: start-time fair queueing (Goyal, Vin and Cheng, 1996).
 
-Law: each has a virtual time, `passed`, which every grant moves on by `SCALE / weight`; the least goes first. Who
-becomes active goes on at the clock, which is the start of the latest grant, or later if it is still ahead from before;
-so nobody saves up what it did not need, and a newcomer waits for one grant of each of the others at most. Who could
-not be served although it was active (no peer has its handlers) may catch up `LAG` grants, not more.
+Invariants:
+- Each member has a virtual time, which every grant advances by `SCALE / weight`. The member with the lowest virtual
+  time goes first.
+- The clock is the virtual start time of the latest grant. A member that becomes active starts no earlier than the
+  clock, so it earns no credit while idle. A new member waits for at most one grant to each other member.
+- An active member that could not be served, for example because no peer had its handlers, can catch up by at most
+  `MAX_LAG`.
 
-`passed` and the clock are stored, as integers; all else here is derived. While only one is active nothing is reckoned.
+Virtual times and the clock are stored as integers, and everything else is derived. Nothing is charged while only one
+member is active.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -17,16 +21,16 @@ from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import StateTable
 
 SCALE = 1_000_000
-"""Of virtual time, for one grant at weight 1; weights up to 1,000 divide it without much rounding."""
+"""Virtual time charged per grant at weight 1. It is large enough to keep rounding small for weights up to 1,000."""
 MAX_LAG = 4 * SCALE
 IDLE_DROP_BATCH = 16
-"""Virtual times dropped when nobody is active any more: then nobody is owed anything. Not all at once."""
+"""Maximum number of virtual times deleted at once when the last member becomes idle."""
 
 Shares = StateTable[ShareKey, VirtualTime]
 
 
 class ShareMember(Protocol):
-    """A namespace or a queue that has ready tasks."""
+    """A namespace or queue that has ready tasks."""
 
     name: str
     virtual_time: int
@@ -36,7 +40,7 @@ C = TypeVar("C", bound=ShareMember)
 
 
 class FairScheduler(Generic[C]):
-    """Those that share: all namespaces, or the queues of one (`namespace`)."""
+    """Shares grants between all namespaces or, if `namespace` is given, between the queues of that namespace."""
 
     __slots__ = ("_active", "_idle", "_namespace", "_shares", "clock", "members")
 
@@ -45,15 +49,14 @@ class FairScheduler(Generic[C]):
         self._namespace = namespace
         self.clock = 0
         self.members: dict[str, C] = {}
-        """Those that have ready tasks."""
+        """Members that have ready tasks, by name."""
         self._active: SortedIndex[tuple[int, str]] = SortedIndex()
-        """(passed, name) of the members, if there are several."""
+        """(virtual time, name) of each active member. Empty unless there are at least two."""
         self._idle: SortedIndex[tuple[int, str]] = SortedIndex()
-        """(passed, name) of those that have none, and are ahead of the clock."""
+        """(virtual time, name) of each idle member whose virtual time is ahead of the clock."""
 
-    # --- who has ready tasks
     def add(self, child: C) -> None:
-        """It has ready tasks again."""
+        """Activate a member that now has ready tasks."""
         recorded = self._recorded(child.name) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, child.name))
@@ -71,7 +74,7 @@ class FairScheduler(Generic[C]):
             self._active.add((member.virtual_time, member.name))
 
     def remove(self, child: C) -> None:
-        """It has none any more."""
+        """Deactivate a member that has no more ready tasks."""
         del self.members[child.name]
         if self._active.head:
             self._active.remove((child.virtual_time, child.name))
@@ -96,9 +99,8 @@ class FairScheduler(Generic[C]):
         self._idle.remove(first)
         self._shares.drop(self._key(first[1]))
 
-    # --- whose turn it is
     def charge(self, child: C, weight: int) -> None:
-        """A task of this member is granted."""
+        """Advance a member's virtual time by one grant."""
         if len(self.members) < 2:
             return
         start = max(child.virtual_time, self.clock - MAX_LAG)
@@ -114,8 +116,7 @@ class FairScheduler(Generic[C]):
                 self._drop_first_idle()
 
     def iter_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        """The keys of the members' tasks, as if they were granted one after the other. Members are looked at when it
-        is their turn."""
+        """Lazily yield the sort keys of the members' tasks in the order in which they would be granted."""
         if len(self.members) == 1:
             for only in self.members.values():
                 return keys_of(only)
@@ -123,31 +124,30 @@ class FairScheduler(Generic[C]):
 
     def _merge_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
         floor = self.clock - MAX_LAG
-        line: Iterable[tuple[int, str]] = iter(self._active)
-        begun: list[tuple[int, str, int, Iterator[int]]] = []
-        for passed, name in line:
-            while begun and begun[0][:2] < (max(passed, floor), name):
-                yield from self._next(begun, weight_of)
+        active: Iterable[tuple[int, str]] = iter(self._active)
+        heap: list[tuple[int, str, int, Iterator[int]]] = []
+        for virtual_time, name in active:
+            while heap and heap[0][:2] < (max(virtual_time, floor), name):
+                yield from self._next(heap, weight_of)
             keys = keys_of(self.members[name])
             first = next(keys, None)
             if first is not None:
-                heappush(begun, (max(passed, floor), name, first, keys))
-        while begun:
-            yield from self._next(begun, weight_of)
+                heappush(heap, (max(virtual_time, floor), name, first, keys))
+        while heap:
+            yield from self._next(heap, weight_of)
 
     @staticmethod
-    def _next(begun: list[tuple[int, str, int, Iterator[int]]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        passed, name, key, keys = begun[0]
+    def _next(heap: list[tuple[int, str, int, Iterator[int]]], weight_of: Callable[[str], int]) -> Iterator[int]:
+        virtual_time, name, key, keys = heap[0]
         yield key
         following = next(keys, None)
         if following is None:
-            heappop(begun)
+            heappop(heap)
         else:
-            heapreplace(begun, (passed + SCALE // weight_of(name), name, following, keys))
+            heapreplace(heap, (virtual_time + SCALE // weight_of(name), name, following, keys))
 
-    # --- the records
     def restore(self) -> None:
-        """From the records, after a restore: the members are known, their virtual times are not yet."""
+        """Load the clock and the members' virtual times from the restored records."""
         clock = self._shares.records.get(self._clock_key())
         self.clock = 0 if clock is None else clock.virtual_time
         for member in self.members.values():
@@ -155,29 +155,29 @@ class FairScheduler(Generic[C]):
         if len(self.members) > 1:
             self._index_members()
 
-    def restore_idle(self, name: str, passed: int) -> None:
+    def restore_idle(self, name: str, virtual_time: int) -> None:
         if name not in self.members:
-            self._idle.add((passed, name))
+            self._idle.add((virtual_time, name))
 
     @property
     def is_empty(self) -> bool:
-        """Nothing would be lost with it."""
+        """Whether the scheduler holds no state and can be discarded."""
         return not (self.members or self.clock or self._idle.head)
 
     def _recorded(self, name: str) -> int:
         share = self._shares.records.get(self._key(name))
         return 0 if share is None else share.virtual_time
 
-    def _record(self, name: str, passed: int) -> None:
-        self._put(self._key(name), passed)
+    def _record(self, name: str, virtual_time: int) -> None:
+        self._put(self._key(name), virtual_time)
 
-    def _put(self, key: ShareKey, passed: int) -> None:
+    def _put(self, key: ShareKey, virtual_time: int) -> None:
         share = self._shares.records.get(key)
         if share is None:
-            self._shares.put(key, VirtualTime(*key, passed))
+            self._shares.put(key, VirtualTime(*key, virtual_time))
         else:
             self._shares.touch(key)
-            share.virtual_time = passed
+            share.virtual_time = virtual_time
 
     def _key(self, name: str) -> ShareKey:
         return ("namespace", name, "") if self._namespace is None else ("queue", self._namespace, name)

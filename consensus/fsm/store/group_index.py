@@ -1,6 +1,6 @@
-"""What is derived from the records of groups: found by key, by member, by what is to be done next.
+"""In-memory index of task groups.
 
-Law: derived, never stored; `follow` decides from the stored records alone, so a restored state has the same work.
+Invariant: the index is derived only from stored records, so a restored state has the same pending work.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,29 +19,29 @@ class GroupIndex:
         self.seqs: SortedInts = SortedIndex()
         self.keys: dict[tuple[str, str], TaskId] = {}
         self.members: dict[TaskId, list[TaskId]] = {}
-        """Of each group, by number; after a restore sorted at the end."""
+        """Task IDs of each group, ordered by member number."""
         self.live: dict[TaskId, SortedInts] = {}
-        """Of each group the `seq` of its live tasks."""
+        """Sequence numbers of each group's live tasks."""
         self.states: dict[TaskId, dict[State, int]] = {}
-        """How many of them are in which state."""
+        """Number of live tasks in each state, per group."""
         self.uncompensated: dict[TaskId, SortedInts] = {}
-        """Of each saga the `end_seq` of the steps that would have to be undone."""
+        """For each saga, the `end_seq` of the steps that a rollback would compensate."""
         self.by_end: dict[int, TaskId] = {}
-        """The steps among them."""
+        """Task IDs of uncompensated steps, by `end_seq`."""
         self.results: dict[TaskId, SortedInts] = {}
-        """Of each saga the numbers of the steps whose results are kept."""
+        """For each saga, the numbers of the steps whose results are retained."""
         self.waiting: dict[TaskId, SortedInts] = {}
-        """Of each bag the numbers of the items that nobody holds."""
+        """For each work queue, the numbers of the items that no worker holds."""
         self.taken: dict[TaskId, int] = {}
-        """By worker, the number of the item that its attempt holds."""
+        """Number of the item that each worker holds."""
         self.due: SortedInts = SortedIndex()
-        """`seq` of the groups that have work to be done now."""
+        """Sequence numbers of the groups that have pending housekeeping work."""
         self._due: set[int] = set()
         self.ended: SortedInts = SortedIndex()
-        """Groups in the order in which they ended: elapsed time, then `seq`."""
+        """Ended groups, sorted by end time and then by `seq`."""
         self.ended_members = 0
         self.ended_with_items: SortedInts = SortedIndex()
-        """In the same order those of them with items left in their bags."""
+        """The subset of `ended` whose work queues still contain items."""
 
     def live_of(self, group: TaskId) -> SortedInts:
         return self.live.get(group, NO_MEMBERS)
@@ -69,14 +69,14 @@ class GroupIndex:
         self.results.setdefault(member.group, SortedIndex()).add(member.number)
 
     def remove_result(self, member: GroupMember) -> None:
-        """The reverse, before the record changes."""
+        """Remove a step's result from the index. Call this before changing the record."""
         results = self.results[member.group]
         results.remove(member.number)
         if not results:
             del self.results[member.group]
 
     def last_with_result(self, group: TaskId) -> TaskId:
-        """The last step whose result is kept. Members are numbered from 1."""
+        """Return the last step of a saga whose result is retained."""
         return self.members[group][self.results[group][-1] - 1]
 
     def add_uncompensated(self, member: GroupMember) -> None:
@@ -84,15 +84,15 @@ class GroupIndex:
         self.by_end[member.end_seq] = member.task
 
     def remove_uncompensated(self, member: GroupMember) -> None:
-        owed = self.uncompensated[member.group]
-        owed.remove(member.end_seq)
+        steps = self.uncompensated[member.group]
+        steps.remove(member.end_seq)
         del self.by_end[member.end_seq]
-        if not owed:
+        if not steps:
             del self.uncompensated[member.group]
 
     def last_uncompensated(self, group: TaskId) -> TaskId | None:
-        owed = self.uncompensated.get(group)
-        return self.by_end[owed[-1]] if owed else None
+        steps = self.uncompensated.get(group)
+        return self.by_end[steps[-1]] if steps else None
 
     def begin(self, group: TaskId, seq: int) -> None:
         self.live.setdefault(group, SortedIndex()).add(seq)
@@ -122,7 +122,7 @@ class GroupIndex:
             self.waiting.setdefault(item.group, SortedIndex()).add(item.number)
 
     def remove_item(self, item: WorkItem) -> None:
-        """The reverse, before the record changes."""
+        """Remove an item from the index. Call this before changing the record."""
         if item.worker:
             del self.taken[item.worker]
             return
@@ -132,31 +132,31 @@ class GroupIndex:
             del self.waiting[item.group]
 
     def add_ended(self, group: GroupRecord) -> None:
-        place = with_seq(group.ended_elapsed, group.seq)
-        self.ended.add(place)
+        sort_key = with_seq(group.ended_elapsed, group.seq)
+        self.ended.add(sort_key)
         if group.id in self.waiting:
-            self.ended_with_items.add(place)
+            self.ended_with_items.add(sort_key)
         self.ended_members += len(self.members.get(group.id, ()))
 
     def remove_ended(self, group: GroupRecord) -> None:
-        place = with_seq(group.ended_elapsed, group.seq)
-        self.ended.remove(place)
+        sort_key = with_seq(group.ended_elapsed, group.seq)
+        self.ended.remove(sort_key)
         if group.id in self.waiting:
-            self.ended_with_items.remove(place)
+            self.ended_with_items.remove(sort_key)
         self.ended_members -= len(self.members.get(group.id, ()))
 
     def newest(self, below: int) -> Iterator[GroupRecord]:
         return (self.by_seq[seq] for seq in self.seqs.irange(None, below - 1, reverse=True))
 
     def refresh(self, group: GroupRecord) -> None:
-        """Whether it has work to be done now; asked after every change of its record or of its live members."""
-        waits = group.seq in self._due
-        if bool(self.next_action(group)) is not waits:
-            (self.due.remove if waits else self.due.add)(group.seq)
-            (self._due.discard if waits else self._due.add)(group.seq)
+        """Update whether a group has pending work. Call this after any change to the group or its live members."""
+        is_queued = group.seq in self._due
+        if bool(self.next_action(group)) is not is_queued:
+            (self.due.remove if is_queued else self.due.add)(group.seq)
+            (self._due.discard if is_queued else self._due.add)(group.seq)
 
     def finish_restore(self, groups: Mapping[TaskId, GroupRecord], members: Mapping[TaskId, GroupMember]) -> None:
-        """After a restore, in which records came in any order."""
+        """Complete the index after a restore, which loads records in arbitrary order."""
         for group in groups.values():
             self.members.get(group.id, []).sort(key=lambda task: members[task].number)
             if group.phase == "ended":
@@ -164,8 +164,7 @@ class GroupIndex:
             self.refresh(group)
 
     def next_action(self, group: GroupRecord) -> str:
-        """What is to be done next: `cancel` a member, `undo` a step, `end`, `drop` a result that no compensation
-        needs any more, or nothing ("")."""
+        """Return the group's next step: `cancel` a member, `compensate` a step, `end`, `drop` a result, or ""."""
         match group.phase:
             case "ended":
                 return "drop" if group.id in self.results else ""

@@ -1,8 +1,8 @@
-"""Which ends of tasks history forgets before their time: somebody said so, or the task lives again.
+"""A replicated bitmap of history rows that were purged or superseded by a manual retry.
 
-Law: the state alone says it, one bit for each; every peer's history follows, however late. So a peer that was away,
-restarts or installs a snapshot forgets the same, and never takes an earlier end of a task for its last. What retention
-has dropped anyway needs no bit.
+Invariant: every peer's history follows this bitmap, which has one bit per `end_seq`. A peer that was offline, restarted
+or installed a snapshot therefore removes the same rows and never reports an outdated outcome. Rows that retention has
+already dropped need no bit.
 """
 
 from collections.abc import Iterable, Iterator
@@ -11,7 +11,7 @@ from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, PurgedBlock
 from quorate.consensus.fsm.store.store import Store
 
 Span = tuple[int, int]
-"""First and last `end_seq`."""
+"""An inclusive range of `end_seq` values."""
 
 
 def mark_purged(store: Store, end_seq: int) -> None:
@@ -30,7 +30,7 @@ def mark_purged(store: Store, end_seq: int) -> None:
 
 
 def _drop_old(store: Store) -> None:
-    """Blocks all of which retention has dropped: there are never more than history has rows for, and one."""
+    """Delete blocks that lie entirely outside history retention, which bounds the size of the bitmap."""
     floor = store.now.end_seq - store.bounds.history_rows
     for number in sorted(store.purged.records):
         if (number + 1) * PURGED_BLOCK_SIZE > floor:
@@ -39,7 +39,7 @@ def _drop_old(store: Store) -> None:
 
 
 def is_retained(store: Store, end_seq: int) -> bool:
-    """Whether history may still have that end, as far as retention goes."""
+    """Return whether a history row is still within the retention limit on row count."""
     return max(0, store.now.end_seq - store.bounds.history_rows) < end_seq <= store.now.end_seq
 
 
@@ -50,12 +50,12 @@ def is_purged(store: Store, end_seq: int) -> bool:
 
 
 def purged_spans(store: Store) -> Iterator[Span]:
-    """All of them, lowest first."""
+    """Iterate over the purged ranges in ascending order."""
     return spans_of(end for number in sorted(store.purged.records) for end in _ends_in(store, number))
 
 
 def spans_of(ends: Iterable[int]) -> Iterator[Span]:
-    """Rising numbers as spans."""
+    """Merge ascending numbers into inclusive ranges."""
     first = last = -1
     for end in ends:
         if end != last + 1 or first < 0:
@@ -68,7 +68,7 @@ def spans_of(ends: Iterable[int]) -> Iterator[Span]:
 
 
 def _ends_in(store: Store, number: int) -> Iterator[int]:
-    for place, byte in enumerate(store.purged.records[number].bits):
+    for offset, byte in enumerate(store.purged.records[number].bits):
         if byte:
-            start = number * PURGED_BLOCK_SIZE + place * 8
+            start = number * PURGED_BLOCK_SIZE + offset * 8
             yield from (start + bit for bit in range(8) if byte >> bit & 1)

@@ -1,17 +1,17 @@
-"""Somebody's name inside a text that the state remembers, as a refusal is.
+"""Deterministic quoting of user-supplied names in text that becomes replicated state.
 
-Law: the same characters on every Python. `repr` does not keep it: it escapes what the Unicode tables of its interpreter
-do not know yet, so one new emoji in the name of a lock would give peers different states.
+Invariant: the output is the same on every Python version. `repr` is unsuitable because it escapes characters that the
+interpreter's Unicode tables do not know, so a new emoji in a lock name would make replicas diverge.
 """
 
 import re
 
 _ESCAPED = re.compile(r"[\\\x00-\x1f\x7f-\xa0\xad\u200b-\u200f\u2028-\u202f\u2060-\u206f\ufeff]")
-"""The backslash; and what moves the cursor, turns the direction of writing, or cannot be seen."""
+"""Matches backslashes, control characters, bidirectional overrides and invisible characters."""
 
 
 def quoted(name: str) -> str:
-    """As a literal of Python: `'Zürich'`, `"o'clock"`."""
+    """Format a name as a Python string literal, such as `'Zürich'` or `"o'clock"`."""
     shown = _ESCAPED.sub(lambda found: ascii(found[0])[1:-1], name)
     if "'" in name and '"' not in name:
         return f'"{shown}"'

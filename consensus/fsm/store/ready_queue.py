@@ -1,11 +1,13 @@
-"""The ready tasks, in the order in which they should be granted.
+"""The ready queue, which determines the order in which tasks are granted.
 
-Law: derived, never stored, but for the virtual times. Namespace, queue, lane, task: between namespaces, and between
-the queues of one, by least virtual time (`fair.py`); within a queue by `order_key`, whatever lane a task is in. A lane
-holds what shares every gate (handler, resources, places), so who may not have its first task may have none of it, and
-passes over it whole.
+Tasks are organized by namespace, queue and scheduling class. A scheduling class holds the tasks with the same handler,
+resource requests and constraints.
 
-With one namespace and one queue no virtual time is reckoned, and this is one total order.
+Invariants:
+- Namespaces, and the queues within each, are ordered by virtual time (see `fair_share`). Tasks within a queue are
+  ordered by `order_key` across all classes. With one namespace and one queue, this is a single total order.
+- If a peer is not eligible for the first task of a class, it skips the whole class.
+- Only virtual times are stored. Everything else is rebuilt on restore.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -18,39 +20,48 @@ from quorate.consensus.fsm.store.fair_share import FairScheduler, Shares
 from quorate.scheduling.model.task import Task
 
 MAX_CACHED_CLASSES = 4_096
-"""Empty lanes stay, because they will be needed again, unless there are so many."""
+"""Empty scheduling classes are kept for reuse unless there are more classes than this."""
 
 ClassKey = tuple[object, ...]
 ClassFilter = Callable[[SortedInts], Iterable[int] | None]
-"""What is shown of a lane with these keys. Its first task tells of all: whether it may be granted."""
+"""Given the sort keys of a scheduling class, returns those to include, or None to skip the class."""
 WeightLookup = Callable[[str, str], int]
-"""The weight of a namespace (queue: ""), or of a queue in it."""
+"""Returns the weight of (namespace, queue), or of the namespace itself if the queue is ""."""
 
 
 class QueueNode:
-    """The lanes of one queue."""
+    """The scheduling classes of one task queue."""
 
     __slots__ = ("by_handler", "count", "name", "parent", "virtual_time")
 
-    def __init__(self, name: str, space: "NamespaceNode") -> None:
+    def __init__(self, name: str, parent: "NamespaceNode") -> None:
         self.name = name
-        self.parent = space
+        self.parent = parent
         self.virtual_time = 0
         self.count = 0
         self.by_handler: dict[str, list[SchedulingClass]] = {}
 
-    def keys(self, handlers: Collection[str], shown: ClassFilter) -> Iterator[int]:
-        """The keys that are shown, least first."""
+    def keys(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
+        """Iterate over the selected sort keys in ascending order."""
         by_handler = self.by_handler
         if len(handlers) <= len(by_handler):
-            lanes = [lane for name in handlers for lane in by_handler.get(name, ())]
+            classes = [task_class for name in handlers for task_class in by_handler.get(name, ())]
         else:
-            lanes = [lane for name, some in by_handler.items() if name in handlers for lane in some]
-        parts = [part for lane in lanes if lane.keys.head and (part := shown(lane.keys)) is not None]
+            classes = [
+                task_class
+                for name, handler_classes in by_handler.items()
+                if name in handlers
+                for task_class in handler_classes
+            ]
+        parts = [
+            part for task_class in classes if task_class.keys.head and (part := select(task_class.keys)) is not None
+        ]
         return iter(parts[0]) if len(parts) == 1 else merge(*parts)
 
 
 class SchedulingClass:
+    """The ready tasks of one queue that have the same handler, resource requests and constraints."""
+
     __slots__ = ("handler", "keys", "queue")
 
     def __init__(self, handler: str, queue: QueueNode) -> None:
@@ -60,7 +71,7 @@ class SchedulingClass:
 
 
 class NamespaceNode:
-    """The queues of one namespace."""
+    """The task queues of one namespace."""
 
     __slots__ = ("count", "name", "queues", "scheduler", "virtual_time")
 
@@ -70,155 +81,155 @@ class NamespaceNode:
         self.count = 0
         self.scheduler: FairScheduler[QueueNode] = FairScheduler(shares, name)
         self.queues: dict[str, QueueNode] = {}
-        """Those that have lanes, empty or not."""
+        """Queues that have at least one scheduling class, even an empty one."""
 
-    def keys(self, handlers: Collection[str], shown: ClassFilter, weighs: WeightLookup) -> Iterator[int]:
+    def keys(self, handlers: Collection[str], select: ClassFilter, weight_of: WeightLookup) -> Iterator[int]:
         return self.scheduler.iter_keys(
-            lambda queue: queue.keys(handlers, shown), lambda queue: weighs(self.name, queue)
+            lambda queue: queue.keys(handlers, select), lambda queue: weight_of(self.name, queue)
         )
 
 
 class ReadyQueue:
-    """All of them."""
+    """All ready tasks, in grant order."""
 
-    def __init__(self, shares: Shares, weighs: WeightLookup) -> None:
+    def __init__(self, shares: Shares, weight_of: WeightLookup) -> None:
         self.count = 0
         self.active = 0
-        """Queues, of all namespaces, that have ready tasks."""
+        """Number of queues, across all namespaces, that have ready tasks."""
         self._shares = shares
-        self._weight_of = weighs
+        self._weight_of = weight_of
         self._scheduler: FairScheduler[NamespaceNode] = FairScheduler(shares, None)
         self._namespaces: dict[str, NamespaceNode] = {}
         self._classes: dict[ClassKey, SchedulingClass] = {}
         self._loading = False
 
-    # --- who is ready
     def add(self, task: Task) -> None:
         key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
-        lane = self._classes.get(key)
-        if lane is None:
-            lane = self._open(key, task)
-        lane.keys.add(order_key(task))
-        queue = lane.queue
-        space = queue.parent
+        task_class = self._classes.get(key)
+        if task_class is None:
+            task_class = self._open(key, task)
+        task_class.keys.add(order_key(task))
+        queue = task_class.queue
+        parent = queue.parent
         if not queue.count:
-            self._activate(space, queue)
+            self._activate(parent, queue)
         queue.count += 1
-        space.count += 1
+        parent.count += 1
         self.count += 1
 
     def remove(self, task: Task) -> None:
         key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
-        lane = self._classes[key]
-        lane.keys.remove(order_key(task))
-        queue = lane.queue
-        space = queue.parent
+        task_class = self._classes[key]
+        task_class.keys.remove(order_key(task))
+        queue = task_class.queue
+        parent = queue.parent
         queue.count -= 1
-        space.count -= 1
+        parent.count -= 1
         self.count -= 1
         if not queue.count:
             self.active -= 1
-            space.scheduler.remove(queue)
-            if not space.count:
-                self._scheduler.remove(space)
-        if len(self._classes) > MAX_CACHED_CLASSES and not lane.keys.head:
-            self._close(key, lane)
+            parent.scheduler.remove(queue)
+            if not parent.count:
+                self._scheduler.remove(parent)
+        if len(self._classes) > MAX_CACHED_CLASSES and not task_class.keys.head:
+            self._close(key, task_class)
 
-    def _activate(self, space: NamespaceNode, queue: QueueNode) -> None:
+    def _activate(self, parent: NamespaceNode, queue: QueueNode) -> None:
         self.active += 1
         if self._loading:
-            self._scheduler.members[space.name] = space
-            space.scheduler.members[queue.name] = queue
+            self._scheduler.members[parent.name] = parent
+            parent.scheduler.members[queue.name] = queue
             return
-        if not space.count:
-            self._scheduler.add(space)
-        space.scheduler.add(queue)
+        if not parent.count:
+            self._scheduler.add(parent)
+        parent.scheduler.add(queue)
 
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
-        space = self._namespace_node(task.namespace)
-        queue = space.queues.get(task.queue)
+        parent = self._namespace_node(task.namespace)
+        queue = parent.queues.get(task.queue)
         if queue is None:
-            queue = space.queues[task.queue] = QueueNode(task.queue, space)
-        lane = self._classes[key] = SchedulingClass(task.current_handler, queue)
-        queue.by_handler.setdefault(lane.handler, []).append(lane)
-        return lane
+            queue = parent.queues[task.queue] = QueueNode(task.queue, parent)
+        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue)
+        queue.by_handler.setdefault(task_class.handler, []).append(task_class)
+        return task_class
 
     def _namespace_node(self, name: str) -> NamespaceNode:
-        space = self._namespaces.get(name)
-        if space is None:
-            space = self._namespaces[name] = NamespaceNode(name, self._shares)
-        return space
+        parent = self._namespaces.get(name)
+        if parent is None:
+            parent = self._namespaces[name] = NamespaceNode(name, self._shares)
+        return parent
 
-    def _close(self, key: ClassKey, lane: SchedulingClass) -> None:
-        queue = lane.queue
-        space = queue.parent
+    def _close(self, key: ClassKey, task_class: SchedulingClass) -> None:
+        queue = task_class.queue
+        parent = queue.parent
         del self._classes[key]
-        lanes = queue.by_handler[lane.handler]
-        lanes.remove(lane)
-        if lanes:
+        classes = queue.by_handler[task_class.handler]
+        classes.remove(task_class)
+        if classes:
             return
-        del queue.by_handler[lane.handler]
+        del queue.by_handler[task_class.handler]
         if queue.by_handler:
             return
-        del space.queues[queue.name]
-        if not space.queues and space.scheduler.is_empty:
-            del self._namespaces[space.name]
+        del parent.queues[queue.name]
+        if not parent.queues and parent.scheduler.is_empty:
+            del self._namespaces[parent.name]
 
-    # --- whose turn it is
     def charge(self, task: Task) -> None:
-        """This ready task is being granted: its namespace and queue have had a turn. If only one queue is active, that
-        is nothing."""
+        """Charge a grant to the fair shares of the task's namespace and queue, if several queues are active."""
         if self.active < 2:
             return
         queue = self._classes[_class_key(task)].queue
-        space = queue.parent
-        self._scheduler.charge(space, self._weight_of(space.name, ""))
-        space.scheduler.charge(queue, self._weight_of(space.name, queue.name))
+        parent = queue.parent
+        self._scheduler.charge(parent, self._weight_of(parent.name, ""))
+        parent.scheduler.charge(queue, self._weight_of(parent.name, queue.name))
 
-    def iter_seqs(self, handlers: Collection[str], shown: ClassFilter) -> Iterator[int]:
-        """The `seq` of the tasks of these handlers that are shown, in order. O(log n) each, and a look at each lane."""
+    def iter_seqs(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
+        """Yield the `seq` of the selected tasks in grant order. Costs one check per class plus O(log n) per task."""
         offered = dict.fromkeys(handlers)
-        weighs = self._weight_of
-        drawn = self._scheduler.iter_keys(
-            lambda space: space.keys(offered, shown, weighs), lambda namespace: weighs(namespace, "")
+        weight_of = self._weight_of
+        keys = self._scheduler.iter_keys(
+            lambda parent: parent.keys(offered, select, weight_of), lambda namespace: weight_of(namespace, "")
         )
-        return (key & SEQ_MASK for key in drawn)
+        return (key & SEQ_MASK for key in keys)
 
-    def head(self, handlers: Collection[str], limit: int, shown: ClassFilter) -> list[int]:
-        """The first `limit` of them."""
-        return list(islice(self.iter_seqs(handlers, shown), limit))
+    def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
+        """Return the `seq` of the first `limit` selected tasks."""
+        return list(islice(self.iter_seqs(handlers, select), limit))
 
     def ahead_of(self, task: Task, key: int) -> int:
-        """Ready tasks of its queue that stand before one with that key. A look at each lane of the queue."""
-        lanes = self._classes[_class_key(task)].queue.by_handler.values()
-        return sum([lane.keys.bisect_left(key) for some in lanes for lane in some])
+        """Count the ready tasks in the same queue that sort before `key`."""
+        classes = self._classes[_class_key(task)].queue.by_handler.values()
+        return sum([task_class.keys.bisect_left(key) for handler_classes in classes for task_class in handler_classes])
 
     def class_heads(self) -> Iterator[tuple[int, int]]:
-        """(`seq` of the first task, number of tasks) of each lane that is not empty."""
-        return ((lane.keys.head[0] & SEQ_MASK, len(lane.keys)) for lane in self._classes.values() if lane.keys.head)
+        """Yield (`seq` of the first task, task count) for each non-empty scheduling class."""
+        return (
+            (task_class.keys.head[0] & SEQ_MASK, len(task_class.keys))
+            for task_class in self._classes.values()
+            if task_class.keys.head
+        )
 
-    # --- restore
     def begin_loading(self) -> None:
-        """Tasks and virtual times come in any order until `end_loading`."""
+        """Accept tasks and virtual times in any order until `end_loading` is called."""
         self._loading = True
 
     def end_loading(self) -> None:
         self._loading = False
         for kind, namespace, queue in sorted(self._shares.records):
-            passed = self._shares.records[kind, namespace, queue].virtual_time
+            virtual_time = self._shares.records[kind, namespace, queue].virtual_time
             if kind == "namespace":
-                self._scheduler.restore_idle(namespace, passed)
+                self._scheduler.restore_idle(namespace, virtual_time)
             elif kind == "queue":
-                self._namespace_node(namespace).scheduler.restore_idle(queue, passed)
+                self._namespace_node(namespace).scheduler.restore_idle(queue, virtual_time)
             elif kind == "clock of queues":
                 self._namespace_node(namespace)
         self._scheduler.restore()
-        for space in self._namespaces.values():
-            space.scheduler.restore()
+        for parent in self._namespaces.values():
+            parent.scheduler.restore()
 
 
 def _class_key(task: Task) -> ClassKey:
-    terms = task.options
-    if terms is None:
+    options = task.options
+    if options is None:
         return task.namespace, task.queue, task.handler
-    return task.namespace, task.queue, task.current_handler, tuple(sorted(terms.requires.items())), terms.where
+    return task.namespace, task.queue, task.current_handler, tuple(sorted(options.requires.items())), options.where

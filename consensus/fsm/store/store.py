@@ -1,8 +1,8 @@
-"""All there is: the stored tables, what is derived from them, and what the current entry has brought about.
+"""The store: replicated tables, their in-memory indexes, and the output of the current entry.
 
-Law: whatever changes a task goes through `attach`, `detach` and `moves.py`, so that derived tables can never disagree
-with the stored ones. Nothing iterates a dictionary where the order could show: decisions follow `seq`, `end_seq` or
-names.
+Invariants:
+- Tasks change only through `attach`, `detach` and `tasks.transitions`, which keeps indexes consistent with tables.
+- No decision depends on dictionary order. Code orders by `seq`, `end_seq` or name.
 """
 
 from bisect import bisect_left, insort
@@ -42,14 +42,14 @@ SCHEDULED = State.SCHEDULED
 
 
 class NamespaceCounts(msgspec.Struct, gc=False):
-    """The tasks of a namespace that have not ended, and those of them that run."""
+    """The number of live and running tasks in a namespace."""
 
     live: int = 0
     running: int = 0
 
 
 class Store(Tables):
-    """The state in use."""
+    """The replicated tables together with their indexes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -57,27 +57,27 @@ class Store(Tables):
         self.counters.put("", self.now)
         self.bounds = Limits()
         self.limits.put("", self.bounds)
-        # Derived: by sequence, by key, by dependency, by peer; ready order, timers, sums.
+        # Indexes, rebuilt on restore.
         self.by_seq: dict[int, Task] = {}
         self.seqs: SortedInts = SortedIndex()
         self.keys: dict[tuple[str, str], TaskId] = {}
         self.dependants: dict[TaskId, list[int]] = {}
-        """For each task the sorted `seq` of the live tasks that name it in `after`."""
+        """For each task, the sorted `seq` of the live tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
         self.counts: dict[str, int] = {}
-        """Live tasks by state and queue, the two names joined (no state's name begins with another's)."""
+        """Live task counts, keyed by state name plus queue name. No state name is a prefix of another."""
         self.namespace_counts: dict[str, NamespaceCounts] = {}
-        """By the name of each namespace that has live tasks."""
+        """Task counts for each namespace that has live tasks."""
         self.ready = ReadyQueue(self.shares, self.weight_of)
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.timers = TaskTimers()
         self.schedule_index = ScheduleIndex()
         self.live_bytes = 0
         self.tombstone_expiry: deque[tuple[int, TaskId, int]] = deque()
-        """Stubs in the order in which they may go: (elapsed, id, end_seq)."""
+        """(expiry time, task ID, `end_seq`) of tombstones, in expiry order."""
         self.notify_queue: deque[tuple[TaskId, int]] = deque()
-        """Stubs that still owe their dependants word, in the order of their ends: (id, end_seq)."""
+        """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
         self.value_index = KvIndex()
         self.checkpoint_index = CheckpointIndex()
         self.group_index = GroupIndex()
@@ -86,52 +86,54 @@ class Store(Tables):
         self.vote_index = VoteIndex()
         self.breaker_index = BreakerIndex()
         self.idempotency_expiry: deque[tuple[int, int, str]] = deque()
-        """What was remembered by a key, the oldest first: (number, elapsed ms until which, key)."""
+        """(number, expiry time, key) of each idempotency record, oldest first."""
         self.limiter_expiry: UniqueSortedIndex[tuple[int, tuple[str, str]]] = UniqueSortedIndex()
-        """Rate limiters by when they are at rest."""
+        """Rate limiters, ordered by the time at which they become idle."""
         self.conflict_index = ConflictIndex()
         self.recovering: dict[TaskId, int] = {}
-        """Tasks that were running on a peer that failed, and do not run again yet: the number of that failure."""
-        # Of the current entry.
+        """For each lost task that has not restarted yet, the number of the peer failure that interrupted it."""
+        # State of the entry being applied.
         self.level: int = OLDEST
-        """The feature level by which it is carried out: that of the cluster when it began. So versions that do not know
-        the level to which it raises the cluster agree on all of it."""
+        """The feature level at the start of the entry.
+
+        An entry that raises the level is still applied at the old level, so that older versions compute the same
+        result.
+        """
         self.events: list[Event] = []
         self.rows: list[Task] = []
         self.newly_purged: list[int] = []
-        """The `end_seq` of what it forgot."""
+        """The `end_seq` values purged by the current entry."""
         self.stale_priorities: dict[TaskId, None] = {}
-        """On which less may press by now: `relieving.py` looks at them when all of it is done."""
+        """Tasks whose inherited priority is recomputed at the end of the entry."""
 
     def weight_of(self, namespace: str, queue: str) -> int:
-        """The weight of a namespace (queue: ""), or of a queue in it."""
+        """Return the fair-share weight of a queue, or of the namespace itself if `queue` is ""."""
         known = self.namespaces.records.get(namespace)
         if known is None:
             return 1
         return known.queues.get(queue, 1) if queue else known.weight
 
     def live_in(self, namespace: str) -> int:
-        tally = self.namespace_counts.get(namespace)
-        return 0 if tally is None else tally.live
+        counts = self.namespace_counts.get(namespace)
+        return 0 if counts is None else counts.live
 
     def running_in(self, namespace: str) -> int:
-        tally = self.namespace_counts.get(namespace)
-        return 0 if tally is None else tally.running
+        counts = self.namespace_counts.get(namespace)
+        return 0 if counts is None else counts.running
 
     @property
     def wall_ms(self) -> int:
         return wall_ms_of(self.now.stamp)
 
-    # --- live tasks -----------------------------------------------------------------------------------------------
     def attach(self, task: Task) -> None:
-        """A record enters the table of live tasks; `enter` follows when its state is known."""
+        """Index a task that has become live. Call `enter` afterwards, once its state is set."""
         task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
         self.by_seq[task.seq] = task
         self.seqs.add(task.seq)
-        tally = self.namespace_counts.get(task.namespace)
-        if tally is None:
-            tally = self.namespace_counts[task.namespace] = NamespaceCounts()
-        tally.live += 1
+        counts = self.namespace_counts.get(task.namespace)
+        if counts is None:
+            counts = self.namespace_counts[task.namespace] = NamespaceCounts()
+        counts.live += 1
         if task.key:
             self.keys[task.namespace, task.key] = task.id
         if task.options is None:
@@ -156,12 +158,12 @@ class Store(Tables):
                 insort(waiting, task.seq)
 
     def detach(self, task: Task) -> None:
-        """A record has left the table of live tasks. Its key stays taken by its stub."""
+        """Remove an ended task from the indexes. Its tombstone keeps the idempotency key reserved."""
         del self.by_seq[task.seq]
         self.seqs.remove(task.seq)
-        tally = self.namespace_counts[task.namespace]
-        tally.live -= 1
-        if not tally.live:
+        counts = self.namespace_counts[task.namespace]
+        counts.live -= 1
+        if not counts.live:
             del self.namespace_counts[task.namespace]
         if task.options is None:
             self.live_bytes -= len(task.args)
@@ -182,7 +184,7 @@ class Store(Tables):
                 del self.dependants[dependency]
 
     def enter(self, task: Task) -> None:
-        """Derived tables of its state."""
+        """Add a task to the indexes for its current state."""
         state = task.state
         name = state + task.queue
         self.counts[name] = self.counts.get(name, 0) + 1
@@ -204,7 +206,7 @@ class Store(Tables):
             self.timers.add(task)
 
     def leave(self, task: Task) -> None:
-        """The reverse of `enter`, before the record changes."""
+        """Remove a task from the indexes for its current state. Call this before changing the state."""
         state = task.state
         name = state + task.queue
         if task.options is not None and task.options.group:
@@ -233,31 +235,30 @@ class Store(Tables):
             self.timers.remove(task)
 
     def _enter_ready(self, task: Task) -> None:
-        """One with terms, as the following ones."""
-        line = key_of(task)
-        if line is None:
+        throttle_key = key_of(task)
+        if throttle_key is None:
             self.ready.add(task)
         else:
-            self.throttle_index.enter_ready(task, line)
+            self.throttle_index.enter_ready(task, throttle_key)
 
     def _leave_ready(self, task: Task) -> None:
-        line = key_of(task)
-        if line is None:
+        throttle_key = key_of(task)
+        if throttle_key is None:
             self.ready.remove(task)
         else:
-            self.throttle_index.leave_ready(task, line)
+            self.throttle_index.leave_ready(task, throttle_key)
 
     def _enter_running(self, task: Task) -> None:
         self.resource_usage.allocate(task)
-        line = key_of(task)
-        if line is not None:
-            self.throttle_index.enter_running(line)
+        throttle_key = key_of(task)
+        if throttle_key is not None:
+            self.throttle_index.enter_running(throttle_key)
 
     def _leave_running(self, task: Task) -> None:
         self.resource_usage.release(task)
-        line = key_of(task)
-        if line is not None:
-            self.throttle_index.leave_running(line)
+        throttle_key = key_of(task)
+        if throttle_key is not None:
+            self.throttle_index.leave_running(throttle_key)
 
     def attach_item(self, item: WorkItem) -> None:
         self.live_bytes += len(item.value)
@@ -270,68 +271,65 @@ class Store(Tables):
     def attach_failure(self, failure: PeerFailure) -> None:
         self.recovering.update(dict.fromkeys(failure.open, failure.number))
 
-    # --- places ---------------------------------------------------------------------------------------------------
-    def attach_ticket(self, place: LockTicket) -> None:
-        self.live_bytes += len(place.data)
-        self.lock_index.attach(place, self.primitives.records[place.address].limit)
+    def attach_ticket(self, ticket: LockTicket) -> None:
+        self.live_bytes += len(ticket.data)
+        self.lock_index.attach(ticket, self.primitives.records[ticket.address].limit)
 
-    def detach_ticket(self, place: LockTicket) -> None:
-        """The reverse, before the record changes."""
-        self.live_bytes -= len(place.data)
-        self.lock_index.detach(place, self.primitives.records[place.address].limit)
+    def detach_ticket(self, ticket: LockTicket) -> None:
+        """Remove a ticket from the indexes. Call this before changing the record."""
+        self.live_bytes -= len(ticket.data)
+        self.lock_index.detach(ticket, self.primitives.records[ticket.address].limit)
 
     def attach_vote(self, vote: VoteRecord) -> None:
         self.live_bytes += vote.size
         self.vote_index.add(vote)
 
     def detach_vote(self, vote: VoteRecord) -> None:
-        """The reverse, before the record goes."""
+        """Remove a vote from the indexes. Call this before deleting the record."""
         self.live_bytes -= vote.size
         self.vote_index.remove(vote)
 
-    def lease_in_use(self, life: str) -> bool:
-        """Whether anything hangs on it."""
-        return life in self.lock_index.by_lease or life in self.value_index.by_lease
+    def lease_in_use(self, lease: str) -> bool:
+        """Return whether a client session or attempt owns any locks, barrier arrivals or key-value entries."""
+        return lease in self.lock_index.by_lease or lease in self.value_index.by_lease
 
-    def orphan(self, life: str) -> bool:
-        """A session or attempt has ended, and what hangs on it will follow. False: there is nothing."""
-        places, values = self.lock_index.by_lease.get(life, ()), self.value_index.by_lease.get(life, ())
-        self.lock_index.orphans.update(places)
+    def orphan(self, lease: str) -> bool:
+        """Queue everything that an ended lease owns for removal. Return False if it owns nothing."""
+        tickets, values = self.lock_index.by_lease.get(lease, ()), self.value_index.by_lease.get(lease, ())
+        self.lock_index.orphans.update(tickets)
         self.value_index.orphans.update(values)
-        return bool(places or values)
+        return bool(tickets or values)
 
-    # --- schedules ------------------------------------------------------------------------------------------------
     def attach_schedule(self, schedule: ScheduleRecord) -> None:
-        """A record has come, or has changed."""
+        """Index a new or changed schedule."""
         self.live_bytes += len(schedule.spec.task.args)
         self.schedule_index.add(schedule)
 
     def detach_schedule(self, schedule: ScheduleRecord) -> None:
-        """The reverse, before the record changes."""
+        """Remove a schedule from the indexes. Call this before changing the record."""
         self.live_bytes -= len(schedule.spec.task.args)
         self.schedule_index.remove(schedule)
 
-    # --- stubs ----------------------------------------------------------------------------------------------------
-    def attach_tombstone(self, stub: Tombstone) -> None:
-        self.live_bytes += stub.size
-        if stub.key:
-            self.keys[stub.namespace, stub.key] = stub.id
-        if stub.end_seq:
-            self.tombstone_expiry.append((stub.until_elapsed, stub.id, stub.end_seq))
-            self.timers.expect(stub.until_elapsed)
-        if stub.notify_state is NotifyState.PENDING:
-            self.notify_queue.append((stub.id, stub.end_seq))
+    def attach_tombstone(self, tombstone: Tombstone) -> None:
+        self.live_bytes += tombstone.size
+        if tombstone.key:
+            self.keys[tombstone.namespace, tombstone.key] = tombstone.id
+        if tombstone.end_seq:
+            self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
+            self.timers.expect(tombstone.until_elapsed)
+        if tombstone.notify_state is NotifyState.PENDING:
+            self.notify_queue.append((tombstone.id, tombstone.end_seq))
 
-    def detach_tombstone(self, stub: Tombstone) -> None:
-        self.live_bytes -= stub.size
-        if stub.key:
-            del self.keys[stub.namespace, stub.key]
+    def detach_tombstone(self, tombstone: Tombstone) -> None:
+        self.live_bytes -= tombstone.size
+        if tombstone.key:
+            del self.keys[tombstone.namespace, tombstone.key]
 
     def attach_idempotency_record(self, record: IdempotencyRecord) -> None:
         self.idempotency_expiry.append((record.number, record.until, record.key))
 
     def sort_queues(self) -> None:
-        """After a restore, in which records came in any order."""
+        """Sort the FIFO queues after a restore, which loads records in arbitrary order."""
         self.idempotency_expiry = deque(sorted(self.idempotency_expiry))
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=lambda waiting: waiting[2]))
         self.notify_queue = deque(sorted(self.notify_queue, key=lambda waiting: waiting[1]))

@@ -1,7 +1,7 @@
-"""The stored tables and their hash.
+"""The replicated tables and the state hash.
 
-Law: every change of a record is announced by `touch` before it is made. So the hash is brought up to date by re-hashing
-only what was touched since it was last asked for, and a walk gets the image a record had at its cut.
+Invariant: code calls `touch` before it changes a record. The state hash is then updated by rehashing only touched
+records, and a snapshot in progress can save the record's previous value.
 """
 
 from collections.abc import Callable, Hashable, Sized
@@ -55,8 +55,9 @@ from quorate.scheduling.model.task import Task, TaskId
 HASH_BYTES = 16
 HASH_MODULUS = 1 << (8 * HASH_BYTES)
 MAX_UNHASHED = 1_000
-"""Records may wait for their hash: the more entries pass before somebody asks, the fewer are hashed, because a task
-that has come and gone meanwhile is not. Not more than this many of a table, because who asks waits for all of them.
+"""Number of touched records in a table that triggers rehashing.
+
+Deferring the hash skips short-lived tasks entirely, and this limit bounds the pause when the hash is requested.
 """
 
 K = TypeVar("K", bound=Hashable)
@@ -67,38 +68,40 @@ from_bytes = int.from_bytes
 
 
 class StateTable(Generic[K, R]):
-    """Records of one kind by key."""
+    """Records of one type, by key."""
 
     __slots__ = ("_level", "_saved", "hasher", "hashes", "key_of", "kind", "name", "records", "touch", "touched")
 
-    def __init__(self, name: str, kind: type[R], of: Callable[[R], K]) -> None:
+    def __init__(self, name: str, kind: type[R], key_of: Callable[[R], K]) -> None:
         self.name = name
         self.kind = kind
-        self.key_of = of
-        """The key of a record."""
+        self.key_of = key_of
+        """Returns the key of a record."""
         self.records: dict[K, R] = {}
         self.hashes: dict[K, int] = {}
         self.touched: dict[K, None] = {}
-        """Changed since these hashes were reckoned."""
+        """Keys of the records changed since they were last hashed."""
         self.touch: Callable[[K], object] = self.touched.setdefault
-        """The record under this key is about to change. Nothing is said more often, so it is a method of the dictionary
-        itself, except while images are saved."""
+        """Marks a record as about to change.
+
+        For speed, this is a bound dict method unless a snapshot is in progress.
+        """
         self.hasher = partial(blake2b, digest_size=HASH_BYTES, person=name.encode())
         self._saved: dict[K, bytes] | None = None
         self._level = NEWEST
 
     def put(self, key: K, record: R) -> None:
-        """Insert or replace."""
+        """Insert or replace a record."""
         self.touch(key)
         self.records[key] = record
 
     def drop(self, key: K) -> R:
-        """Remove a record that is there."""
+        """Remove and return an existing record."""
         self.touch(key)
         return self.records.pop(key)
 
     def load(self, record: R) -> bool:
-        """Insert a record of a snapshot. False: there is one with its key."""
+        """Insert a record from a snapshot. Return False if its key already exists."""
         key = self.key_of(record)
         if key in self.records:
             return False
@@ -106,12 +109,12 @@ class StateTable(Generic[K, R]):
         return True
 
     def begin_snapshot(self, level: int) -> dict[K, bytes]:
-        """From now on the image of every record is kept here before its first change. `level`: of the cluster."""
+        """Start saving each record before its first change, and return the dictionary that receives the copies."""
         self._saved, self._level, self.touch = {}, level, self._touch_and_save
         return self._saved
 
     def image(self, record: R) -> bytes:
-        """As a snapshot has it, for all versions in the cluster."""
+        """Encode a record for a snapshot, in a form that every version at the cluster's feature level can read."""
         return levels.encode_state_record(record, self._level)
 
     def end_snapshot(self) -> None:
@@ -130,7 +133,7 @@ AnyTable = StateTable[Any, Any]
 
 
 class Tables:
-    """Everything that is replicated, and its hash."""
+    """All replicated tables and their combined hash."""
 
     def __init__(self) -> None:
         self.counters = StateTable[str, StateCounters]("counters", StateCounters, lambda _: "")
@@ -197,7 +200,7 @@ class Tables:
         self._growing: tuple[Sized, ...] = (self.tasks.touched, self.tombstones.touched, self.proposal_results.touched)
 
     def all(self) -> tuple[AnyTable, ...]:
-        """In the order in which a snapshot has them."""
+        """Return all tables in snapshot order."""
         return (
             self.counters,
             self.limits,
@@ -238,7 +241,7 @@ class Tables:
         )
 
     def rehash(self) -> None:
-        """Bring the hash up to date with what was touched."""
+        """Update the state hash for all touched records."""
         total = self._hash
         for touched, records, hashes, hasher in compress(self._hashed, self._touched):
             for key in touched:
@@ -250,16 +253,19 @@ class Tables:
         self._hash = total % HASH_MODULUS
 
     def rehash_if_needed(self) -> None:
-        """At the end of every entry. Of the other tables an entry touches little, or touches these as well."""
+        """Rehash if many records are touched.
+
+        Checking the three busiest tables is enough, as they bound the others.
+        """
         if max(map(len, self._growing)) > MAX_UNHASHED:
             self.rehash()
 
     @property
     def state_hash(self) -> bytes:
-        """The sum of the hashes of all records modulo 2**128: the same whatever order they came in."""
+        """The sum of all record hashes modulo 2**128, which is independent of insertion order."""
         self.rehash()
         return self._hash.to_bytes(HASH_BYTES, "big")
 
     def dump(self) -> bytes:
-        """All of it in canonical order and form. Equal states have equal dumps."""
+        """Encode all tables in canonical form. Equal states produce equal bytes."""
         return encode([[table.name, [table.records[key] for key in sorted(table.records)]] for table in self.all()])

@@ -1,12 +1,11 @@
-"""Throttles: of all tasks of a namespace that name a key, so many at once, and so many starts in any span of time.
+"""Throttles, which limit the concurrency and start rate of the tasks that share a key within a namespace.
 
-Law: ready tasks of a throttle stand in its own line, by the key of the ready order. The first of them, as many as
-there is room for, stand in their lanes as well and may be granted; nobody else looks at the others. So the limits hold
-at every grant: what is inside, runs, or started within the span is never more than they say.
-
-Stored are the limits and the starts that count, also those under a higher limit than now: so limits that change to and
-fro let in no more than the highest (a time without such a limit counts nothing). Line, what is inside and what runs are
-derived. A start that counts no longer is dropped by a timer only if that lets somebody in.
+Invariants:
+- Ready tasks wait in their throttle's own queue. Only as many as the limits allow are admitted to the ready queue, so
+  no grant can exceed a limit.
+- Limits and recent start times are stored, including starts made under a higher limit. Alternating limits therefore
+  never admit more than the highest one. Starts are not recorded while there is no rate limit.
+- Queues and counts are derived. A timer is set only if expiring a start would admit a task or delete the throttle.
 """
 
 from collections.abc import Sequence
@@ -21,13 +20,13 @@ from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Task
 
 MAX_STARTS = 1_000
-"""Starts that are remembered: more in one span are not counted, so a limit above this is taken as this."""
+"""Maximum number of start times stored per throttle. Higher rate limits are capped at this value."""
 MAX_ADMITTED = 100
-"""Of one throttle in their lanes: so that no change of a limit moves more than these at once."""
+"""Maximum number of tasks per throttle in the ready queue. This bounds the work when a limit changes."""
 
 
 THROTTLES_MAX = 100_000
-"""Of which a task lives, or a start counts: a throttle outlives its tasks by its span, which may be days."""
+"""Maximum number of throttles. A throttle outlives its tasks by its rate window, which can be days."""
 
 
 class ThrottleQueue:
@@ -37,13 +36,13 @@ class ThrottleQueue:
 
     def __init__(self) -> None:
         self.waiting: SortedInts = SortedIndex()
-        """The keys of the ready ones."""
+        """Sort keys of the ready tasks."""
         self.admitted = 0
-        """The first so many of them stand in their lanes."""
+        """Number of tasks at the front of `waiting` that are also in the ready queue."""
         self.running = 0
         self.live = 0
         self.due: int | None = None
-        """Elapsed ms of its timer."""
+        """Cluster time (ms) of the throttle's timer, if one is set."""
 
 
 class ThrottleIndex:
@@ -55,85 +54,86 @@ class ThrottleIndex:
         self._by_seq = by_seq
         self._queues: dict[ThrottleKey, ThrottleQueue] = {}
         self.timers: SortedIndex[tuple[int, ThrottleKey]] = SortedIndex()
-        """(elapsed ms, key) of the lines that wait for one."""
+        """(cluster time in ms, throttle key) for each pending timer."""
         self._loading = False
 
     def check_capacity(self, tasks: Sequence[NewTask]) -> Refused | None:
-        """Whether these name more throttles than there may be."""
+        """Return a rejection if these tasks would exceed the maximum number of throttles."""
         named = {
             (task.namespace, task.options.throttle.key) for task in tasks if task.options and task.options.throttle
         }
         known = self._table.records
-        fresh = sum([key not in known for key in named])
-        if not fresh or len(known) + fresh <= THROTTLES_MAX:
+        new_count = sum([key not in known for key in named])
+        if not new_count or len(known) + new_count <= THROTTLES_MAX:
             return None
-        detail = f"{fresh} more would be over the limit of {THROTTLES_MAX:,} throttles; name fewer, or shorter spans"
+        detail = (
+            f"{new_count} more would be over the limit of {THROTTLES_MAX:,} throttles; name fewer, or shorter spans"
+        )
         return Refused("too_many_throttles", detail, "throttle")
 
-    # --- tasks come and go
     def attach(self, task: Task) -> None:
-        """It is live; when it is accepted, its throttle gets the limits that it says."""
+        """Register a live task. A newly accepted task also sets its throttle's limits."""
         key = key_of(task)
         if key is None or task.options is None or task.options.throttle is None:
             return
-        line = self._queue(key)
-        line.live += 1
+        queue = self._queue(key)
+        queue.live += 1
         if not self._loading:
             self._set_limits(key, task.options.throttle)
-            self._rebalance(key, line)
+            self._rebalance(key, queue)
 
-    def _set_limits(self, key: ThrottleKey, asked: Throttle) -> None:
-        starts = min(asked.starts, MAX_STARTS) if asked.per_ms else 0
+    def _set_limits(self, key: ThrottleKey, limits: Throttle) -> None:
+        starts = min(limits.starts, MAX_STARTS) if limits.per_ms else 0
         state = self._table.records.get(key)
         if state is None:
-            self._table.put(key, ThrottleState(*key, asked.running, starts, asked.per_ms, []))
-        elif (state.running, state.starts, state.per_ms) != (asked.running, starts, asked.per_ms):
+            self._table.put(key, ThrottleState(*key, limits.running, starts, limits.per_ms, []))
+        elif (state.running, state.starts, state.per_ms) != (limits.running, starts, limits.per_ms):
             self._table.touch(key)
-            state.running, state.starts, state.per_ms = asked.running, starts, asked.per_ms
+            state.running, state.starts, state.per_ms = limits.running, starts, limits.per_ms
             if not starts:
                 state.recent.clear()
 
     def detach(self, task: Task) -> None:
-        """It has left its state before."""
+        """Unregister an ended task. `Store.leave` must have been called first."""
         key = key_of(task)
         if key is None:
             return
-        line = self._queues[key]
-        line.live -= 1
-        self._rebalance(key, line)
+        queue = self._queues[key]
+        queue.live -= 1
+        self._rebalance(key, queue)
 
     def enter_ready(self, task: Task, key: ThrottleKey) -> None:
-        line = self._queue(key)
-        place = order_key(task)
-        line.waiting.add(place)
+        queue = self._queue(key)
+        sort_key = order_key(task)
+        queue.waiting.add(sort_key)
         if self._loading:
             return
-        if line.waiting.bisect_left(place) < line.admitted:
+        if queue.waiting.bisect_left(sort_key) < queue.admitted:
             self._ready.add(task)
-            line.admitted += 1
-        self._rebalance(key, line)
+            queue.admitted += 1
+        self._rebalance(key, queue)
 
     def leave_ready(self, task: Task, key: ThrottleKey) -> None:
-        line = self._queues[key]
-        place = order_key(task)
-        if line.waiting.bisect_left(place) < line.admitted:
+        queue = self._queues[key]
+        sort_key = order_key(task)
+        if queue.waiting.bisect_left(sort_key) < queue.admitted:
             self._ready.remove(task)
-            line.admitted -= 1
-        line.waiting.remove(place)
-        self._rebalance(key, line)
+            queue.admitted -= 1
+        queue.waiting.remove(sort_key)
+        self._rebalance(key, queue)
 
     def enter_running(self, key: ThrottleKey) -> None:
-        line = self._queue(key)
-        line.running += 1
-        self._rebalance(key, line)
+        queue = self._queue(key)
+        queue.running += 1
+        self._rebalance(key, queue)
 
     def leave_running(self, key: ThrottleKey) -> None:
-        line = self._queues[key]
-        line.running -= 1
-        self._rebalance(key, line)
+        queue = self._queues[key]
+        queue.running -= 1
+        self._rebalance(key, queue)
 
     def start(self, task: Task, elapsed: int) -> None:
-        """It is being granted, and that counts."""
+        """Record the start of an attempt for rate limiting."""
         key = key_of(task)
         state = self._table.records.get(key) if key is not None else None
         if key is None or state is None or not state.starts:
@@ -143,21 +143,20 @@ class ThrottleIndex:
         state.recent.append(elapsed)
 
     def is_waiting(self, task: Task) -> bool:
-        """Whether a ready task stands in the line, outside."""
+        """Return whether a ready task is held back by its throttle."""
         key = key_of(task)
         if key is None:
             return False
-        line = self._queues[key]
-        return line.waiting.bisect_left(order_key(task)) >= line.admitted
+        queue = self._queues[key]
+        return queue.waiting.bisect_left(order_key(task)) >= queue.admitted
 
     def ahead_of(self, task: Task) -> int:
-        """Tasks before it in the line of its throttle."""
+        """Return the number of tasks ahead of this one in its throttle's queue."""
         key = key_of(task)
         return 0 if key is None else self._queues[key].waiting.bisect_left(order_key(task))
 
-    # --- time
     def wake_one(self, elapsed: int) -> bool:
-        """One unit: the next line whose oldest start counts no longer."""
+        """Expire old starts of the next throttle whose timer is due. Return False if none is due."""
         timers = self.timers.head
         if not timers or timers[0][0] > elapsed:
             return False
@@ -167,56 +166,54 @@ class ThrottleIndex:
         self._rebalance(key, self._queue(key))
         return True
 
-    # --- the line
-    def _rebalance(self, key: ThrottleKey, line: ThrottleQueue) -> None:
-        """As many inside as there is room for; then the timer. A throttle that nobody names is forgotten."""
+    def _rebalance(self, key: ThrottleKey, queue: ThrottleQueue) -> None:
+        """Admit as many tasks as the limits allow, update the timer, and delete the throttle if it is unused."""
         if self._loading:
             return
         state = self._table.records[key]
-        room = _capacity(state, line)
-        while line.admitted > room:
-            line.admitted -= 1
-            self._ready.remove(self._by_seq[seq_in(line.waiting[line.admitted])])
-        while line.admitted < room:
-            self._ready.add(self._by_seq[seq_in(line.waiting[line.admitted])])
-            line.admitted += 1
-        is_idle = not line.live
+        capacity = _capacity(state, queue)
+        while queue.admitted > capacity:
+            queue.admitted -= 1
+            self._ready.remove(self._by_seq[seq_in(queue.waiting[queue.admitted])])
+        while queue.admitted < capacity:
+            self._ready.add(self._by_seq[seq_in(queue.waiting[queue.admitted])])
+            queue.admitted += 1
+        is_idle = not queue.live
         due = None
-        if state.recent and (is_idle or line.admitted < len(line.waiting)):
-            # There are more than `starts` when the limit was higher: until enough are old nobody is let in.
+        if state.recent and (is_idle or queue.admitted < len(queue.waiting)):
+            # After the limit is lowered, several starts may have to expire before a task is admitted.
             first = 0 if is_idle else max(0, len(state.recent) - state.starts)
             due = state.recent[first] + state.per_ms
-        if due != line.due:
-            self._retime(key, line, due)
+        if due != queue.due:
+            self._retime(key, queue, due)
         if is_idle and not state.recent:
             self._table.drop(key)
             self._queues.pop(key, None)
 
-    def _retime(self, key: ThrottleKey, line: ThrottleQueue, due: int | None) -> None:
-        if line.due is not None:
-            self.timers.remove((line.due, key))
+    def _retime(self, key: ThrottleKey, queue: ThrottleQueue, due: int | None) -> None:
+        if queue.due is not None:
+            self.timers.remove((queue.due, key))
         if due is not None:
             self.timers.add((due, key))
-        line.due = due
+        queue.due = due
 
     def _queue(self, key: ThrottleKey) -> ThrottleQueue:
-        line = self._queues.get(key)
-        if line is None:
-            line = self._queues[key] = ThrottleQueue()
-        return line
+        queue = self._queues.get(key)
+        if queue is None:
+            queue = self._queues[key] = ThrottleQueue()
+        return queue
 
     def waiting(self) -> int:
-        """Ready tasks that stand outside."""
-        return sum([len(line.waiting) - line.admitted for line in self._queues.values()])
+        """Return the number of ready tasks held back by throttles."""
+        return sum([len(queue.waiting) - queue.admitted for queue in self._queues.values()])
 
     def dump(self) -> dict[ThrottleKey, tuple[int, int, int, int, int | None]]:
-        """Of each line: waiting, inside, running, live, timer; for comparing."""
+        """Return (waiting, admitted, running, live, timer) for each throttle, for comparing replicas."""
         return {
-            key: (len(line.waiting), line.admitted, line.running, line.live, line.due)
-            for key, line in self._queues.items()
+            key: (len(queue.waiting), queue.admitted, queue.running, queue.live, queue.due)
+            for key, queue in self._queues.items()
         }
 
-    # --- restore
     def begin_loading(self) -> None:
         self._loading = True
 
@@ -232,16 +229,16 @@ def key_of(task: Task) -> ThrottleKey | None:
     return task.namespace, task.options.throttle.key
 
 
-def _capacity(state: ThrottleState, line: ThrottleQueue) -> int:
-    room = min(MAX_ADMITTED, len(line.waiting))
+def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
+    capacity = min(MAX_ADMITTED, len(queue.waiting))
     if state.running:
-        room = min(room, state.running - line.running)
+        capacity = min(capacity, state.running - queue.running)
     if state.starts:
-        room = min(room, state.starts - len(state.recent))
-    return max(0, room)
+        capacity = min(capacity, state.starts - len(state.recent))
+    return max(0, capacity)
 
 
 def _drop_old_starts(state: ThrottleState, elapsed: int) -> None:
     recent = state.recent
-    counted = next((at for at, start in enumerate(recent) if start + state.per_ms > elapsed), len(recent))
+    counted = next((position for position, start in enumerate(recent) if start + state.per_ms > elapsed), len(recent))
     del recent[:counted]

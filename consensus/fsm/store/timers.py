@@ -1,7 +1,7 @@
-"""What becomes due by time.
+"""In-memory index of task timers, rebuilt on restore.
 
-Law: derived, never stored; an entry is removed when its reason is gone, so nothing stale is ever kept. Elapsed time and
-wall time are never compared.
+Invariant: a timer is removed as soon as it no longer applies. Cluster monotonic time and wall-clock time are never
+compared with each other.
 """
 
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, seq_in, with_seq
@@ -13,29 +13,31 @@ RUNNING = State.RUNNING
 
 
 class TaskTimers:
-    """Tasks by what they wait for in time, each as one number: due time, then `seq`."""
+    """Pending task timers. Each is one integer that sorts by due time and then by task `seq`."""
 
     def __init__(self) -> None:
         self.attempts: SortedInts = SortedIndex()
-        """Running: elapsed ms at which the attempt is taken away."""
+        """Timeouts of running attempts, in cluster time."""
         self.retries: SortedInts = SortedIndex()
-        """Scheduled by elapsed time: the next attempt."""
+        """Delayed retries, in cluster time."""
         self.starts: SortedInts = SortedIndex()
-        """Scheduled by wall time: the earliest time asked for."""
+        """Requested start times (`not_before`), in wall-clock time."""
         self.deadlines: SortedInts = SortedIndex()
-        """Live, by wall time: a deadline at which something is to happen."""
+        """Deadlines that have an action, in wall-clock time."""
         self.totals: SortedInts = SortedIndex()
-        """Live, by elapsed time: the end of all attempts and pauses together."""
+        """Total timeouts, in cluster time."""
         self.quiet_until = 0
-        """Elapsed ms: none of these is due before, and no stub, breaker or session either. Perhaps nothing is due then:
-        what has gone meanwhile is found out when the time has come."""
+        """Lower bound (cluster time in ms) for the next task timer, tombstone, breaker or session to become due.
+
+        It may be too early, because removing a timer does not update it.
+        """
 
     def expect(self, elapsed: int) -> None:
-        """Something is due at that time."""
+        """Make housekeeping check the timers no later than cluster time `elapsed`."""
         self.quiet_until = min(self.quiet_until, elapsed)
 
     def add(self, task: Task) -> None:
-        """For a task that is scheduled, or running with a limit."""
+        """Add the timer of a scheduled task or of a running attempt that has a timeout."""
         self._kind(task).add(with_seq(task.due_ms, task.seq))
         self.expect(task.due_ms)
 
@@ -43,7 +45,7 @@ class TaskTimers:
         self._kind(task).remove(with_seq(task.due_ms, task.seq))
 
     def watch(self, task: Task) -> None:
-        """For a live task with terms: its deadline and its total timeout, in whatever state it is."""
+        """Add the timers for a live task's deadline and total timeout."""
         if _has_pending_deadline(task):
             self.deadlines.add(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:
@@ -51,7 +53,7 @@ class TaskTimers:
             self.expect(task.runtime.total_due)
 
     def unwatch(self, task: Task) -> None:
-        """The reverse of `watch`, before the record changes."""
+        """Remove the timers added by `watch`. Call this before changing the record."""
         if _has_pending_deadline(task):
             self.deadlines.remove(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:
@@ -64,13 +66,12 @@ class TaskTimers:
 
 
 def _has_pending_deadline(task: Task) -> bool:
-    """Whether its deadline has something to bring about yet."""
     if not task.deadline_ms or task.options is None or task.options.at_deadline == "nothing":
         return False
     return task.runtime is None or not task.runtime.raised
 
 
 def due_seq(timers: SortedInts, now: int) -> int | None:
-    """The `seq` of the first task due at `now`, if any."""
+    """Return the `seq` of the first task that is due at `now`, or None."""
     head = timers.head
     return seq_in(head[0]) if head and head[0] >> SEQ_BITS <= now else None

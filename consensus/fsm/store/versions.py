@@ -1,7 +1,7 @@
-"""Which version of a handler a task gets, and which peers have it.
+"""Selection of handler versions during a rollout.
 
-Law: it follows from the rollout of the handler, if there is one, and from the task; a peer without that version is
-never granted the task. Tasks that differ in it share a lane, so a lane is looked through for those that fit a peer.
+Invariant: a task's version is determined by the task and its handler's rollout, and a peer without that version is
+never granted the task. Tasks with different versions share a scheduling class, so the class is scanned for matches.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
     from quorate.consensus.protocol.commands import PeerDescriptor
 
 SCAN_LIMIT = 500
-"""Tasks at the head of a lane that are looked at for a peer that has one version only; and as many behind them."""
+"""Number of tasks scanned in each of two windows of a scheduling class, for a peer that lacks one version."""
 
 
 def version_for(store: "Store", task: Task, peer: str) -> str:
-    """ "": whichever the peer has."""
+    """Return the handler version that the task must use on a peer, or "" if any version is acceptable."""
     rollout = store.rollouts.records.get(task.current_handler)
     return "" if rollout is None or rollout.kind != "handler" else select_variant(rollout, task, peer)
 
 
 def versions_of(info: "PeerDescriptor", handler: str) -> tuple[str, ...]:
-    """Of a handler that the peer has."""
+    """Return the versions of a handler that a peer provides."""
     return info.versions.get(handler, (FIRST_VERSION,))
 
 
 def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
-    """Whether the peer has the version that the task gets there. Of the handler as such nothing is said."""
+    """Return whether a peer has the required version. This does not check that the peer has the handler."""
     if not store.rollouts.records:
         return True
     version = version_for(store, task, session.peer)
@@ -42,22 +42,22 @@ def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
 
 
 def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSession]") -> list[str]:
-    """Versions of a handler that tasks get and no peer has that is to run them: those tasks wait."""
+    """Return the versions that a rollout assigns to tasks but that no peer in its scope provides."""
     if rollout.kind != "handler":
         return []
-    tried_on = rollout.peers if rollout.state == "under_way" else ()
-    had = {
+    scope = rollout.peers if rollout.state == "under_way" else ()
+    available = {
         version
         for peer, session in sessions.items()
         if rollout.name in session.info.handlers
         for version in versions_of(session.info, rollout.name)
-        if version == rollout.old or not tried_on or peer in tried_on
+        if version == rollout.old or not scope or peer in scope
     }
-    return [version for version in active_variants(rollout) if version not in had]
+    return [version for version in active_variants(rollout) if version not in available]
 
 
 def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> Iterable[int]:
-    """Of a lane, what that peer has the version for."""
+    """Return the sort keys of the tasks in a scheduling class for which a peer has the required version."""
     by_seq = store.by_seq
     rollout = store.rollouts.records.get(by_seq[keys.head[0] & SEQ_MASK].current_handler)
     if rollout is None or rollout.kind != "handler":
@@ -68,10 +68,12 @@ def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> I
 
 
 def _scan(store: "Store", keys: SortedInts) -> Iterator[int]:
-    """The head; then some at a place that moves on with the log. Tasks whose version no peer has gather at the head,
-    and must not stop those behind them."""
+    """Yield the first keys, then a window that moves with the log index.
+
+    Tasks whose version is unavailable accumulate at the front and must not block those behind them.
+    """
     yield from islice(iter(keys), SCAN_LIMIT)
-    behind = len(keys) - SCAN_LIMIT
-    if behind > 0:
-        place = SCAN_LIMIT + store.now.index * SCAN_LIMIT % behind
-        yield from islice(keys.irange(keys[place], None), SCAN_LIMIT)
+    remaining = len(keys) - SCAN_LIMIT
+    if remaining > 0:
+        offset = SCAN_LIMIT + store.now.index * SCAN_LIMIT % remaining
+        yield from islice(keys.irange(keys[offset], None), SCAN_LIMIT)

@@ -1,8 +1,7 @@
-"""Forgetting ended tasks before their time.
+"""Operator actions on tasks: purging ended tasks and changing the priority of live ones.
 
-Law: each is decided alone, and what lives or is still needed by something that lives is not forgotten.
-
-Another priority for a live task.
+Invariant: each task in a purge is handled independently. A live task, or one on which a live task depends, is never
+purged.
 """
 
 from msgspec.structs import replace
@@ -30,13 +29,13 @@ def purge(store: Store, command: PurgeTasks) -> Applied:
 def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
     if task in store.tasks.records:
         return "not_ended"
-    stub = store.tombstones.records.get(task)
-    if stub is not None:
-        if task in store.dependants or stub.notify_state is not NotifyState.COMPLETE:
+    tombstone = store.tombstones.records.get(task)
+    if tombstone is not None:
+        if task in store.dependants or tombstone.notify_state is not NotifyState.COMPLETE:
             return "needed"
-        if stub.end_seq != end_seq:
+        if tombstone.end_seq != end_seq:
             return "changed"
-        drop(store, stub)
+        drop(store, tombstone)
     elif is_purged(store, end_seq):
         return ""
     elif not is_retained(store, end_seq):
@@ -49,13 +48,13 @@ DONE = Done()
 
 
 def set_priority(store: Store, command: SetPriority) -> Applied:
-    """Whatever its state: one that runs keeps it for the attempts that may follow."""
+    """Change the priority of a live task. A running task keeps it for any later attempts."""
     task = store.tasks.records.get(command.task)
     if task is None:
-        stub = store.tombstones.records.get(command.task)
-        if stub is None:
+        tombstone = store.tombstones.records.get(command.task)
+        if tombstone is None:
             return Refused("not_found", f"there is no task {command.task}")
-        return Refused("already_ended", f"task {command.task} has ended; its state is {stub.state}")
+        return Refused("already_ended", f"task {command.task} has ended; its state is {tombstone.state}")
     store.tasks.touch(task.id)
     is_ready = task.state is State.READY
     if is_ready:

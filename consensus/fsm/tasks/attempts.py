@@ -1,8 +1,6 @@
-"""Attempts: granted by compare-and-set, ended once.
+"""Commands that finish an attempt, cancel a task or release a held task.
 
-Law: a grant needs a ready task, the number of attempts the claimant saw, and a living session with a free slot; every
-grant has a fence of its own, greater than all before. Only the current fence can end an attempt, so at most one end
-counts.
+Invariant: only the holder of the current fencing token can finish an attempt, so at most one outcome is committed.
 """
 
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
@@ -34,13 +32,14 @@ DONE = Done()
 
 
 def claim(store: Store, command: Claim) -> Applied:
+    """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
     session = store.sessions.records.get(command.peer)
     if session is None or session.incarnation != command.incarnation or session.expires_elapsed <= store.now.elapsed:
         return Refused("no_session", f"peer {command.peer} has no session of incarnation {command.incarnation}")
     tasks = store.tasks.records
     fences = []
-    for wanted, attempts in command.tasks:
-        task = tasks.get(wanted)
+    for task_id, attempts in command.tasks:
+        task = tasks.get(task_id)
         if task is None or task.state is not READY or task.attempt != attempts or session.running >= session.slots:
             fences.append("")
             continue
@@ -53,59 +52,61 @@ def claim(store: Store, command: Claim) -> Applied:
 
 
 def finish(store: Store, command: Finish) -> Applied:
+    """Commit the outcome of an attempt if its fencing token is still current."""
     task = store.tasks.records.get(command.task)
     if task is None or task.state is not RUNNING or task.fence != command.fence:
         return Refused(
             "stale_fence", f"fence {command.fence} is not that of a running attempt of {command.task}", "fence"
         )
-    endings = [op for op in command.ops if isinstance(op, OutcomeOp)]
-    if len(endings) != 1:
-        return Refused("malformed", f"an attempt has one ending, got {len(endings)}", "ops")
-    ending = endings[0]
+    outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
+    if len(outcomes) != 1:
+        return Refused("malformed", f"an attempt has one ending, got {len(outcomes)}", "ops")
+    outcome = outcomes[0]
     if len(command.ops) > 1:
-        return _finish_staged(store, task, ending, [op for op in command.ops if not isinstance(op, OutcomeOp)])
+        return _finish_staged(store, task, outcome, [op for op in command.ops if not isinstance(op, OutcomeOp)])
     if store.lock_index.by_lease:
         release_attempt_locks(store, task)
-    if isinstance(ending, SetResult):
-        failures.succeed(store, task, ending.result)
-    elif isinstance(ending, SetError):
-        failures.fail_attempt(store, task, ending.error, ending.retry_ms, ending.plan)
-    elif isinstance(ending, SnoozeAttempt):
-        failures.snooze(store, task, ending)
+    if isinstance(outcome, SetResult):
+        failures.succeed(store, task, outcome.result)
+    elif isinstance(outcome, SetError):
+        failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
+    elif isinstance(outcome, SnoozeAttempt):
+        failures.snooze(store, task, outcome)
     else:
-        transitions.requeue(store, task, "handed_back", ending.reason)
+        transitions.requeue(store, task, "handed_back", outcome.reason)
     return DONE
 
 
-def _finish_staged(store: Store, task: Task, ending: OutcomeOp, staged: list[effects.Operation]) -> Applied:
-    """The result and what was staged with it, or neither."""
-    if not isinstance(ending, SetResult):
+def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[effects.Operation]) -> Applied:
+    """Commit a result and its staged effects atomically."""
+    if not isinstance(outcome, SetResult):
         return Refused("malformed", "only a result is committed together with what was staged", "ops")
-    why_not = effects.commit(store, task, staged)
-    if isinstance(why_not, Refused):
-        return why_not
+    failure = effects.commit(store, task, staged)
+    if isinstance(failure, Refused):
+        return failure
     if store.lock_index.by_lease:
         release_attempt_locks(store, task)
-    if isinstance(why_not, TaskError):
-        failures.fail_by_policy(store, task, why_not)
-        return Done(["staged_refused", why_not.code])
-    failures.succeed(store, task, ending.result)
+    if isinstance(failure, TaskError):
+        failures.fail_by_policy(store, task, failure)
+        return Done(["staged_refused", failure.code])
+    failures.succeed(store, task, outcome.result)
     return DONE
 
 
 def cancel(store: Store, command: Cancel) -> Applied:
+    """Cancel a live task. Cancelling an already cancelled task succeeds."""
     task = store.tasks.records.get(command.task)
     if task is not None:
         transitions.cancel(store, task, command.reason)
         return DONE
-    stub = store.tombstones.records.get(command.task)
-    if stub is not None and stub.state is CANCELLED:
+    tombstone = store.tombstones.records.get(command.task)
+    if tombstone is not None and tombstone.state is CANCELLED:
         return DONE
     return _reject_not_live(store, command.task)
 
 
 def release(store: Store, command: MakeReady) -> Applied:
-    """A held task may go on. A quarantined one gets a clean slate: somebody has looked at it."""
+    """Release a held task and reset the count of peer failures that may have quarantined it."""
     task = store.tasks.records.get(command.task)
     if task is None:
         return _reject_not_live(store, command.task)
@@ -124,7 +125,7 @@ def release(store: Store, command: MakeReady) -> Applied:
 
 
 def _reject_not_live(store: Store, task: TaskId) -> Refused:
-    stub = store.tombstones.records.get(task)
-    if stub is None:
+    tombstone = store.tombstones.records.get(task)
+    if tombstone is None:
         return Refused("not_found", f"there is no task {task}")
-    return Refused("already_ended", f"task {task} has ended; its state is {stub.state}")
+    return Refused("already_ended", f"task {task} has ended; its state is {tombstone.state}")

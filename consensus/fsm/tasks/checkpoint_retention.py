@@ -1,7 +1,7 @@
-"""Checkpoints beside the life of their task: handed out, kept for another round, forgotten.
+"""Retention of checkpoints after their task ends, and selection of the checkpoint to resume from.
 
-Law: after a failure they stay as long as history keeps the task; of a success only what was committed with it stays,
-of a cancelled task nothing.
+Invariant: a failed task keeps its checkpoints for the history retention period. A successful task keeps only the
+checkpoint committed with its result. A cancelled task keeps none.
 """
 
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
@@ -11,36 +11,36 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 def start_retention(store: Store, task: TaskId, state: State) -> None:
-    """The task has ended."""
-    kept = store.checkpoints.records.get(task)
-    if kept is None:
+    """Discard the checkpoints that an ended task no longer needs, and set an expiry time for the rest."""
+    record = store.checkpoints.records.get(task)
+    if record is None:
         return
     store.checkpoints.touch(task)
-    store.checkpoint_index.remove(kept)
-    kept.resumable = state is State.FAILED
+    store.checkpoint_index.remove(record)
+    record.resumable = state is State.FAILED
     if state is State.CANCELLED:
-        kept.saved = []
+        record.saved = []
     elif state is State.SUCCEEDED:
-        kept.saved = [saved for saved in kept.saved if saved.number == kept.final]
-    kept.until_elapsed = store.now.elapsed + store.bounds.history_ms
-    if kept.saved:
-        store.checkpoint_index.add(kept)
+        record.saved = [saved for saved in record.saved if saved.number == record.final]
+    record.until_elapsed = store.now.elapsed + store.bounds.history_ms
+    if record.saved:
+        store.checkpoint_index.add(record)
     else:
         store.checkpoints.drop(task)
 
 
 def cancel_retention(store: Store, task: TaskId) -> None:
-    """A fresh round for a failed task goes on where the last one was."""
-    kept = store.checkpoints.records.get(task)
-    if kept is not None:
+    """Clear the expiry time of a task's checkpoints, so that a manual retry can resume from them."""
+    record = store.checkpoints.records.get(task)
+    if record is not None:
         store.checkpoints.touch(task)
-        store.checkpoint_index.remove(kept)
-        kept.until_elapsed = 0
-        store.checkpoint_index.add(kept)
+        store.checkpoint_index.remove(record)
+        record.until_elapsed = 0
+        store.checkpoint_index.add(record)
 
 
 def expire_one_checkpoint(store: Store) -> bool:
-    """Derived work: the first whose time is over."""
+    """Delete the expired checkpoints of one task. Return False if none are due."""
     ended = store.checkpoint_index.ended.head
     if not ended or ended[0][0] > store.now.elapsed:
         return False
@@ -48,28 +48,28 @@ def expire_one_checkpoint(store: Store) -> bool:
     return True
 
 
-def drop(store: Store, kept: TaskCheckpoints) -> None:
-    store.checkpoint_index.remove(kept)
-    store.checkpoints.drop(kept.task)
+def drop(store: Store, record: TaskCheckpoints) -> None:
+    store.checkpoint_index.remove(record)
+    store.checkpoints.drop(record.task)
 
 
 def describe_resume_point(store: Store, task: TaskId) -> str:
-    """In words, for the timeline; "" if the next attempt begins anew."""
+    """Return the timeline text that names the next attempt's checkpoint, or "" if it starts from scratch."""
     if task not in store.checkpoints.records:
         return ""
-    best = resume_candidates(store, task)
-    return f"from checkpoint {best[0].number}" if best else ""
+    candidates = resume_candidates(store, task)
+    return f"from checkpoint {candidates[0].number}" if candidates else ""
 
 
 def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]:
-    """What an attempt may begin from: the best first."""
-    kept = store.checkpoints.records.get(task)
-    if kept is None:
+    """Return the checkpoints from which an attempt may resume, newest first."""
+    record = store.checkpoints.records.get(task)
+    if record is None:
         return ()
     return tuple(
         [
             saved
-            for saved in reversed(kept.saved)
-            if not saved.rejected and (not kept.chosen or saved.number <= kept.chosen)
+            for saved in reversed(record.saved)
+            if not saved.rejected and (not record.chosen or saved.number <= record.chosen)
         ]
     )

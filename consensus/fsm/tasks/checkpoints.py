@@ -1,7 +1,10 @@
-"""Checkpoints: how far tasks had come, so that the next attempt need not begin anew.
+"""Checkpoints, which let a new attempt resume from the progress of an earlier one.
 
-Laws: only the running attempt saves, under its fence. The last few are kept; an attempt begins from the newest that
-was not rejected, or from the one somebody chose. When room runs out, those of ended tasks go first, the oldest first.
+Invariants:
+- Only the running attempt can save a checkpoint, using its fencing token. Only the most recent checkpoints are
+  retained.
+- An attempt resumes from the newest checkpoint that was not rejected, unless an operator selected another.
+- When storage is full, checkpoints of ended tasks are evicted first, oldest first.
 """
 
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
@@ -21,7 +24,7 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 RUNNING = State.RUNNING
 EVICTED_MAX = 100
-"""Ended tasks whose checkpoints may go to make room for one: the work of an operation has an end."""
+"""Maximum number of ended tasks whose checkpoints one save may evict. This bounds the work per command."""
 
 DONE = Done()
 
@@ -30,14 +33,14 @@ def save(store: Store, command: SaveCheckpoint) -> Applied:
     task = _running(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
-    refusal = validate(store, command.checkpoint)
-    if refusal is not None:
-        return refusal
+    rejection = validate(store, command.checkpoint)
+    if rejection is not None:
+        return rejection
     return Done([str(append(store, task, command.checkpoint))])
 
 
 def validate(store: Store, checkpoint: Checkpoint) -> Refused | None:
-    """Whether it could be kept; changes nothing."""
+    """Check a checkpoint's size and checksum without changing the state."""
     bounds, size = store.bounds, len(checkpoint.state)
     if size > bounds.checkpoint_bytes:
         detail = f"the checkpoint has {size} bytes, at most {bounds.checkpoint_bytes}"
@@ -52,32 +55,32 @@ def validate(store: Store, checkpoint: Checkpoint) -> Refused | None:
 
 
 def append(store: Store, task: Task, checkpoint: Checkpoint) -> int:
-    """Keep what was examined, as the newest of a running task; its number."""
+    """Store a validated checkpoint as the task's newest, and return its number."""
     _evict(store, len(checkpoint.state))
-    kept = store.checkpoints.records.get(task.id)
-    if kept is None:
-        kept = TaskCheckpoints(task.id)
+    record = store.checkpoints.records.get(task.id)
+    if record is None:
+        record = TaskCheckpoints(task.id)
     else:
-        store.checkpoint_index.remove(kept)
-    store.checkpoints.put(task.id, kept)
-    kept.last += 1
-    if kept.chosen and task.fence > kept.chosen_at:
-        # It has begun from the chosen one and gone its own way: what came after that one is of another course.
-        kept.saved = [saved for saved in kept.saved if saved.number <= kept.chosen]
-        kept.chosen = kept.chosen_at = 0
-    kept.saved.append(
-        SavedCheckpoint(kept.last, task.attempt, task.fence, store.now.stamp, checkpoint.state, checkpoint.checksum)
+        store.checkpoint_index.remove(record)
+    store.checkpoints.put(task.id, record)
+    record.last += 1
+    if record.chosen and task.fence > record.chosen_at:
+        # This attempt resumed from the selected checkpoint, so later checkpoints belong to an abandoned run.
+        record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
+        record.chosen = record.chosen_at = 0
+    record.saved.append(
+        SavedCheckpoint(record.last, task.attempt, task.fence, store.now.stamp, checkpoint.state, checkpoint.checksum)
     )
-    surplus = len(kept.saved) - max(1, store.bounds.checkpoints_kept)
+    surplus = len(record.saved) - max(1, store.bounds.checkpoints_kept)
     if surplus > 0:
-        going = [saved for saved in kept.saved[:-1] if saved.number != kept.chosen][:surplus]
-        kept.saved = [saved for saved in kept.saved if saved not in going]
-    store.checkpoint_index.add(kept)
-    return kept.last
+        evicted = [saved for saved in record.saved[:-1] if saved.number != record.chosen][:surplus]
+        record.saved = [saved for saved in record.saved if saved not in evicted]
+    store.checkpoint_index.add(record)
+    return record.last
 
 
 def append_final(store: Store, task: Task, checkpoint: Checkpoint) -> None:
-    """One that is committed with the result, and stays after it."""
+    """Store the checkpoint that is committed with the task's result and retained after it succeeds."""
     store.checkpoints.records[task.id].final = append(store, task, checkpoint)
 
 
@@ -90,14 +93,14 @@ def _evict(store: Store, size: int) -> None:
 
 
 def reject(store: Store, command: RejectCheckpoint) -> Applied:
-    """It is passed over from now on, and the timeline says why."""
+    """Exclude a checkpoint from future resumes, and record the reason in the task's timeline."""
     task = _running(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
-    kept = store.checkpoints.records.get(task.id)
-    saved = _find(kept, command.number)
-    if kept is None or saved is None:
-        return _reject_unknown(command.task, command.number, kept)
+    record = store.checkpoints.records.get(task.id)
+    saved = _find(record, command.number)
+    if record is None or saved is None:
+        return _reject_unknown(command.task, command.number, record)
     store.checkpoints.touch(task.id)
     store.tasks.touch(task.id)
     saved.rejected = command.reason[:DETAIL_CHARS] or "rejected"
@@ -106,16 +109,16 @@ def reject(store: Store, command: RejectCheckpoint) -> Applied:
 
 
 def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
-    """The next attempt begins from it, even if it was rejected before: somebody has looked at it."""
-    kept = store.checkpoints.records.get(command.task)
-    saved = _find(kept, command.number)
-    if kept is None or saved is None:
-        return _reject_unknown(command.task, command.number, kept)
-    if not kept.resumable:
+    """Select the checkpoint from which the next attempt resumes, even if it was rejected earlier."""
+    record = store.checkpoints.records.get(command.task)
+    saved = _find(record, command.number)
+    if record is None or saved is None:
+        return _reject_unknown(command.task, command.number, record)
+    if not record.resumable:
         return Refused("already_ended", f"task {command.task} has succeeded: there is nothing to begin again")
     store.checkpoints.touch(command.task)
     saved.rejected = ""
-    kept.chosen, kept.chosen_at = saved.number, store.now.fence
+    record.chosen, record.chosen_at = saved.number, store.now.fence
     task = store.tasks.records.get(command.task)
     if task is not None:
         store.tasks.touch(task.id)
@@ -130,11 +133,11 @@ def _running(store: Store, task_id: TaskId, fence: int) -> Task | Refused:
     return task
 
 
-def _find(kept: TaskCheckpoints | None, number: int) -> SavedCheckpoint | None:
-    return next((saved for saved in kept.saved if saved.number == number), None) if kept is not None else None
+def _find(record: TaskCheckpoints | None, number: int) -> SavedCheckpoint | None:
+    return next((saved for saved in record.saved if saved.number == number), None) if record is not None else None
 
 
-def _reject_unknown(task: TaskId, number: int, kept: TaskCheckpoints | None) -> Refused:
-    numbers = ", ".join([str(saved.number) for saved in kept.saved]) if kept is not None else ""
+def _reject_unknown(task: TaskId, number: int, record: TaskCheckpoints | None) -> Refused:
+    numbers = ", ".join([str(saved.number) for saved in record.saved]) if record is not None else ""
     there = f"there are {numbers}" if numbers else "it has none"
     return Refused("unknown_checkpoint", f"task {task} has no checkpoint {number}; {there}", "checkpoint")

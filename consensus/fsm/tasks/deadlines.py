@@ -1,7 +1,7 @@
-"""What the end of a task's time brings about: its deadline by the wall, its total timeout by elapsed time.
+"""Enforcement of task deadlines (wall-clock time) and total timeouts (cluster monotonic time).
 
-Law: both are derived work, one task a unit, and found again in the next entry if this one has no room. A deadline
-that has passed stays passed: another round of the same task meets it at once.
+Invariant: housekeeping handles one task per step and continues in the next entry if its budget runs out. A manual retry
+does not reset a deadline, so a deadline in the past applies again immediately.
 """
 
 from quorate.consensus.fsm.store.store import Store
@@ -12,22 +12,21 @@ from quorate.consensus.fsm.tasks.recovery_plans import add_cancellation
 from quorate.scheduling.model.task import State, Task, TaskError, TaskRuntime
 
 DEADLINE = "deadline"
-"""The reason of a task that its deadline has cancelled."""
+"""The `reason` of a task that was cancelled at its deadline."""
 MAX_PRIORITY = 100
-"""Priority."""
 
 
 def start_total_timeout(store: Store, task: Task) -> None:
-    """A round begins, and with it the time that all its attempts and pauses may take together."""
+    """Start the timeout that covers all attempts of a task and the delays between them."""
     if task.options is None or not task.options.total_timeout_ms:
         return
-    course = task.runtime if task.runtime is not None else TaskRuntime()
-    course.total_due = store.now.elapsed + task.options.total_timeout_ms
-    task.runtime = course
+    runtime = task.runtime if task.runtime is not None else TaskRuntime()
+    runtime.total_due = store.now.elapsed + task.options.total_timeout_ms
+    task.runtime = runtime
 
 
 def restart_total_timeout(store: Store, task: Task) -> None:
-    """Somebody lets a task go on that was held because its total timeout had run out: it has all of it anew."""
+    """Restart the total timeout when an operator releases a task that was held because it ran out."""
     if task.runtime is None or task.runtime.total_due or is_in_failure_handler(task):
         return
     store.timers.unwatch(task)
@@ -36,7 +35,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
 
 def enforce_one_total_timeout(store: Store) -> bool:
-    """The next task whose total timeout has run out fails for good, in whatever state it is."""
+    """Fail the next task whose total timeout has expired, in any state. Return False if none is due."""
     seq = due_seq(store.timers.totals, store.now.elapsed)
     if seq is None:
         return False
@@ -48,7 +47,7 @@ def enforce_one_total_timeout(store: Store) -> bool:
 
 
 def enforce_one_deadline(store: Store) -> bool:
-    """The next task whose deadline has come is cancelled or goes first, as its terms say."""
+    """Cancel or escalate the next task that has reached its deadline. Return False if none is due."""
     seq = due_seq(store.timers.deadlines, store.wall_ms)
     if seq is None:
         return False
@@ -62,7 +61,7 @@ def enforce_one_deadline(store: Store) -> bool:
 
 
 def _escalate(store: Store, task: Task) -> None:
-    """Whatever its state: one that runs keeps the priority for the attempts that may follow."""
+    """Give a task the highest priority. A running task keeps it for any later attempts."""
     store.tasks.touch(task.id)
     store.timers.unwatch(task)
     is_ready = task.state is State.READY

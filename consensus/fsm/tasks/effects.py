@@ -1,9 +1,8 @@
-"""What an attempt staged: committed with its result, all of it, or not at all.
+"""Atomic commit of an attempt's staged effects together with its result.
 
-Law: everything is examined before anything is changed. If one operation is refused none applies, and the attempt has
-failed with the error `StagedRefused` that names it; except `stale_lookup`, which refuses the end itself: the peer looks
-again, and the attempt is still its own. Each kind of operation has one place here where it is examined and one where it
-is carried out.
+Invariant: all effects are validated before any is applied. If one is rejected, none is applied and the attempt fails
+with a `StagedRefused` error. The exception is `stale_lookup`, which rejects the whole command and leaves the attempt
+running, so that the peer can repeat the lookup.
 """
 
 from typing import NamedTuple
@@ -35,7 +34,7 @@ Operation = StageTasks | Effect
 
 
 class ValidatedEffects(msgspec.Struct):
-    """All of it can be done. `life`: what the attempt's locks hang on."""
+    """Staged effects that passed validation. `lease` identifies the attempt that owns the locks."""
 
     lease: str
     tasks: SubmissionPlan | None = None
@@ -43,103 +42,104 @@ class ValidatedEffects(msgspec.Struct):
     checkpoint: Checkpoint | None = None
     events: list[CustomEvent] = []
     releases: list[LockTicket] = []
-    """That are let go."""
+    """Locks to release."""
     arrivals: list[Arrive] = []
 
 
 class RejectedEffect(NamedTuple):
     kind: str
-    """Which kind of operation."""
+    """The kind of effect, such as `submission` or `checkpoint`."""
     rejection: Refused
 
 
 def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskError | None:
-    """All of it, or nothing; the result then follows, or does not. An error: the attempt has failed with it. Refused:
-    the peer is to look again."""
-    examined = validate_all(store, attempt_lease(task), staged)
-    if isinstance(examined, RejectedEffect):
-        refused = examined.rejection
-        return refused if refused.reason == "stale_lookup" else error_of(examined)
-    _apply_all(store, task, examined)
+    """Apply all staged effects or none.
+
+    Return None on success, a `TaskError` if the attempt must fail, or a rejection if the peer must repeat its history
+    lookup.
+    """
+    validated = validate_all(store, attempt_lease(task), staged)
+    if isinstance(validated, RejectedEffect):
+        rejection = validated.rejection
+        return rejection if rejection.reason == "stale_lookup" else error_of(validated)
+    _apply_all(store, task, validated)
     return None
 
 
-def validate_all(store: Store, life: str, staged: list[Operation]) -> ValidatedEffects | RejectedEffect:
-    """Whether all of it can be done; changes nothing. life: of the attempt."""
-    examined = ValidatedEffects(life)
-    for what, step in _STEPS:
-        refused = step(store, staged, examined)
-        if refused is not None:
-            return RejectedEffect(what, refused)
-    examined.events = [one for one in staged if isinstance(one, CustomEvent)]
-    return examined
+def validate_all(store: Store, lease: str, staged: list[Operation]) -> ValidatedEffects | RejectedEffect:
+    """Validate the staged effects of the attempt identified by `lease`, without changing the state."""
+    validated = ValidatedEffects(lease)
+    for kind, step in _STEPS:
+        rejection = step(store, staged, validated)
+        if rejection is not None:
+            return RejectedEffect(kind, rejection)
+    validated.events = [op for op in staged if isinstance(op, CustomEvent)]
+    return validated
 
 
-def _validate_tasks(store: Store, staged: list[Operation], examined: ValidatedEffects) -> Refused | None:
-    stages = [one for one in staged if isinstance(one, StageTasks)]
+def _validate_tasks(store: Store, staged: list[Operation], validated: ValidatedEffects) -> Refused | None:
+    stages = [op for op in staged if isinstance(op, StageTasks)]
     if not stages:
         return None
     tasks = tuple([new for stage in stages for new in stage.tasks])
-    found = tuple([one for stage in stages for one in stage.found])
+    found = tuple([op for stage in stages for op in stage.found])
     plan = plan_submission(store, tasks, min([stage.lookup_index for stage in stages]), found)
     if isinstance(plan, Refused):
         return plan
-    examined.tasks = plan
+    validated.tasks = plan
     return None
 
 
-def _validate_changes(store: Store, staged: list[Operation], examined: ValidatedEffects) -> Refused | None:
-    wanted = [one for one in staged if isinstance(one, PutValue | DeleteValue | IncrementValue)]
-    if not wanted:
+def _validate_changes(store: Store, staged: list[Operation], validated: ValidatedEffects) -> Refused | None:
+    writes = [op for op in staged if isinstance(op, PutValue | DeleteValue | IncrementValue)]
+    if not writes:
         return None
-    changes = kv.plan_changes(store, wanted)
+    changes = kv.plan_changes(store, writes)
     if isinstance(changes, Refused):
         return changes
-    examined.changes = changes
+    validated.changes = changes
     return None
 
 
-def _validate_checkpoint(store: Store, staged: list[Operation], examined: ValidatedEffects) -> Refused | None:
-    """Of several the last one: it is how far the attempt has come in the end."""
-    for one in staged:
-        if isinstance(one, Checkpoint):
-            refusal = checkpoints.validate(store, one)
-            if refusal is not None:
-                return refusal
-            examined.checkpoint = one
+def _validate_checkpoint(store: Store, staged: list[Operation], validated: ValidatedEffects) -> Refused | None:
+    """Validate all staged checkpoints and keep the last one."""
+    for op in staged:
+        if isinstance(op, Checkpoint):
+            rejection = checkpoints.validate(store, op)
+            if rejection is not None:
+                return rejection
+            validated.checkpoint = op
     return None
 
 
-def _validate_releases(store: Store, staged: list[Operation], examined: ValidatedEffects) -> Refused | None:
-    for one in staged:
-        if isinstance(one, StagedRelease):
-            numbers = store.lock_index.by_lease.get(examined.lease, [])
-            place = find_holder(store, (one.kind, one.namespace, one.name), one.fence, numbers)
-            if place is None or place.lease != examined.lease:
-                return Refused(
-                    "not_held", f"{one.kind} {quoted(one.name)} is not held under fence {one.fence} any more"
-                )
-            examined.releases.append(place)
+def _validate_releases(store: Store, staged: list[Operation], validated: ValidatedEffects) -> Refused | None:
+    for op in staged:
+        if isinstance(op, StagedRelease):
+            numbers = store.lock_index.by_lease.get(validated.lease, [])
+            ticket = find_holder(store, (op.kind, op.namespace, op.name), op.fence, numbers)
+            if ticket is None or ticket.lease != validated.lease:
+                return Refused("not_held", f"{op.kind} {quoted(op.name)} is not held under fence {op.fence} any more")
+            validated.releases.append(ticket)
     return None
 
 
-def _validate_arrivals(store: Store, staged: list[Operation], examined: ValidatedEffects) -> Refused | None:
-    for one in staged:
-        if not isinstance(one, StagedArrival):
+def _validate_arrivals(store: Store, staged: list[Operation], validated: ValidatedEffects) -> Refused | None:
+    for op in staged:
+        if not isinstance(op, StagedArrival):
             continue
         if any(
-            (one.kind, one.namespace, one.name) == (arrival.kind, arrival.namespace, arrival.name)
-            for arrival in examined.arrivals
+            (op.kind, op.namespace, op.name) == (arrival.kind, arrival.namespace, arrival.name)
+            for arrival in validated.arrivals
         ):
-            return Refused("arrived_twice", f"an attempt arrives at {one.kind} {quoted(one.name)} once")
+            return Refused("arrived_twice", f"an attempt arrives at {op.kind} {quoted(op.name)} once")
         command = Arrive(
-            one.kind, one.namespace, one.name, one.party, examined.lease, "", one.parties, one.timeout_ms,
-            one.on_death, one.style, one.retention_ms,
+            op.kind, op.namespace, op.name, op.party, validated.lease, "", op.parties, op.timeout_ms,
+            op.on_death, op.style, op.retention_ms,
         )  # fmt: skip
-        refusal = validate_arrival(store, command)
-        if refusal is not None:
-            return refusal
-        examined.arrivals.append(command)
+        rejection = validate_arrival(store, command)
+        if rejection is not None:
+            return rejection
+        validated.arrivals.append(command)
     return None
 
 
@@ -152,26 +152,26 @@ _STEPS = (
 )
 
 
-def _apply_all(store: Store, task: Task, examined: ValidatedEffects) -> None:
-    for place in examined.releases:
-        if place.number in store.tickets.records:
-            remove_ticket(store, place, "released")
-    for arrival in examined.arrivals:
+def _apply_all(store: Store, task: Task, validated: ValidatedEffects) -> None:
+    for ticket in validated.releases:
+        if ticket.number in store.tickets.records:
+            remove_ticket(store, ticket, "released")
+    for arrival in validated.arrivals:
         arrive(store, arrival)
-    if examined.changes is not None:
-        kv.apply_changes(store, examined.changes, task.id, task.principal)
-    if examined.checkpoint is not None:
-        checkpoints.append_final(store, task, examined.checkpoint)
-    if examined.events:
+    if validated.changes is not None:
+        kv.apply_changes(store, validated.changes, task.id, task.principal)
+    if validated.checkpoint is not None:
+        checkpoints.append_final(store, task, validated.checkpoint)
+    if validated.events:
         store.tasks.touch(task.id)
-        for remark in examined.events:
-            transitions.record_custom_event(store, task, remark.name, remark.data)
-    if examined.tasks is not None:
-        apply_submission(store, examined.tasks)
+        for event in validated.events:
+            transitions.record_custom_event(store, task, event.name, event.data)
+    if validated.tasks is not None:
+        apply_submission(store, validated.tasks)
 
 
-def error_of(refusal: RejectedEffect) -> TaskError:
-    reason = refusal.rejection.reason
+def error_of(effect: RejectedEffect) -> TaskError:
+    reason = effect.rejection.reason
     return TaskError(
-        "StagedRefused", f"a staged {refusal.kind} was refused: {reason}: {refusal.rejection.detail}", reason
+        "StagedRefused", f"a staged {effect.kind} was refused: {reason}: {effect.rejection.detail}", reason
     )

@@ -1,7 +1,7 @@
-"""What keeps a ready task from being granted: one truth for claims, planners, reasons and metrics.
+"""Eligibility checks that decide whether a ready task may be granted. Claims, planners and metrics all use them.
 
-Law: a gate reads the state and changes nothing. Its name is told to users as the task's `reason`, so it is a stable
-word. Gates are asked in this order, and the first that is shut names the obstacle.
+Invariant: checks do not change the state. They run in a fixed order, and the first that fails supplies the blocking
+reason. Users see this code as the task's `reason`, so it must stay stable.
 """
 
 from collections.abc import Callable
@@ -13,17 +13,17 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import Task
 
 EligibilityCheck = Callable[[Store, Task, PeerSession | None], str]
-"""(state, ready task, the session it would be granted to) -> the obstacle, "" if there is none. Without a session:
-what keeps it from every peer."""
+"""Returns the reason why a ready task cannot be granted to a peer, or "" if it can.
+
+With no session, it returns the reason that applies to all peers.
+"""
 
 
 def _throttled(store: Store, task: Task, _session: PeerSession | None) -> str:
-    """A gate: it stands in the line of its throttle."""
     return "throttled" if task.options is not None and store.throttle_index.is_waiting(task) else ""
 
 
 _CHECKS: tuple[EligibilityCheck, ...] = (
-    # A line for each: the module that keeps the gate, and its function `obstacle`.
     pauses.blocking_reason,
     _throttled,
     namespaces.blocking_reason,
@@ -33,43 +33,45 @@ _CHECKS: tuple[EligibilityCheck, ...] = (
 
 
 def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """What keeps this ready task from being granted to that session (None: to any); "" if nothing does."""
-    name = class_blocking_reason(store, task, session)
-    if name or session is None or versions.has_version(store, session, task):
-        return name
+    """Return why a ready task cannot be granted to `session` (to any peer if None), or "" if it can."""
+    reason = class_blocking_reason(store, task, session)
+    if reason or session is None or versions.has_version(store, session, task):
+        return reason
     return capacity.NO_SUITABLE_PEER
 
 
 def class_blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """The same for all tasks of its lane: but for the version of the handler, which each may get another of."""
+    """Run the checks that a whole scheduling class shares, which are all except the handler version check."""
     if task.options is None and session is not None:
-        nothing_is_shut = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
-        return "" if nothing_is_shut else _plain_blocking_reason(store, task, session)
-    for gate in _CHECKS:
-        name = gate(store, task, session)
-        if name:
-            return name
+        is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
+        return "" if is_unrestricted else _plain_blocking_reason(store, task, session)
+    for check in _CHECKS:
+        reason = check(store, task, session)
+        if reason:
+            return reason
     return ""
 
 
 def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> str:
-    """The same for a task without terms, to which the other gates are open."""
-    name = pauses.blocking_reason(store, task, session) if store.pauses.records else ""
-    if not name and store.namespaces.records:
-        name = namespaces.blocking_reason(store, task, session)
-    if not name and store.breaker_index.tripped:
-        name = breakers.blocking_reason(store, task, session)
-    return name
+    """Run only the checks that can block a task without options (fast path)."""
+    reason = pauses.blocking_reason(store, task, session) if store.pauses.records else ""
+    if not reason and store.namespaces.records:
+        reason = namespaces.blocking_reason(store, task, session)
+    if not reason and store.breaker_index.tripped:
+        reason = breakers.blocking_reason(store, task, session)
+    return reason
 
 
 def count_by_blocking_reason(store: Store) -> dict[str, int]:
-    """Ready tasks by what keeps them from every peer, "" if nothing does. A lane shares its gates, so one look at its
-    first task is enough; those in the line of a throttle are counted as they are."""
+    """Count ready tasks by the reason that blocks them on every peer. Eligible tasks are counted under "".
+
+    Only the first task of each scheduling class is checked. Throttled tasks are counted separately.
+    """
     counts: dict[str, int] = {}
     for seq, count in store.ready.class_heads():
-        name = blocking_reason(store, store.by_seq[seq], None)
-        counts[name] = counts.get(name, 0) + count
-    outside = store.throttle_index.waiting()
-    if outside:
-        counts["throttled"] = outside
+        reason = blocking_reason(store, store.by_seq[seq], None)
+        counts[reason] = counts.get(reason, 0) + count
+    throttled = store.throttle_index.waiting()
+    if throttled:
+        counts["throttled"] = throttled
     return dict(sorted(counts.items()))

@@ -1,11 +1,11 @@
-"""What follows when an attempt has failed, or a task for a cause outside its attempts: the exception path.
+"""Failure handling for tasks: retries, failure handlers, holds and snoozes.
 
-Laws:
-- A decision is carried out as it came (`Planned`); without one the state's own rule decides: retries while there are
-  some, then the failure handler, then failed.
-- The failure handler's attempts are further attempts of the same task, each under its own fence. However they end, the
-  task ends `failed`, with its own error; what the handler returned or raised stands beside it.
-- Each failure leaves a plan in the course, and what became of it.
+Invariants:
+- A recovery decision in the command is applied as given. Without one, the default policy uses the remaining retries,
+  then runs the failure handler, then fails the task.
+- A failure handler runs as further attempts of the same task, each with its own fencing token. The task always ends
+  `failed` with its original error. The handler's result or error is stored separately.
+- Each failure adds a recovery plan to the task, which later records the outcome.
 """
 
 from quorate.consensus.fsm.resources import breakers, rollouts
@@ -21,28 +21,28 @@ from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
-    """The attempt has succeeded: the task, or the handling of its failure."""
+    """Apply a successful attempt of the task's handler or failure handler."""
     if store.breakers.records:
         breakers.record_success(store, task)
     if store.rollouts.records:
         rollouts.record_outcome(store, task, "succeeded")
-    course = task.runtime
-    if course is None:
+    runtime = task.runtime
+    if runtime is None:
         transitions.succeed(store, task, result)
         return
     store.tasks.touch(task.id)
     close_plan(task, "succeeded")
-    if not course.failing:
+    if not runtime.failing:
         transitions.succeed(store, task, result)
         return
-    course.handled, course.handling_error = result, None
+    runtime.handled, runtime.handling_error = result, None
     _end_failed(store, task)
 
 
 def fail_attempt(
     store: Store, task: Task, error: TaskError, retry_ms: int | None, planned: PlannedRecovery | None
 ) -> None:
-    """A failed attempt counts; what follows was decided by a strategy, or is by rule."""
+    """Count a failed attempt, and apply the decision `planned` or else the default policy."""
     failures = task.failures + 1
     if task.options is not None and task.options.group:
         record_member_failure(store, task, error)
@@ -65,7 +65,7 @@ def fail_attempt(
 
 
 def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureType = "handler_error") -> None:
-    """A failed attempt that the state itself has found, retried by the task's own rule."""
+    """Fail an attempt for an error that the state machine detected, applying the task's retry policy."""
     failures = task.failures + 1
     if is_in_failure_handler(task):
         delay_ms = next_failure_handler_retry_ms(task.id, failures, error)
@@ -76,13 +76,13 @@ def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureT
 
 
 def time_out(store: Store, task: Task) -> None:
-    """The peer has not ended the attempt in time: it is taken away."""
+    """Revoke an attempt that its peer did not finish within the timeout and grace period."""
     message = f"attempt {task.attempt} was not ended within its timeout of {task.timeout_ms} ms and a grace"
     fail_by_policy(store, task, TaskError(TIMEOUT_ERROR_TYPE, message), "timeout")
 
 
 def fail_task(store: Store, task: Task, error: TaskError, reason: str, failure: FailureType) -> None:
-    """Fail a task, from any state, for a cause outside its attempts: its failure handler is next, if it has one."""
+    """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any."""
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     planned = decision_for(task, failure, _final_action(task))
@@ -102,8 +102,7 @@ def fail_task(store: Store, task: Task, error: TaskError, reason: str, failure: 
 
 
 def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail: str) -> None:
-    """An attempt was lost with its peer: the task is run again, or suspected (`poison`) and kept from further peers,
-    unless a strategy has decided otherwise beforehand."""
+    """Requeue or quarantine a task whose peer was lost, unless a precomputed recovery decision overrides this."""
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     planned = decision_for(task, failure, "hold" if failure == "poison" else "retry")
@@ -118,42 +117,48 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
         _apply_decision(store, task, TaskError("PeerLost", detail), planned)
 
 
-def decision_for(task: Task, failure: FailureType, by_rule: RecoveryAction) -> PlannedRecovery:
-    """What a strategy has decided beforehand for a failure that the state finds; else the state's own rule."""
+def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
+    """Return the precomputed recovery decision for a failure type, or else the default action."""
     if task.options is not None and not is_in_failure_handler(task):
-        for one in task.options.foreseen:
-            if one.failure == failure:
-                return PlannedRecovery(failure, one.action or by_rule, one.strategy, one.delay_ms, one.recovery_ms)
-    return PlannedRecovery(failure, by_rule, BUILT_IN)
+        for decision in task.options.foreseen:
+            if decision.failure == failure:
+                return PlannedRecovery(
+                    failure,
+                    decision.action or default_action,
+                    decision.strategy,
+                    decision.delay_ms,
+                    decision.recovery_ms,
+                )
+    return PlannedRecovery(failure, default_action, BUILT_IN)
 
 
-def snooze(store: Store, task: Task, ending: SnoozeAttempt) -> None:
-    """The handler wants to be run later. One that never comes to an end fails."""
+def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
+    """Reschedule a task at its handler's request. Fail the attempt if the task has snoozed too often."""
     store.tasks.touch(task.id)
-    course = _ensure_runtime(task)
-    if course.snoozes >= SNOOZES_MAX:
+    runtime = _ensure_runtime(task)
+    if runtime.snoozes >= SNOOZES_MAX:
         fail_by_policy(store, task, TaskError("TooManySnoozes", f"it has snoozed {SNOOZES_MAX:,} times"))
         return
-    course.snoozes += 1
-    transitions.snooze(store, task, ending.delay_ms, ending.reason)
+    runtime.snoozes += 1
+    transitions.snooze(store, task, outcome.delay_ms, outcome.reason)
 
 
 def is_in_failure_handler(task: Task) -> bool:
-    """Whether its attempts are those of its failure handler."""
+    """Return whether the task's attempts now run its failure handler."""
     return task.runtime is not None and task.runtime.failing
 
 
 def reset_for_retry(task: Task) -> None:
-    """A fresh round: as if nothing had failed yet. The plans of earlier rounds stay to be seen."""
-    course = task.runtime
-    if course is not None:
-        course.failing, course.main_failures, course.snoozes = False, 0, 0
-        course.handled = course.handling_error = None
-        course.island_stamp = 0
+    """Clear the task's failure state for a manual retry, keeping its earlier recovery plans."""
+    runtime = task.runtime
+    if runtime is not None:
+        runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0
+        runtime.handled = runtime.handling_error = None
+        runtime.island_stamp = 0
 
 
 def _stop_total_timeout(store: Store, task: Task) -> None:
-    """Its total timeout has run out, and must not do so again while somebody thinks about it."""
+    """Disable an expired total timeout, so that it does not fire again while the task is held."""
     store.timers.unwatch(task)
     _ensure_runtime(task).total_due = 0
     store.timers.watch(task)
@@ -184,7 +189,7 @@ def _apply_decision(store: Store, task: Task, error: TaskError, planned: Planned
 
 
 def _record_error(task: Task, error: TaskError) -> None:
-    """The task's own error is not lost for those of its failure handler."""
+    """Store an error. Errors from the failure handler do not replace the task's original error."""
     if task.runtime is not None and task.runtime.failing:
         task.runtime.handling_error = error
     else:
@@ -192,12 +197,12 @@ def _record_error(task: Task, error: TaskError) -> None:
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
-    """Nothing holds the failure handler up: neither dependencies nor the total timeout of what has failed already."""
+    """Make the failure handler ready, ignoring the task's dependencies and total timeout."""
     transitions.stop(store, task)
     if task.options is not None:
         store.timers.unwatch(task)
-    course = _ensure_runtime(task)
-    course.failing, course.main_failures, course.total_due = True, task.failures, 0
+    runtime = _ensure_runtime(task)
+    runtime.failing, runtime.main_failures, runtime.total_due = True, task.failures, 0
     task.failures = task.pending_dependencies = 0
     task.error = error
     if task.options is not None:

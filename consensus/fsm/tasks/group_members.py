@@ -1,7 +1,7 @@
-"""Counting the members of groups as they come and end.
+"""Bookkeeping for group members as they are added, end and are retried.
 
-Law: every change of a member is counted once, in O(log n), at the moment it happens; what follows from the counts is
-done later, as derived work (`groups.py`).
+Invariant: each change to a member is counted once, immediately, in O(log n). Follow-up work, such as cancelling the
+other members, runs later as housekeeping (see `groups`).
 """
 
 from collections.abc import Iterable
@@ -22,26 +22,26 @@ SUCCEEDED, FAILED, CANCELLED = State.SUCCEEDED, State.FAILED, State.CANCELLED
 
 ERROR_CHARS = 300
 STAGE_OF_CHILD = "child"
-"""Of what a member has submitted itself: it joins as long as its group has not ended."""
+"""Stage of a task submitted by another member. It can join the group even if the group is closed."""
 AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
-"""Errors that do not come from the handler: what it did may stand."""
+"""Errors that the handler did not raise itself, so its side effects may have occurred."""
 _OUTCOMES: dict[State, MemberOutcome] = {SUCCEEDED: "succeeded", FAILED: "failed", CANCELLED: "cancelled"}
 
 
 def validate_members(store: Store, tasks: Iterable[NewTask], opening: TaskId) -> Refused | None:
-    """Whether the groups these name take them in. `opening`: the one that is being submitted with them."""
+    """Check that the tasks' groups accept new members. `opening` is the group being created with them, if any."""
     joining: dict[TaskId, int] = {}
     for task in tasks:
-        terms = task.options
-        if terms is None or not terms.group or terms.group == opening:
+        options = task.options
+        if options is None or not options.group or options.group == opening:
             continue
-        group = store.groups.records.get(TaskId(terms.group))
+        group = store.groups.records.get(TaskId(options.group))
         if group is None:
-            return Refused("unknown_group", f"there is no group {terms.group}", "group")
-        if not _accepts(group, terms.stage):
+            return Refused("unknown_group", f"there is no group {options.group}", "group")
+        if not _accepts(group, options.stage):
             detail = f"group {group.id} takes no more tasks; submit it with `open: true` to add some later"
             return Refused("group_closed", detail, "group")
-        if group.max_parallel and terms.throttle is not None:
+        if group.max_parallel and options.throttle is not None:
             detail = f"group {group.id} has max_parallel, which limits its members: they have no throttles of their own"
             return Refused("malformed", detail, "throttle")
         joining[group.id] = joining.get(group.id, 0) + 1
@@ -57,27 +57,27 @@ def _accepts(group: GroupRecord, stage: str) -> bool:
 
 
 def join(store: Store, task: Task) -> None:
-    """A new task becomes a member of the group it names."""
+    """Add a new task to the group named in its options."""
     assert task.options is not None
-    terms = task.options
-    group = store.groups.records[TaskId(terms.group)]
+    options = task.options
+    group = store.groups.records[TaskId(options.group)]
     store.groups.touch(group.id)
     group.last += 1
-    if terms.stage != COMPENSATION_STAGE:
+    if options.stage != COMPENSATION_STAGE:
         group.members += 1
-    if group.max_parallel and terms.throttle is None:
+    if group.max_parallel and options.throttle is None:
         throttle = Throttle(f"group:{group.id}", group.max_parallel)
-        task.options = msgspec.structs.replace(terms, throttle=throttle)
-    ref = terms.ref or str(group.last)
-    member = GroupMember(task.id, group.id, group.last, terms.stage, ref, task.handler, task.after)
-    if group.mode == "saga" and terms.compensate is not None:
-        member.compensation, member.priority, member.labels = terms.compensate, task.priority, task.labels
+        task.options = msgspec.structs.replace(options, throttle=throttle)
+    ref = options.ref or str(group.last)
+    member = GroupMember(task.id, group.id, group.last, options.stage, ref, task.handler, task.after)
+    if group.mode == "saga" and options.compensate is not None:
+        member.compensation, member.priority, member.labels = options.compensate, task.priority, task.labels
     store.members.put(task.id, member)
     store.group_index.attach_member(member)
 
 
 def activate_member(store: Store, task: Task) -> None:
-    """A round of a member begins: it is among the live ones now."""
+    """Update a group's pending work after one of its members becomes live."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     if group is not None:
@@ -85,7 +85,7 @@ def activate_member(store: Store, task: Task) -> None:
 
 
 def end_member(store: Store, task: Task) -> None:
-    """A member has ended."""
+    """Record the outcome of an ended member in its group."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     member = store.members.records.get(task.id)
@@ -104,15 +104,15 @@ def end_member(store: Store, task: Task) -> None:
 
 
 def _count(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
-    ran_well, ran_badly = group.by_peer.get(task.peer, (0, 0))
+    succeeded, failed = group.by_peer.get(task.peer, (0, 0))
     if task.state is SUCCEEDED:
         group.succeeded += 1
         group.ran_ms += member.ran_ms
-        group.by_peer[task.peer] = (ran_well + 1, ran_badly)
+        group.by_peer[task.peer] = (succeeded + 1, failed)
     elif task.state is FAILED:
         group.failed += 1
         if task.peer:
-            group.by_peer[task.peer] = (ran_well, ran_badly + 1)
+            group.by_peer[task.peer] = (succeeded, failed + 1)
     else:
         group.cancelled += 1
     if group.mode == "saga":
@@ -142,8 +142,11 @@ _ENDS = {"failed": "has failed", "cancelled": "was cancelled"}
 
 
 def may_have_effects(task: Task) -> bool:
-    """Whether an ended step of a saga may have left something behind. A handler that raises an error of its own says
-    that nothing is left; an attempt that was interrupted or lost, which is one that no failure counts, says nothing."""
+    """Return whether an ended saga step may have had side effects that need compensation.
+
+    A handler that raises its own error is assumed to have left no effects. An interrupted or lost attempt may have left
+    some.
+    """
     if task.state is SUCCEEDED:
         return True
     if not task.attempt:
@@ -166,15 +169,15 @@ def _count_compensation(store: Store, group: GroupRecord, member: GroupMember) -
     emit(store, group, "parked")
 
 
-def settle_step(store: Store, step: GroupMember, undo_state: str) -> None:
-    """A step need not be undone any more."""
+def settle_step(store: Store, step: GroupMember, state: str) -> None:
+    """Mark a saga step as no longer needing compensation."""
     store.members.touch(step.task)
-    step.compensation_state = undo_state
+    step.compensation_state = state
     store.group_index.remove_uncompensated(step)
 
 
 def revive_member(store: Store, task: Task) -> None:
-    """An ended member gets a fresh round, before it begins: what was counted is taken back, its group goes on."""
+    """Remove a member's outcome from the group's counts before a manual retry, and reopen the group."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     member = store.members.records.get(task.id)
@@ -191,7 +194,7 @@ def revive_member(store: Store, task: Task) -> None:
 
 
 def reopen(store: Store, group: GroupRecord) -> None:
-    """A group that has ended runs again."""
+    """Return a group to the `running` phase."""
     if group.phase == "running":
         return
     if group.phase == "ended":
@@ -203,7 +206,7 @@ def reopen(store: Store, group: GroupRecord) -> None:
 
 
 def validate_member_retry(store: Store, task: Task) -> Refused | None:
-    """Whether the group of an ended task stands against a fresh round of it alone."""
+    """Return a rejection if the task's group does not allow it to be retried."""
     group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
     if group is None:
         return None
@@ -217,12 +220,12 @@ def validate_member_retry(store: Store, task: Task) -> Refused | None:
 
 
 def is_being_evicted(group: GroupRecord) -> bool:
-    """Whether it is being forgotten before its time, so that part of it may be gone."""
+    """Return whether an ended group is being evicted early, so that some of its records may be missing."""
     return group.phase == "ended" and not group.ended_elapsed
 
 
 def record_member_failure(store: Store, task: Task, error: TaskError) -> None:
-    """An attempt of a member has failed; others may follow, whose errors say nothing of what this one did."""
+    """Flag a saga step whose attempt failed ambiguously, because a later attempt would overwrite the error."""
     if error.type not in AMBIGUOUS_ERRORS:
         return
     member = store.members.records.get(task.id)
@@ -232,7 +235,7 @@ def record_member_failure(store: Store, task: Task, error: TaskError) -> None:
 
 
 def record_failover(store: Store, task: Task) -> None:
-    """An attempt of a member was lost with its peer."""
+    """Count an attempt that a group lost to a peer failure."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     if group is not None:

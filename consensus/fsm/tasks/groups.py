@@ -1,8 +1,9 @@
-"""Groups of tasks: taken in, cancelled, tried again, and what follows from the ends of their members.
+"""Task groups and sagas: submission, cancellation, retry, compensation and retention.
 
-Law: a group is taken in with its first tasks, all or none. What follows is done one step at a time, as derived work,
-and each step follows from the stored records: the rest is cancelled newest first; a saga is undone in the reverse of
-the order in which its steps ended, one compensation after the other; at last the group ends.
+Invariants:
+- A group and its initial tasks are accepted atomically.
+- Housekeeping advances a group one step at a time, using only stored records. It cancels the remaining members newest
+  first, compensates saga steps sequentially in reverse order of completion, and finally ends the group.
 """
 
 from collections.abc import Callable
@@ -31,14 +32,14 @@ from quorate.scheduling.model.task import NewTask, Retry, State, TaskId, TaskOpt
 
 CAUSE_CHARS = 300
 MAX_ENDED_GROUPS = 10_000
-"""Of groups that have ended, the last so many, not longer than history is kept ..."""
+"""Maximum number of ended groups retained. They also expire with history retention."""
 MAX_ENDED_MEMBERS = 200_000
-"""... and with so many members together."""
+"""Maximum total number of members in retained ended groups."""
 
 MAX_LIVE_GROUPS = 100_000
-"""Groups that have not ended: an open or parked one may stay for ever, and has no live task that would be counted."""
+"""Maximum number of unfinished groups. Task limits do not bound these, because a group can stay open without tasks."""
 MAX_LIVE_MEMBERS = 2_000_000
-"""Members of these together."""
+"""Maximum total number of members in unfinished groups."""
 
 DONE = Done()
 
@@ -50,18 +51,18 @@ def submit_group(store: Store, command: SubmitGroup) -> Applied:
         if store.groups.records[known].digest != new.digest:
             return Refused("key_reused", f"key {quoted(new.key)} belongs to group {known} with other contents", "key")
         return Done([known])
-    refused = _validate(store, command) or _check_purged_key(store, new) or _check_capacity(store, len(command.tasks))
-    if refused is not None:
-        return refused
-    refused = validate_config_reference(store, new.config) if new.config else None
-    if refused is not None:
-        return refused
+    rejection = _validate(store, command) or _check_purged_key(store, new) or _check_capacity(store, len(command.tasks))
+    if rejection is not None:
+        return rejection
+    rejection = validate_config_reference(store, new.config) if new.config else None
+    if rejection is not None:
+        return rejection
     plan = plan_submission(store, command.tasks, command.lookup_index, command.found, new.id)
     if isinstance(plan, Refused):
         return plan
-    refused = validate_items(store, command.items, 0)
-    if refused is not None:
-        return refused
+    rejection = validate_items(store, command.items, 0)
+    if rejection is not None:
+        return rejection
     group = _open(store, new)
     enqueue_items(store, group, command.items)
     apply_submission(store, plan)
@@ -91,7 +92,7 @@ def _validate(store: Store, command: SubmitGroup) -> Refused | None:
 
 
 def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
-    """The key of a group whose record is gone, while its first task is known."""
+    """Reject an idempotency key whose group was purged while the group's first task is still known."""
     known = store.keys.get((new.namespace, first_task_key(new.key))) if new.key else None
     if known is None:
         return None
@@ -100,7 +101,7 @@ def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
 
 
 def reject_purged_key(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
-    """`first`: the task that carries the key, `digest` the one it carries."""
+    """Build the rejection for the key of a purged group. `first` and `digest` describe the group's first task."""
     if digest != new.digest:
         detail = (
             f"key {quoted(new.key)} belongs to a group that has ended, with other contents; its first task was {first}"
@@ -113,11 +114,11 @@ def reject_purged_key(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
 
 
 def _check_capacity(store: Store, members: int) -> Refused | None:
-    grouped = store.group_index
-    if len(store.groups.records) - len(grouped.ended) >= MAX_LIVE_GROUPS:
+    index = store.group_index
+    if len(store.groups.records) - len(index.ended) >= MAX_LIVE_GROUPS:
         detail = f"{MAX_LIVE_GROUPS:,} groups have not ended; close those that are open, resolve those that are parked"
         return Refused("too_many_groups", detail)
-    if len(store.members.records) - grouped.ended_members + members > MAX_LIVE_MEMBERS:
+    if len(store.members.records) - index.ended_members + members > MAX_LIVE_MEMBERS:
         detail = (
             f"groups that have not ended would have more than {MAX_LIVE_MEMBERS:,} members; close those that are open"
         )
@@ -188,15 +189,15 @@ def retry_group(store: Store, command: RetryGroup) -> Applied:
         return Refused("group_cancelling", f"group {group.id} is being cancelled; retry it when it has ended")
     if is_being_evicted(group):
         return _not_found(group.id)
-    told = []
-    for one in command.retries:
-        member = store.members.records.get(one.task)
+    results = []
+    for retry in command.retries:
+        member = store.members.records.get(retry.task)
         if member is None or member.group != group.id:
-            told.append("not_found")
+            results.append("not_found")
             continue
-        outcome = retry_in_group(store, one)
-        told.append(outcome.reason if isinstance(outcome, Refused) else "")
-    return Done(told)
+        outcome = retry_in_group(store, retry)
+        results.append(outcome.reason if isinstance(outcome, Refused) else "")
+    return Done(results)
 
 
 def resume_saga(store: Store, command: ResumeSaga) -> Applied:
@@ -229,11 +230,8 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
 }
 
 
-# --- what follows ---------------------------------------------------------------------------------
-
-
 def advance_one(store: Store) -> bool:
-    """One unit: the next step of the first group that has one. False: no group has."""
+    """Perform the next step of the oldest group that has pending work. Return False if there is none."""
     if not store.group_index.due.head:
         return False
     group = store.group_index.by_seq[store.group_index.due.head[0]]
@@ -256,10 +254,10 @@ def _end(store: Store, group: GroupRecord) -> None:
     if group.phase == "undoing":
         group.outcome = "undone"
     elif group.phase == "running":
-        beyond = exceeds_tolerance(group.failed, group.members, group.tolerance_percent)
+        too_many_failed = exceeds_tolerance(group.failed, group.members, group.tolerance_percent)
         left = group.items - group.items_done
-        group.outcome = "failed" if beyond or left else "done"
-        if left and not beyond:
+        group.outcome = "failed" if too_many_failed or left else "done"
+        if left and not too_many_failed:
             group.cause = f"{left} items are left, and no worker"
     group.phase = "ended"
     group.ended_stamp, group.ended_elapsed = store.now.stamp, store.now.elapsed
@@ -268,68 +266,65 @@ def _end(store: Store, group: GroupRecord) -> None:
 
 
 def _compensate_one(store: Store, group: GroupRecord) -> None:
-    """A compensation for the step that ended last among those still to be undone."""
-    owed = store.group_index.last_uncompensated(group.id)
-    step = store.members.records[owed] if owed else None
+    """Submit the compensation for the most recently ended step that still needs one."""
+    step_id = store.group_index.last_uncompensated(group.id)
+    step = store.members.records[step_id] if step_id else None
     if step is None or step.compensation is None:
         return
-    undo = step.compensation
+    spec = step.compensation
     store.groups.touch(group.id)
-    for need in undo.needs:
-        _restore_result(store, need)
+    for dependency in spec.needs:
+        _restore_result(store, dependency)
     nth = group.last + 1
     while (task := ulid.derive(group.id, nth)) in store.tasks.records or task in store.tombstones.records:
         nth += MEMBERS_MAX
     new = NewTask(
         task,
-        undo.handler,
-        undo.args,
+        spec.handler,
+        spec.args,
         namespace=group.namespace,
-        queue=undo.queue,
+        queue=spec.queue,
         priority=step.priority,
-        after=undo.needs,
+        after=spec.needs,
         run_after_failure=True,
-        timeout_ms=undo.timeout_ms,
-        retry=Retry(max=undo.retries),
+        timeout_ms=spec.timeout_ms,
+        retry=Retry(max=spec.retries),
         labels=step.labels or group.labels,
         principal=group.principal,
         options=TaskOptions(group=group.id, stage=COMPENSATION_STAGE, ref=f"undo-{step.ref}"[:128]),
     )
     group.compensation_task = task
-    apply_submission(store, SubmissionPlan(ids=[task], new={task: new}, after={task: undo.needs}))
+    apply_submission(store, SubmissionPlan(ids=[task], new={task: new}, after={task: spec.needs}))
     compensation = store.members.records[task]
     store.members.touch(task)
     compensation.compensates = step.task
 
 
-def _restore_result(store: Store, need: TaskId) -> None:
-    """What a compensation is handed: the state may have forgotten the step, its group has not."""
-    if need in store.tasks.records or need in store.tombstones.records:
+def _restore_result(store: Store, dependency: TaskId) -> None:
+    """Recreate a step's tombstone from its member record, so that a compensation can read its result."""
+    if dependency in store.tasks.records or dependency in store.tombstones.records:
         return
-    member: GroupMember | None = store.members.records.get(need)
+    member: GroupMember | None = store.members.records.get(dependency)
     state = State(member.outcome) if member is not None and member.outcome else State.CANCELLED
-    restore_tombstone(store, FinishedDependency(need, state, member.result if member is not None else None))
+    restore_tombstone(store, FinishedDependency(dependency, state, member.result if member is not None else None))
 
 
 def _drop_result(store: Store, step: GroupMember) -> None:
-    """Of a saga that has ended. Its task has it, for as long as history does."""
+    """Drop an ended saga's copy of a step result. The result remains in task history."""
     store.members.touch(step.task)
     store.group_index.remove_result(step)
     store.live_bytes -= len(step.result or b"")
     step.result = None
 
 
-# --- what is forgotten ----------------------------------------------------------------------------
-
-
 def purge_one(store: Store) -> bool:
-    """One unit: an item or a member of the group that ended first, or the group when it has none left."""
+    """Delete one item or member of the oldest expired group, or the empty group. Return False if none is due."""
     due = next_purge(store)
     if due is None or due > store.now.elapsed:
         return False
-    pressing = _eviction_candidate(store)
-    if pressing is not None:
-        _start_eviction(store, pressing)
+    candidate = _eviction_candidate(store)
+    if candidate is not None:
+        _start_eviction(store, candidate)
     group = store.group_index.by_seq[store.group_index.ended.head[0] & SEQ_MASK]
     if drop_one(store, group):
         return True
@@ -351,32 +346,31 @@ def purge_one(store: Store) -> bool:
 
 
 def next_purge(store: Store) -> int | None:
-    """Elapsed ms at which a group is forgotten; 0: there are too many, or their items take too much room."""
-    grouped = store.group_index
-    if not grouped.ended.head:
+    """Return the cluster time (ms) at which the next group is purged, 0 if a limit is exceeded, or None."""
+    index = store.group_index
+    if not index.ended.head:
         return None
     if (
-        len(grouped.ended) > MAX_ENDED_GROUPS
-        or grouped.ended_members > MAX_ENDED_MEMBERS
+        len(index.ended) > MAX_ENDED_GROUPS
+        or index.ended_members > MAX_ENDED_MEMBERS
         or _eviction_candidate(store) is not None
     ):
         return 0
-    first = grouped.by_seq[grouped.ended.head[0] & SEQ_MASK]
+    first = index.by_seq[index.ended.head[0] & SEQ_MASK]
     return first.ended_elapsed + store.bounds.history_ms if first.ended_elapsed else 0
 
 
 def _eviction_candidate(store: Store) -> GroupRecord | None:
-    """The group that ended first of those whose items stand in the way: they count as live bytes, and these are over
-    half their limit."""
-    bags = store.group_index.ended_with_items
-    if not bags or store.live_bytes * 2 <= store.bounds.live_bytes:
+    """Return the oldest ended group with leftover items, if live bytes exceed half of their limit."""
+    candidates = store.group_index.ended_with_items
+    if not candidates or store.live_bytes * 2 <= store.bounds.live_bytes:
         return None
-    group = store.group_index.by_seq[bags[0] & SEQ_MASK]
+    group = store.group_index.by_seq[candidates[0] & SEQ_MASK]
     return group if group.ended_elapsed else None
 
 
 def _start_eviction(store: Store, group: GroupRecord) -> None:
-    """It is the next to go, and goes whole, however much room its first items make."""
+    """Move a group to the front of the purge order. It is purged completely, even if space is freed sooner."""
     store.group_index.remove_ended(group)
     store.groups.touch(group.id)
     group.ended_elapsed = 0

@@ -1,7 +1,9 @@
-"""Sessions: the life sign of a peer, on which all it holds hangs.
+"""Peer sessions and lease expiry. A peer's session is the lease for all of its running attempts.
 
-Law: a session lasts by elapsed time only, and a new leader's first entry renews every one in full. When it ends,
-whatever it held is ready again in the same entry. A session can hold no more than one entry may put back.
+Invariants:
+- Sessions expire by cluster monotonic time only, and a new leader's first entry renews all of them for a full TTL.
+- When a session ends, its attempts are requeued in the same entry. A session cannot hold more attempts than one entry
+  may requeue.
 """
 
 from operator import attrgetter
@@ -39,30 +41,30 @@ def open_session(store: Store, command: OpenSession) -> Applied:
         return Refused("superseded", f"peer {command.peer} has a session of incarnation {session.incarnation}")
     if session is None and len(store.sessions.records) >= MAX_SESSIONS:
         return Refused("too_many_sessions", f"there are {MAX_SESSIONS} sessions already")
-    fresh = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
-    if len(store.handlers.records) + len(fresh) > MAX_HANDLERS:
+    new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
+    if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
         return Refused("too_many_handlers", f"more than {MAX_HANDLERS} handler names", "handlers")
-    for name in fresh:
+    for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
     info = _extract_declarations(store, command.info)
     if session is not None and session.incarnation == command.incarnation:
         _update(store, session, command, info)
         return DONE
-    ended = None if session is None else _lose_session(store, session, "replaced")
+    loss = None if session is None else _lose_session(store, session, "replaced")
     expires = store.now.elapsed + command.ttl_ms
     store.timers.expect(expires)
     store.sessions.put(
         command.peer, PeerSession(command.peer, command.incarnation, command.ttl_ms, expires, info, info.slots)
     )
     _emit(store, "opened", command.peer, command.incarnation)
-    if session is not None and ended is not None:
-        assess(store, session, "restarted", ended.lost, correlated=ended.correlated)
+    if session is not None and loss is not None:
+        assess(store, session, "restarted", loss.lost, correlated=loss.correlated)
     record_return(store, command.peer)
     return DONE
 
 
 def _extract_declarations(store: Store, info: PeerDescriptor) -> PeerDescriptor:
-    """They are kept with the handlers, once; of peers that differ, as in a rolling upgrade, the last one is heard."""
+    """Move handler declarations into the handler table. If peers disagree, as during an upgrade, the latest wins."""
     served = frozenset(info.handlers)
     for declared in info.declared:
         handler = store.handlers.records.get(declared.name)
@@ -93,7 +95,7 @@ def renew(store: Store, command: RenewSession) -> Applied:
 
 
 def close(store: Store, command: CloseSession) -> Applied:
-    """In peace: what it still holds is put back, and nobody has died."""
+    """Close a session gracefully, requeueing its attempts without counting a peer failure."""
     session = store.sessions.records.get(command.peer)
     if session is None or session.incarnation != command.incarnation:
         return _no_session(command)
@@ -105,7 +107,7 @@ def close(store: Store, command: CloseSession) -> Applied:
 
 
 def renew_all(store: Store) -> None:
-    """A new leader's first entry: nobody is to suffer for the time without one."""
+    """Renew all sessions after an election, so that time without a leader does not count against them."""
     for peer, session in store.sessions.records.items():
         store.sessions.touch(peer)
         session.expires_elapsed = store.now.elapsed + session.ttl_ms
@@ -116,41 +118,40 @@ _expiry_and_name = attrgetter("expires_elapsed", "peer")
 
 
 def first_to_expire(store: Store) -> PeerSession | None:
-    """Of few sessions, so a search is enough; of two the one whose peer's name is less."""
+    """Return the session that expires first, breaking ties by peer ID. There are few, so a scan is enough."""
     return min(store.sessions.records.values(), key=_expiry_and_name, default=None)
 
 
 def expire_one(store: Store, budget: int) -> int:
-    """End the session that is due first, as derived work; what it cost. 0: none is due, or the rest of the budget is
-    too small."""
+    """Expire the first overdue session and return the budget used, or 0 if none is due or the budget is too small."""
     session = first_to_expire(store)
     if session is None or session.expires_elapsed > store.now.elapsed:
         return 0
     cost = 1 + session.running
     if cost > budget:
         return 0
-    ended = _lose_session(store, session, "expired")
-    assess(store, session, "silent", ended.lost, correlated=ended.correlated)
+    loss = _lose_session(store, session, "expired")
+    assess(store, session, "silent", loss.lost, correlated=loss.correlated)
     return cost
 
 
 class _SessionLoss(NamedTuple):
     lost: list[Task]
     correlated: bool
-    """With another peer."""
+    """Whether the peer probably failed together with another peer."""
 
 
 def _lose_session(store: Store, session: PeerSession, kind: str) -> _SessionLoss:
-    """An end without a word. What it held goes back, or into quarantine."""
+    """Remove a session that ended unexpectedly, and requeue or quarantine its tasks."""
     lost = held_by(store, session)
-    together = record_peer_loss(store, session, lost)
+    correlated = record_peer_loss(store, session, lost)
     store.sessions.drop(session.peer)
     _emit(store, kind, session.peer, session.incarnation)
-    return _SessionLoss(lost, together)
+    return _SessionLoss(lost, correlated)
 
 
 def held_by(store: Store, session: PeerSession) -> list[Task]:
-    """Its attempts, in order of acceptance of their tasks."""
+    """Return the tasks running under a session, in submission order."""
     return sorted(store.running.get(session.peer, {}).values(), key=lambda task: task.seq)
 
 

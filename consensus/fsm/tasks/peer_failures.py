@@ -1,8 +1,9 @@
-"""The failure of a peer, on the record: assessed and planned in the entry that finds it, then followed until all that
-it was running runs again or has ended.
+"""Reports on peer failures, tracked from detection until every lost task has restarted or ended.
 
-Laws: it follows from the log alone, so it is the same on every peer. Whoever leaves in peace has not failed. The record
-decides nothing: what is put back, and where it runs next, is decided as ever.
+Invariants:
+- Reports are derived only from the log, so they are identical on all peers.
+- A graceful shutdown is not a failure.
+- Reports are informational. They do not influence requeueing or placement.
 """
 
 from bisect import bisect_left
@@ -17,20 +18,20 @@ from quorate.scheduling.model.task import State, Task
 
 MAX_RECORDS = 100
 REASSIGN_MS = 100
-"""Until the others have claimed what is back in line, if they have room."""
+"""Estimated time for peers with free slots to claim requeued tasks."""
 MAX_UNSERVED = 16
 
 
 def assess(
     store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequence[Task], *, correlated: bool
 ) -> None:
-    """The session is gone, and `lost` has been put back (or held, or ended, if that was decided beforehand)."""
+    """Record a peer failure. The session must already be removed and the `lost` tasks requeued, held or ended."""
     if len(store.failures.records) >= MAX_RECORDS:
         _drop_oldest(store)
     store.now.failures += 1
-    again = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
-    unserved = _unserved(store, again)
-    plan: FailoverPlan = "await" if unserved else "elsewhere" if again else "none"
+    requeued = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
+    unserved = _unserved(store, requeued)
+    plan: FailoverPlan = "await" if unserved else "elsewhere" if requeued else "none"
     failure = PeerFailure(
         number=store.now.failures,
         peer=session.peer,
@@ -44,9 +45,9 @@ def assess(
         dependants=sum(len(store.dependants.get(task.id, ())) for task in lost),
         unserved=unserved[:MAX_UNSERVED],
         plan=plan,
-        expected_ms=_estimate_recovery_ms(store, again) if plan == "elsewhere" else 0,
-        open=sorted(task.id for task in again),
-        recovered_elapsed=0 if again else store.now.elapsed,
+        expected_ms=_estimate_recovery_ms(store, requeued) if plan == "elsewhere" else 0,
+        open=sorted(task.id for task in requeued),
+        recovered_elapsed=0 if requeued else store.now.elapsed,
     )
     store.failures.put(failure.number, failure)
     store.attach_failure(failure)
@@ -54,7 +55,7 @@ def assess(
 
 
 def record_recovery(store: Store, task: Task) -> None:
-    """It runs again, or has ended."""
+    """Record that a lost task has restarted or ended."""
     number = store.recovering.pop(task.id, 0)
     if not number:
         return
@@ -67,8 +68,8 @@ def record_recovery(store: Store, task: Task) -> None:
 
 
 def record_return(store: Store, peer: str) -> None:
-    """It has a session again."""
-    last = max((one.number for one in store.failures.records.values() if one.peer == peer), default=0)
+    """Record that a failed peer has opened a new session."""
+    last = max((failure.number for failure in store.failures.records.values() if failure.peer == peer), default=0)
     if last and not store.failures.records[last].returned_elapsed:
         store.failures.touch(last)
         store.failures.records[last].returned_elapsed = store.now.elapsed
@@ -82,19 +83,19 @@ def _drop_oldest(store: Store) -> None:
 
 
 def _unserved(store: Store, tasks: Sequence[Task]) -> list[str]:
-    """Their handlers that no peer with a session has."""
+    """Return the handlers of `tasks` that no live peer provides."""
     served = {handler for session in store.sessions.records.values() for handler in session.info.handlers}
     return sorted({task.current_handler for task in tasks} - served)
 
 
 def _estimate_recovery_ms(store: Store, tasks: Sequence[Task]) -> int:
-    """If nothing else were waiting: at once as far as there is room, then as places become free."""
+    """Estimate the time until all `tasks` have started, assuming that no other tasks are waiting."""
     slots = sum(session.slots for session in store.sessions.records.values())
-    room = sum(max(0, session.slots - session.running) for session in store.sessions.records.values())
-    if len(tasks) <= room or not slots:
+    free_slots = sum(max(0, session.slots - session.running) for session in store.sessions.records.values())
+    if len(tasks) <= free_slots or not slots:
         return REASSIGN_MS
     mean_ms = sum(expected_ms(store, task.current_handler) for task in tasks) // len(tasks)
-    return REASSIGN_MS + mean_ms * -(-(len(tasks) - room) // slots)
+    return REASSIGN_MS + mean_ms * -(-(len(tasks) - free_slots) // slots)
 
 
 def _emit(store: Store, kind: str, failure: PeerFailure) -> None:

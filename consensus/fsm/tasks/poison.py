@@ -1,13 +1,12 @@
-"""Telling a task that kills peers from a calamity that befalls several of them.
+"""Detection of poison tasks, which crash the peers that run them.
 
-Law: only the death of a single peer counts towards `poison_limit`. A death counts when it is noted; it is taken back
-if another peer dies that has shown no life since, for then both may have died together (power, a rack, all processes
-killed at once). Shown life: any operation of that peer's session applied after the death was noted. The second death
-of such a group, and any further one, does not count at all. This is decided by order in the log alone: no span of
-time can be right both for peers that restart within a second and for sessions that expire after five.
+Invariant: only an isolated peer failure counts towards a task's `poison_limit`. A failure is counted when it is
+detected. The count is reverted if another peer then fails without having applied any operation in between, because both
+may have had the same cause, such as a power loss. Further failures in such a correlated group are not counted.
 
-A poison task that is picked up again and kills the next peer is still counted twice, because a peer has to show life to
-pick it up.
+Correlation uses log order only. No time window would suit both peers that restart within a second and sessions that
+expire after five. A poison task that crashes a second peer is still counted twice, because claiming the task proves
+that this peer was alive.
 """
 
 from quorate.consensus.fsm.records.core import PeerLoss, PeerSession
@@ -22,7 +21,7 @@ READY = State.READY
 
 
 def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bool:
-    """A session has ended without a word while it held `lost`. Whether it is one death of several."""
+    """Recover the attempts of a peer whose session ended unexpectedly. Return whether the failure is correlated."""
     detail = f"peer {session.peer} was lost"
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
@@ -38,13 +37,13 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
         )
     awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
     if awaited:
-        death = PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited)
-        store.peer_losses.put(session.peer, death)
+        loss = PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited)
+        store.peer_losses.put(session.peer, loss)
     return False
 
 
 def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
-    """An operation of a peer. If it is that of its session, it outlived whatever has died so far."""
+    """Record that a peer is alive, so that a later failure of it is not correlated with earlier ones."""
     session = store.sessions.records.get(peer)
     if session is None or session.incarnation != incarnation:
         return
@@ -53,25 +52,25 @@ def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
 
 
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
-    """Whether an earlier death awaits a sign of `peer`; if so that death is taken back."""
+    """Revert the counts of failures since which `peer` has been silent. Return whether there were any."""
     shared = [name for name in sorted(store.peer_losses.records) if peer in store.peer_losses.records[name].awaited]
     for name in shared:
-        death = store.peer_losses.records[name]
+        loss = store.peer_losses.records[name]
         store.peer_losses.touch(name)
-        counted, death.counted = death.counted, []
+        counted, loss.counted = loss.counted, []
         for task in counted:
             _uncount_loss(store, task)
-        _stop_awaiting(store, death, peer)
+        _stop_awaiting(store, loss, peer)
     return bool(shared)
 
 
-def _stop_awaiting(store: Store, death: PeerLoss, peer: str) -> None:
-    if peer not in death.awaited:
+def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
+    if peer not in loss.awaited:
         return
-    store.peer_losses.touch(death.peer)
-    death.awaited.remove(peer)
-    if not death.awaited:
-        store.peer_losses.drop(death.peer)
+    store.peer_losses.touch(loss.peer)
+    loss.awaited.remove(peer)
+    if not loss.awaited:
+        store.peer_losses.drop(loss.peer)
 
 
 def _uncount_loss(store: Store, task_id: TaskId) -> None:

@@ -1,6 +1,6 @@
-"""The recovery plans in a task's course: what was decided at each failure, and what became of it.
+"""Recovery plans, which record the decision made after each failure of a task and its outcome.
 
-Law: at most one plan is open, the last; whoever settles it has announced the change of the record.
+Invariant: only the last plan of a task can be open. Callers must `touch` the task before closing it.
 """
 
 import msgspec
@@ -12,16 +12,16 @@ from quorate.scheduling.model.task import Task, TaskRuntime
 from quorate.scheduling.policy.recovery import BUILT_IN, FailureType
 
 MAX_PLANS = 4
-"""Of one task, the last so many."""
+"""Number of recent plans retained per task."""
 
 
 def add_plan(store: Store, task: Task, planned: PlannedRecovery) -> None:
-    """For the attempt that `task` has just lost."""
+    """Record the recovery decision for the task's latest failure."""
     _add(store, task, planned.failure, planned.action, planned.strategy, planned.delay_ms, planned.recovery_ms)
 
 
 def add_cancellation(store: Store, task: Task) -> None:
-    """Its deadline is about to cancel it. It announces the change itself."""
+    """Record that the task is about to be cancelled at its deadline."""
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     _add(store, task, "deadline", "cancel", BUILT_IN, 0, 0)
@@ -42,12 +42,12 @@ def _add(
         delay_ms=delay_ms,
         recovery_ms=recovery_ms,
     )
-    # A new list: the record that history was given may still hold the old one.
+    # Build a new list, because a record passed to history may still reference the old one.
     task.runtime.plans = [*task.runtime.plans[1 - MAX_PLANS :], plan]
 
 
 def close_plan(task: Task, outcome: str) -> None:
-    """What has become of the open plan, if there is one."""
+    """Set the outcome of the task's open plan, if it has one."""
     if task.runtime is None or not task.runtime.plans or task.runtime.plans[-1].outcome:
         return
     last = msgspec.structs.replace(task.runtime.plans[-1], outcome=outcome)

@@ -1,8 +1,8 @@
-"""Recurring tasks in the state.
+"""Commands that create, pause, fire and trigger cron and interval schedules.
 
-Law: an occasion is decided once, by compare-and-set on the schedule's generation and next occasion, and creates at
-most one task. Whether it may, beside those that live, is decided here, from what lives. No rule is read and no zone
-known here: when the next occasion comes is data in the operation.
+Invariant: each occurrence is decided once, by compare-and-set on the schedule's generation and next occurrence, and
+creates at most one task. The state machine applies the overlap policy, but never evaluates cron expressions or time
+zones. The command supplies the next occurrence.
 """
 
 from collections.abc import Callable, Iterable
@@ -33,7 +33,7 @@ from quorate.scheduling.model.types import MAX_MS
 
 MAX_SCHEDULES = 10_000
 MAX_LIVE = 100
-"""Live tasks of one schedule, so that what replaces them has little to do."""
+"""Maximum number of live tasks per schedule. This bounds the work of the `replace` overlap policy."""
 MAX_WAITING = 100
 KEYS_KEPT = 32
 DONE = Done()
@@ -56,9 +56,9 @@ def set_schedule(store: Store, command: SetSchedule) -> Applied:
         return DONE
     store.schedules.touch(address)
     store.detach_schedule(old)
-    keeps_its_times = (old.spec.rule, old.spec.zone) == (command.spec.rule, command.spec.zone) and old.next_ms
+    same_timing = (old.spec.rule, old.spec.zone) == (command.spec.rule, command.spec.zone) and old.next_ms
     old.spec, old.generation, old.set_stamp, old.problem = command.spec, store.now.index, store.now.stamp, ""
-    if not keeps_its_times:
+    if not same_timing:
         old.next_ms = command.next_ms
     store.attach_schedule(old)
     return DONE
@@ -100,7 +100,7 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> Applied:
 
 
 def fire(store: Store, command: FireSchedule) -> Applied:
-    """Refused unless it decides the very occasion that is next; then it is decided for good."""
+    """Fire the schedule's next occurrence. Reject a command that refers to any other occurrence."""
     schedule = store.schedules.records.get((command.namespace, command.name))
     if schedule is None:
         return _not_found(command.namespace, command.name)
@@ -110,11 +110,11 @@ def fire(store: Store, command: FireSchedule) -> Applied:
         return Refused("malformed", "expected due_ms <= fires_ms < next_ms", "next_ms")
     if max(command.due_ms, command.fires_ms) > store.wall_ms:
         return Refused("too_early", f"it is {store.wall_ms}, the occasion comes at {command.fires_ms}")
-    if command.fires_ms > schedule.last_ms:  # otherwise a change of the rule has brought an old occasion back
-        one = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.head_start_ms)
-        refusal = _apply_occurrence(store, schedule, one, forced=False)
-        if refusal is not None:
-            return refusal
+    if command.fires_ms > schedule.last_ms:  # A rule change can repeat an occurrence that already fired.
+        occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.head_start_ms)
+        rejection = _apply_occurrence(store, schedule, occurrence, forced=False)
+        if rejection is not None:
+            return rejection
     _begin_update(store, schedule)
     schedule.next_ms, schedule.problem = command.next_ms, command.problem
     schedule.last_ms = max(schedule.last_ms, command.fires_ms)
@@ -136,11 +136,11 @@ def trigger(store: Store, command: TriggerSchedule) -> Applied:
     if busy is not None:
         return busy
     before = schedule.fired
-    refusal = _apply_occurrence(
+    rejection = _apply_occurrence(
         store, schedule, QueuedOccurrence(0, command.task, 0, command.head_start_ms), forced=command.forced
     )
-    if refusal is not None:
-        return refusal
+    if rejection is not None:
+        return rejection
     task = command.task if schedule.fired > before else TaskId("")
     store.schedules.touch(schedule.address)
     schedule.triggered += 1
@@ -150,7 +150,7 @@ def trigger(store: Store, command: TriggerSchedule) -> Applied:
 
 
 def _check_overlap(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    """What a person is told at once; an occasion is counted as skipped."""
+    """Reject a manual trigger in the cases where a regular occurrence would be skipped."""
     live = store.schedule_index.live.get(schedule.full_name, {})
     if schedule.spec.overlap == "skip" and live:
         oldest = _oldest_first(store, live)[0]
@@ -167,29 +167,33 @@ def _check_live_limit(store: Store, schedule: ScheduleRecord) -> Refused | None:
     return Refused("overlaps", f"{len(live)} tasks of {schedule.full_name} are live; no more are created")
 
 
-def _apply_occurrence(store: Store, schedule: ScheduleRecord, one: QueuedOccurrence, *, forced: bool) -> Refused | None:
-    """An occasion has come: a task, a place in the line, or nothing, as the overlap rule says."""
+def _apply_occurrence(
+    store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, *, forced: bool
+) -> Refused | None:
+    """Create a task, queue the occurrence or skip it, according to the overlap policy."""
     live = store.schedule_index.live.get(schedule.full_name, {})
     overlap = "allow" if forced else schedule.spec.overlap
     if overlap == "queue" and (live or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
         _begin_update(store, schedule)
-        schedule.waiting = [*schedule.waiting, one]
+        schedule.waiting = [*schedule.waiting, occurrence]
         store.attach_schedule(schedule)
         return None
     if (live and overlap in ("skip", "queue")) or (len(live) >= MAX_LIVE and overlap == "allow"):
         store.schedules.touch(schedule.address)
         schedule.skipped += 1
-        _emit(store, schedule, "skipped", one.occurrence_ms)
+        _emit(store, schedule, "skipped", occurrence.occurrence_ms)
         return None
-    return _create(store, schedule, one, _oldest_first(store, live) if overlap == "replace" else [])
+    return _create(store, schedule, occurrence, _oldest_first(store, live) if overlap == "replace" else [])
 
 
 def _oldest_first(store: Store, live: Iterable[TaskId]) -> list[TaskId]:
     return sorted(live, key=lambda task: store.tasks.records[task].seq)
 
 
-def _create(store: Store, schedule: ScheduleRecord, one: QueuedOccurrence, replaced: list[TaskId]) -> Refused | None:
-    plan = plan_submission(store, (_task_of(store, schedule, one),), store.now.index, ())
+def _create(
+    store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, replaced: list[TaskId]
+) -> Refused | None:
+    plan = plan_submission(store, (_task_of(store, schedule, occurrence),), store.now.index, ())
     if isinstance(plan, Refused):
         return plan
     for task in replaced:
@@ -197,40 +201,40 @@ def _create(store: Store, schedule: ScheduleRecord, one: QueuedOccurrence, repla
     apply_submission(store, plan)
     store.schedules.touch(schedule.address)
     schedule.fired += 1
-    schedule.last_task = one.task
+    schedule.last_task = occurrence.task
     return None
 
 
-def _task_of(store: Store, schedule: ScheduleRecord, one: QueuedOccurrence) -> NewTask:
-    asked = schedule.spec
-    terms = msgspec.structs.replace(
-        asked.task.options or TaskOptions(),
+def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> NewTask:
+    spec = schedule.spec
+    options = msgspec.structs.replace(
+        spec.task.options or TaskOptions(),
         schedule=schedule.full_name,
-        occasion_ms=one.occurrence_ms,
-        head_start_ms=one.priority_offset_ms,
+        occasion_ms=occurrence.occurrence_ms,
+        head_start_ms=occurrence.priority_offset_ms,
     )
-    since_ms = one.occurrence_ms or store.wall_ms
+    since_ms = occurrence.occurrence_ms or store.wall_ms
     task = msgspec.structs.replace(
-        asked.task,
-        id=one.task,
+        spec.task,
+        id=occurrence.task,
         namespace=schedule.namespace,
         key="",
         digest=b"",
         after=(),
-        not_before_ms=one.not_before_ms,
-        deadline_ms=min(since_ms + asked.deadline_after_ms, MAX_MS) if asked.deadline_after_ms else 0,
-        options=terms,
+        not_before_ms=occurrence.not_before_ms,
+        deadline_ms=min(since_ms + spec.deadline_after_ms, MAX_MS) if spec.deadline_after_ms else 0,
+        options=options,
     )
-    if not asked.config:
+    if not spec.config:
         return task
-    known = store.configs.records.get(asked.config)
-    if known is None:  # which is then refused by name
-        return msgspec.structs.replace(task, options=msgspec.structs.replace(terms, config=f"{asked.config}@0"))
-    return apply_config(task, known, asked.overrides)
+    known = store.configs.records.get(spec.config)
+    if known is None:  # The submission will be rejected with `unknown_config`.
+        return msgspec.structs.replace(task, options=msgspec.structs.replace(options, config=f"{spec.config}@0"))
+    return apply_config(task, known, spec.overrides)
 
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    """Why the occasion that has come creates no task yet, if it would be refused."""
+    """Return the rejection that prevents a due occurrence from creating its task, or None."""
     if schedule.paused or not 0 < schedule.next_ms <= store.wall_ms:
         return None
     task = _task_of(store, schedule, QueuedOccurrence(schedule.next_ms, NO_TASK, 0))
@@ -239,32 +243,34 @@ def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
 
 
 def release_one(store: Store) -> bool:
-    """Derived work: the next occasion that waited for a task which has ended. If it cannot be taken in, that is told
-    and the line goes on."""
-    owed = store.schedule_index.releasable.head
-    if not owed:
+    """Submit one queued occurrence whose predecessor has ended. Return False if there is none.
+
+    If the submission is rejected, the occurrence counts as skipped and the queue continues.
+    """
+    releasable = store.schedule_index.releasable.head
+    if not releasable:
         return False
-    _, namespace, name = owed[0]
+    _, namespace, name = releasable[0]
     schedule = store.schedules.records[namespace, name]
-    one = schedule.waiting[0]
+    occurrence = schedule.waiting[0]
     _begin_update(store, schedule)
     schedule.waiting = schedule.waiting[1:]
     store.attach_schedule(schedule)
-    refusal = _create(store, schedule, one, [])
-    if refusal is not None:
+    rejection = _create(store, schedule, occurrence, [])
+    if rejection is not None:
         schedule.skipped += 1
-        _emit(store, schedule, "skipped", one.occurrence_ms)
-        schedule.problem = f"{refusal.reason}: {refusal.detail}"[:500]
+        _emit(store, schedule, "skipped", occurrence.occurrence_ms)
+        schedule.problem = f"{rejection.reason}: {rejection.detail}"[:500]
     return True
 
 
-def _emit(store: Store, schedule: ScheduleRecord, kind: str, occasion_ms: int, count: int = 1) -> None:
-    event = OccurrenceEvent(kind, schedule.namespace, schedule.name, occasion_ms, count, store.now.stamp)
+def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int, count: int = 1) -> None:
+    event = OccurrenceEvent(kind, schedule.namespace, schedule.name, occurrence_ms, count, store.now.stamp)
     store.events.append(event)
 
 
 def _begin_update(store: Store, schedule: ScheduleRecord) -> None:
-    """The record is about to change; `attach_schedule` follows."""
+    """Prepare a schedule for modification. The caller must call `attach_schedule` afterwards."""
     store.schedules.touch(schedule.address)
     store.detach_schedule(schedule)
 

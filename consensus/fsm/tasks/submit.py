@@ -1,6 +1,6 @@
-"""Taking in new tasks: of a submission, of what an attempt staged, and of another round of one that failed.
+"""Admission of tasks from submissions, staged effects and manual retries, including idempotency key checks.
 
-Law: everything is examined before anything is changed, so a refusal changes nothing and a request is taken whole.
+Invariant: a request is validated completely before any change, so it is either accepted whole or changes nothing.
 """
 
 import msgspec
@@ -31,23 +31,23 @@ CANCELLED = State.CANCELLED
 NO_GROUP = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
-"""More than any task ever has; a record that claims more is not ours."""
+"""Upper bound on a plausible task's event count, used to validate records supplied in commands."""
 STALE_LOOKUP = Refused("stale_lookup", "history has moved on since it was looked up; look again")
 
 
 class SubmissionPlan(msgspec.Struct):
-    """A request that was examined and can be carried out whole."""
+    """A validated submission that can be applied atomically."""
 
     ids: list[str] = []
-    """Of the tasks in order; a repetition has the id of the first."""
+    """Task IDs in request order. A duplicate is represented by the ID of the original task."""
     new: dict[TaskId, NewTask] = {}
     with_options: list[NewTask] = []
-    """Those of them that have some."""
+    """The new tasks that have options."""
     after: dict[TaskId, tuple[TaskId, ...]] = {}
-    """What each new task waits for; ids of repetitions replaced by those of the first."""
+    """Dependencies of each new task, with the IDs of duplicates replaced by those of the originals."""
     aliases: dict[TaskId, TaskId] = {}
     found: dict[TaskId, FinishedDependency] = {}
-    """Ended dependencies that only history knows."""
+    """Ended dependencies that exist only in history."""
 
 
 def submit(store: Store, command: Submit) -> Applied:
@@ -61,16 +61,16 @@ def submit(store: Store, command: Submit) -> Applied:
 def plan_submission(
     store: Store,
     tasks: tuple[NewTask, ...],
-    looked_at: int,
+    lookup_index: int,
     found: tuple[FinishedDependency, ...],
     opening: TaskId = NO_GROUP,
 ) -> SubmissionPlan | Refused:
-    """Whether these can be taken in, all of them; changes nothing. `opening`: the group submitted with them."""
+    """Validate tasks without changing the state. `opening` is the group being created with them, if any."""
     plan = SubmissionPlan()
-    stale = looked_at < store.now.lookup_floor
+    stale = lookup_index < store.now.lookup_floor
     return (
         _deduplicate(store, plan, tasks, stale)
-        or _resolve_dependencies(store, plan, {one.id: one for one in found}, stale)
+        or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
         or _check_limits(store, plan)
         or (plan.with_options and refusal_of_groups(store, plan.with_options, opening))
         or (plan.with_options and refusal_of_configurations(store, plan.with_options))
@@ -79,7 +79,7 @@ def plan_submission(
 
 
 def _deduplicate(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], stale: bool) -> Refused | None:
-    """Which are new, which repeat a task under its key."""
+    """Separate new tasks from duplicates by idempotency key."""
     keys: dict[tuple[str, str], NewTask] = {}
     for task in tasks:
         first = _first_with_key(store, keys, task) if task.key else None
@@ -105,20 +105,19 @@ def _deduplicate(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...],
 
 
 def _first_with_key(
-    store: Store, here: dict[tuple[str, str], NewTask], task: NewTask
+    store: Store, request_keys: dict[tuple[str, str], NewTask], task: NewTask
 ) -> Task | Tombstone | NewTask | None:
     key = (task.namespace, task.key)
     known = store.keys.get(key)
     if known is None:
-        return here.get(key)
+        return request_keys.get(key)
     return store.tasks.records.get(known) or store.tombstones.records[known]
 
 
 def _resolve_dependencies(
     store: Store, plan: SubmissionPlan, found: dict[TaskId, FinishedDependency], stale: bool
 ) -> Refused | None:
-    """What each waits for. A request in which every dependency stands earlier cannot have a cycle; others are
-    searched."""
+    """Resolve dependencies. Search for cycles only if a task references itself or a later task in the request."""
     earlier: set[TaskId] = set()
     forward = False
     for task in plan.new.values():
@@ -127,8 +126,8 @@ def _resolve_dependencies(
             for dependency in after:
                 if dependency in plan.new:
                     forward = forward or dependency not in earlier
-                elif (refusal := _resolve_dependency(store, plan, found, dependency, stale)) is not None:
-                    return refusal
+                elif (rejection := _resolve_dependency(store, plan, found, dependency, stale)) is not None:
+                    return rejection
             plan.after[task.id] = after
         earlier.add(task.id)
     cycle = find_cycle(plan.after) if forward else []
@@ -165,51 +164,51 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
         return Refused(
             "too_many_bytes", f"{size} more would be over the limit of {bounds.live_bytes} bytes in live tasks"
         )
-    refused = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
-    if refused is None and store.namespaces.records:
-        refused = namespaces.check_quotas(store, plan.new.values())
-    return refused
+    rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
+    if rejection is None and store.namespaces.records:
+        rejection = namespaces.check_quotas(store, plan.new.values())
+    return rejection
 
 
 def apply_submission(store: Store, plan: SubmissionPlan) -> None:
-    """Take in what was examined."""
+    """Create the tasks of a validated submission."""
     if store.namespaces.records:
         namespaces.consume_tokens(store, plan.new.values())
     for found in plan.found.values():
         restore_tombstone(store, found)
-    doomed: list[tuple[Task, Tombstone]] = []
+    failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
     for new in plan.new.values():
         after = plan.after.get(new.id, ())
         args = new.args
         for name in new.after if plan.aliases else ():
-            # `$result` names the id minted for the repetition; the result is that of the first. Ids are equally long.
+            # Point `$result` references at the original task instead of the duplicate. All IDs have the same length.
             args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
         store.now.seq += 1
         task = _new_record(store, new, args, after)
         if task.options is not None and task.options.group:
             join(store, task)
-        culprit = _begin(store, task, new.held, "submitted")
-        if culprit is not None:
-            doomed.append((task, culprit))
+        failed_dependency = _begin(store, task, new.held, "submitted")
+        if failed_dependency is not None:
+            failing.append((task, failed_dependency))
         elif after:
             waiting.append(task)
     if waiting:
         propagate_urgency(store, waiting, first)
-    # Not before all are in: the end of one may take the stub along that another still has to look at.
-    for task, culprit in doomed:
-        _fail_at_once(store, task, culprit)
+    # Fail tasks last, because ending one can delete a tombstone that another new task needs.
+    for task, failed_dependency in failing:
+        _fail_at_once(store, task, failed_dependency)
 
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
-    """A stub for a dependency that only history knows, as long as somebody depends on it."""
+    """Recreate a tombstone for a dependency found in history. It remains while a live task depends on it."""
     if found.id in store.tombstones.records:
         return
     size = len(found.result or b"")
-    stub = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"")
-    store.tombstones.put(found.id, stub)
-    store.attach_tombstone(stub)
+    tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"")
+    store.tombstones.put(found.id, tombstone)
+    store.attach_tombstone(tombstone)
 
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
@@ -239,15 +238,15 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 
 
 def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
-    """The first state of a round. Returned: the dependency whose end makes it fail, which the caller then does."""
-    culprit = None
+    """Make a task live. Return an unsuccessful dependency if the caller must now fail the task."""
+    failed_dependency = None
     for dependency in task.after:
-        stub = store.tombstones.records.get(dependency)
-        if stub is None or (stub.notify_state is not NOTIFIED and stub.notified_seq < task.seq):
-            task.pending_dependencies += 1  # word of its end is still to come
-        elif culprit is None and fails_dependant(task, stub):
-            culprit = stub
-            task.pending_dependencies += 1  # it waits for what can no longer come, for the moment it takes to say so
+        tombstone = store.tombstones.records.get(dependency)
+        if tombstone is None or (tombstone.notify_state is not NOTIFIED and tombstone.notified_seq < task.seq):
+            task.pending_dependencies += 1  # The task will be notified later.
+        elif failed_dependency is None and fails_dependant(task, tombstone):
+            failed_dependency = tombstone
+            task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
     if task.options is not None:
         start_total_timeout(store, task)
     store.tasks.put(task.id, task)
@@ -258,41 +257,41 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
         enqueue(store, task, kind)
     if task.options is not None and task.options.group:
         activate_member(store, task)
-    return culprit
+    return failed_dependency
 
 
-def _fail_at_once(store: Store, task: Task, culprit: Tombstone) -> None:
-    """A strategy may have it held instead; then it no longer waits for the culprit."""
+def _fail_at_once(store: Store, task: Task, failed_dependency: Tombstone) -> None:
+    """Fail a new task because of a dependency. If a strategy holds it instead, it no longer waits for that one."""
     store.tasks.touch(task.id)
     if store.level >= Since.DOOMED_WAIT_NO_LONGER:
         task.pending_dependencies -= 1
-    fail_dependant(store, task, culprit)
+    fail_dependant(store, task, failed_dependency)
 
 
 def retry(store: Store, command: RetryTask) -> Applied:
-    """A fresh round for a failed task: same id, same place in lists, counting attempts on."""
+    """Retry a failed task manually. It keeps its ID, sequence number and attempt count."""
     return _retry(store, command, (FAILED,))
 
 
 def retry_in_group(store: Store, command: RetryTask) -> Applied:
-    """The same for a member of a group that is tried again as a whole, which may have been cancelled with it."""
+    """Retry a failed or cancelled task as part of retrying its group."""
     return _retry(store, command, (FAILED, CANCELLED))
 
 
 def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Applied:
     if command.task in store.tasks.records:
         return Refused("not_ended", f"task {command.task} has not ended")
-    stub = store.tombstones.records.get(command.task)
-    task = (stub.record if stub is not None else None) or _from_history(store, command)
+    tombstone = store.tombstones.records.get(command.task)
+    task = (tombstone.record if tombstone is not None else None) or _from_history(store, command)
     if isinstance(task, Refused):
         return task
     if task.state not in allowed:
         return Refused("not_failed", f"task {task.id} is not failed but {task.state}; only a failed one is tried again")
-    return validate_member_retry(store, task) or _readmit(store, command, task, stub)
+    return validate_member_retry(store, task) or _readmit(store, command, task, tombstone)
 
 
 def _from_history(store: Store, command: RetryTask) -> Task | Refused:
-    """The record that the submitter found. It was ours once, but comes from outside: what cannot be ours is refused."""
+    """Decode and validate the history record supplied with a retry command."""
     if not command.record:
         return Refused("not_found", f"there is no task {command.task}")
     if command.lookup_index < store.now.lookup_floor:
@@ -308,7 +307,7 @@ def _from_history(store: Store, command: RetryTask) -> Task | Refused:
 
 
 def unpack_untrusted(record: bytes) -> Task | None:
-    """A record that came with a command; None: it is none."""
+    """Decode a task record supplied in a command, or return None if it is invalid."""
     if not is_shallow(record):
         return None
     try:
@@ -318,45 +317,45 @@ def unpack_untrusted(record: bytes) -> Task | None:
 
 
 def is_plausible(store: Store, task: Task) -> bool:
-    """Whether an ended task that somebody claims to have found can have lived here."""
+    """Return whether a supplied record of an ended task is consistent with this cluster's counters."""
     now = store.now
     is_past = 0 < task.seq <= now.seq and task.attempt <= task.fence <= now.fence and task.event_count < MAX_EVENT_COUNT
     return is_past and task.seq not in store.by_seq
 
 
-def _readmit(store: Store, command: RetryTask, task: Task, stub: Tombstone | None) -> Applied:
+def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone | None) -> Applied:
     plan = SubmissionPlan(
         new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)}, after={task.id: task.after}
     )
-    found = {one.id: one for one in command.found}
+    found = {finished.id: finished for finished in command.found}
     for dependency in task.after:
-        refusal = _resolve_dependency(store, plan, found, dependency, command.lookup_index < store.now.lookup_floor)
-        if refusal is not None:
-            return refusal
-    refusal = _check_limits(store, plan)
-    if refusal is not None:
-        return refusal
+        rejection = _resolve_dependency(store, plan, found, dependency, command.lookup_index < store.now.lookup_floor)
+        if rejection is not None:
+            return rejection
+    rejection = _check_limits(store, plan)
+    if rejection is not None:
+        return rejection
     namespaces.consume_tokens(store, plan.new.values())
-    for one in plan.found.values():
-        restore_tombstone(store, one)
-    revive_task(store, task, stub)
-    culprit = _begin(store, task, False, "again")
-    if culprit is not None:
-        _fail_at_once(store, task, culprit)
+    for finished in plan.found.values():
+        restore_tombstone(store, finished)
+    revive_task(store, task, tombstone)
+    failed_dependency = _begin(store, task, False, "again")
+    if failed_dependency is not None:
+        _fail_at_once(store, task, failed_dependency)
     return Done([task.id])
 
 
-def revive_task(store: Store, task: Task, stub: Tombstone | None) -> None:
-    """An ended task is about to live again, as if it had not been tried yet; `stub`: its own, if it still has one."""
-    if stub is not None:
-        retract_notifications(store, stub)
-        store.tombstones.drop(stub.id)
-        store.detach_tombstone(stub)
+def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
+    """Reset an ended task so that it can become live again, and delete its tombstone if it has one."""
+    if tombstone is not None:
+        retract_notifications(store, tombstone)
+        store.tombstones.drop(tombstone.id)
+        store.detach_tombstone(tombstone)
     cancel_retention(store, task.id)
     if task.options is not None and task.options.group:
         revive_member(store, task)
     if is_retained(store, task.end_seq):
-        mark_purged(store, task.end_seq)  # a history that never hears of a later end must not tell this one
+        mark_purged(store, task.end_seq)  # A peer that misses the next outcome must not report this one.
     task.failures = task.peer_failures = task.pending_dependencies = 0
     reset_for_retry(task)
     task.peer, task.incarnation, task.result, task.error = "", 0, None, None

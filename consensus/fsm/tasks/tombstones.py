@@ -1,7 +1,7 @@
-"""Stubs of ended tasks: how long they stay.
+"""Expiry of the tombstones of ended tasks.
 
-Law: a stub goes when its time has passed *and* nobody live depends on it *and* its dependants have been told. With it
-goes the right of submissions that looked into history before it ended (`lookup_floor`).
+Invariant: a tombstone is deleted only when it has expired, no live task depends on it, and all dependents have been
+notified. Deleting it raises `lookup_floor`, which invalidates history lookups made before the task ended.
 """
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
@@ -10,33 +10,35 @@ from quorate.scheduling.model.task import TaskId
 
 
 def next_expiry(store: Store) -> int | None:
-    """Elapsed ms at which the next stub may go. Passes over what is live again or forgotten: a restored state has no
-    such places in its line."""
+    """Return the cluster time (ms) at which the next tombstone expires, or None.
+
+    Queue entries of retried or purged tasks are skipped, because a restored state does not have them.
+    """
     while store.tombstone_expiry:
         until, task, end_seq = store.tombstone_expiry[0]
-        stub = store.tombstones.records.get(task)
-        if stub is not None and stub.end_seq == end_seq:
+        tombstone = store.tombstones.records.get(task)
+        if tombstone is not None and tombstone.end_seq == end_seq:
             return until
         store.tombstone_expiry.popleft()
     return None
 
 
 def drop_if_unused(store: Store, task: TaskId) -> None:
-    """Drop the stub of `task`, if there is one and nothing keeps it."""
-    stub = store.tombstones.records.get(task)
-    if stub is not None and is_unused(store, stub):
-        drop(store, stub)
+    """Delete the task's tombstone if it has expired and is no longer needed."""
+    tombstone = store.tombstones.records.get(task)
+    if tombstone is not None and is_unused(store, tombstone):
+        drop(store, tombstone)
 
 
-def is_unused(store: Store, stub: Tombstone) -> bool:
+def is_unused(store: Store, tombstone: Tombstone) -> bool:
     return (
-        stub.notify_state is NotifyState.COMPLETE
-        and stub.until_elapsed <= store.now.elapsed
-        and stub.id not in store.dependants
+        tombstone.notify_state is NotifyState.COMPLETE
+        and tombstone.until_elapsed <= store.now.elapsed
+        and tombstone.id not in store.dependants
     )
 
 
-def drop(store: Store, stub: Tombstone) -> None:
-    store.tombstones.drop(stub.id)
-    store.detach_tombstone(stub)
-    store.now.lookup_floor = max(store.now.lookup_floor, stub.index)
+def drop(store: Store, tombstone: Tombstone) -> None:
+    store.tombstones.drop(tombstone.id)
+    store.detach_tombstone(tombstone)
+    store.now.lookup_floor = max(store.now.lookup_floor, tombstone.index)

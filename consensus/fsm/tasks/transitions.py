@@ -1,6 +1,7 @@
-"""The moves of a task from state to state, one function each: everything that changes a task is made of these.
+"""Task state transitions. All other code changes a task's state through these functions.
 
-Law: each follows `scheduling.lifecycle`, appends one moment to the timeline and tells one event.
+Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and
+emits one `TaskEvent`.
 """
 
 import msgspec
@@ -24,13 +25,13 @@ from quorate.scheduling.model.task import State, Task, TaskError, TimelineEvent,
 MAX_TIMELINE_EVENTS = 64
 DETAIL_CHARS = 200
 NEEDS_INTERVENTION = "needs_person"
-"""The reason of a held task that a recovery strategy has left to a person."""
+"""The `reason` of a task that a recovery strategy has held for an operator."""
 CUSTOM_EVENT = "event"
-"""The kind of a user's own event."""
+"""Event kind of the custom events that handlers emit."""
 TOMBSTONE_MS = 15_000
-"""Longer than any request's deadline: whoever looked a task up before it left can still hear of it."""
+"""Tombstone lifetime. It exceeds every request deadline, so a request in flight still finds a task that just ended."""
 TOMBSTONE_STEP_MS = 1_000
-"""Stubs go in steps of this, so that a leader is not called for each of them."""
+"""Tombstone expiry is rounded up to this interval, so that one log entry expires many of them."""
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 
@@ -38,13 +39,15 @@ _timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 def record_custom_event(store: Store, task: Task, name: str, data: str) -> None:
-    """An event of the user's own."""
+    """Record an event emitted by the task's handler."""
     record_event(store, task, CUSTOM_EVENT, f"{name} {data}" if data else name)
 
 
 def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
-    """Timeline and event of what has just been done to `task`. What is told with it is cut; a remark is not, because
-    whoever takes it in bounds it."""
+    """Append an event to the task's timeline and emit it.
+
+    Long details are truncated, except in custom events, whose size is checked when they are staged.
+    """
     stamp = store.now.stamp
     if len(detail) > DETAIL_CHARS and kind != CUSTOM_EVENT:
         detail = detail[:DETAIL_CHARS]
@@ -72,9 +75,9 @@ def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
 
 
 def enqueue(store: Store, task: Task, kind: str) -> None:
-    """Where a round begins, or goes on: behind its dependencies, its earliest time, or ready.
+    """Move a task to `blocked`, `scheduled` or `ready`, according to its dependencies and start time.
 
-    The caller has taken the task out of the state it was in.
+    The caller must have removed the task from the indexes of its previous state.
     """
     if task.pending_dependencies:
         task.state = BLOCKED
@@ -89,21 +92,21 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
 
 
 def submit_held(store: Store, task: Task) -> None:
-    """Where a round begins that its submitter wants held."""
+    """Put a new task into the `held` state, as its submitter requested."""
     task.state = HELD
     store.enter(task)
     record_event(store, task, "submitted", "held")
 
 
 def unblock(store: Store, task: Task) -> None:
-    """A blocked task whose dependencies have all ended."""
+    """Unblock a task whose dependencies have all ended."""
     store.tasks.touch(task.id)
     store.leave(task)
     enqueue(store, task, "scheduled" if task.not_before_ms > store.wall_ms else "ready")
 
 
 def make_ready(store: Store, task: Task) -> None:
-    """A scheduled task whose time has come."""
+    """Move a scheduled task that is due to the ready queue."""
     store.tasks.touch(task.id)
     store.leave(task)
     task.state, task.due_ms, task.due_by_elapsed, task.ready_stamp = READY, 0, False, store.now.stamp
@@ -113,7 +116,7 @@ def make_ready(store: Store, task: Task) -> None:
 
 
 def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
-    """A ready task is granted to a peer: a new attempt under a new fence."""
+    """Start a new attempt of a ready task on a peer, with a new fencing token."""
     now = store.now
     store.tasks.touch(task.id)
     if store.ready.active > 1:
@@ -138,7 +141,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
 
 
 def adjust_running(store: Store, peer: str, change: int) -> None:
-    """Count an attempt of a session."""
+    """Add `change` to a peer's count of running attempts."""
     session = store.sessions.records.get(peer)
     if session is not None:
         store.sessions.touch(peer)
@@ -146,7 +149,7 @@ def adjust_running(store: Store, peer: str, change: int) -> None:
 
 
 def stop(store: Store, task: Task) -> None:
-    """An attempt is over, whatever comes of it. The record still says whose it was."""
+    """Take a task out of its current state and release what its attempt holds. `task.peer` is left unchanged."""
     store.tasks.touch(task.id)
     store.leave(task)
     if task.state is RUNNING:
@@ -161,7 +164,7 @@ def stop(store: Store, task: Task) -> None:
 
 
 def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
-    """A running task is ready again, at its old place in the order: it has waited already."""
+    """Return a running task to its previous position in the ready queue."""
     stop(store, task)
     task.state = READY
     store.enter(task)
@@ -172,14 +175,14 @@ def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
 
 
 def requeue_later(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """An attempt was lost with its peer, and another will follow after `delay_ms` of elapsed time."""
+    """Schedule a new attempt after `delay_ms` for a task whose peer was lost."""
     _schedule_attempt(store, task, delay_ms, "requeued", detail)
     if task.options is not None and task.options.group:
         record_failover(store, task)
 
 
 def quarantine(store: Store, task: Task, detail: str) -> None:
-    """A running task is held: it is suspected of killing peers."""
+    """Hold a running task that is suspected of crashing peers."""
     stop(store, task)
     task.state, task.reason = HELD, "quarantined"
     store.enter(task)
@@ -188,12 +191,12 @@ def quarantine(store: Store, task: Task, detail: str) -> None:
 
 
 def reschedule(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """A failed attempt will be followed by another after `delay_ms` of elapsed time."""
+    """Schedule a retry of a failed attempt after `delay_ms`."""
     _schedule_attempt(store, task, delay_ms, "retrying", detail)
 
 
 def snooze(store: Store, task: Task, delay_ms: int, detail: str) -> None:
-    """The handler has asked for another attempt, later."""
+    """Schedule another attempt after `delay_ms`, at the handler's request."""
     _schedule_attempt(store, task, delay_ms, "snoozed", detail)
 
 
@@ -206,7 +209,7 @@ def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail
 
 
 def park(store: Store, task: Task, detail: str) -> None:
-    """A live task is held: what is to become of it, a person has to say."""
+    """Hold a live task until an operator intervenes."""
     stop(store, task)
     task.state, task.reason = HELD, NEEDS_INTERVENTION
     store.enter(task)
@@ -215,7 +218,7 @@ def park(store: Store, task: Task, detail: str) -> None:
 
 
 def start_failure_handler(store: Store, task: Task, detail: str) -> None:
-    """The task has failed, and its failure handler is next. The caller has stopped it."""
+    """Make a failed task ready to run its failure handler. The caller must have called `stop`."""
     task.state, task.reason, task.ready_stamp = READY, "", store.now.stamp
     update_boost(store, task)
     store.enter(task)
@@ -233,7 +236,7 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
 
 
 def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
-    """For good, from any state."""
+    """Fail a task permanently, from any live state."""
     stop(store, task)
     task.error, task.reason = error, reason
     _end(store, task, FAILED, reason or error.type)
@@ -246,7 +249,7 @@ def cancel(store: Store, task: Task, reason: str) -> None:
 
 
 def _end(store: Store, task: Task, state: State, detail: str) -> None:
-    """Out of the live table: the stub stays, the complete record goes to every peer's history."""
+    """Replace a live task with a tombstone, and queue its final record for history."""
     now = store.now
     now.end_seq += 1
     if task.runtime is not None:
@@ -259,13 +262,13 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    stub = tombstone_of(
+    tombstone = tombstone_of(
         task, now.index, (now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
     )
     if task.id in store.dependants:
-        stub.notify_state = NotifyState.PENDING
-    store.tombstones.put(task.id, stub)
-    store.attach_tombstone(stub)
+        tombstone.notify_state = NotifyState.PENDING
+    store.tombstones.put(task.id, tombstone)
+    store.attach_tombstone(tombstone)
     store.rows.append(task)
     if task.options is not None and task.options.group:
         end_member(store, task)
@@ -276,7 +279,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
 
 
 def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
-    """What stays of an ended task."""
+    """Build the tombstone of an ended task."""
     result, task.result = task.result, None
     packed = encode(task)
     task.result = result
@@ -300,10 +303,9 @@ def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
 
 
 def _without_oldest(timeline: bytes) -> bytes:
-    """The timeline without its first moment; the moments stand one after the other, so an array header makes a list
-    of them."""
+    """Drop the oldest event. A timeline is concatenated msgpack values, so adding an array header makes it a list."""
     try:
-        moments = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
+        events = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
     except msgspec.MsgspecError:
         return b""
-    return timeline[len(bytes(moments[0])) :]
+    return timeline[len(bytes(events[0])) :]

@@ -1,7 +1,7 @@
-"""The bags of items that the workers of a group pull from.
+"""Shared work queues from which the workers of a `worker_pool` group take items.
 
-Law: an item is given to one running attempt at a time, under its fence. It is done when that attempt asks for the next
-or succeeds; if the attempt ends in any other way the item goes back to its place in the bag.
+Invariant: at most one running attempt holds an item, under its fencing token. The item is complete when that attempt
+requests the next item or succeeds. If the attempt ends in any other way, the item returns to its original position.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 from quorate.scheduling.model.task import State, Task, TaskId
 
 ITEMS_MAX = 100_000
-"""In one bag at once."""
+"""Maximum number of unfinished items in one work queue."""
 ITEM_BYTES_MAX = 256 * 1024
 
 RUNNING = State.RUNNING
@@ -34,9 +34,9 @@ def add_items(store: Store, command: AddItems) -> Applied:
     )
 
 
-def validate_items(store: Store, items: tuple[bytes, ...], there: int) -> Refused | None:
-    if there + len(items) > ITEMS_MAX:
-        return Refused("too_many_items", f"a bag holds at most {ITEMS_MAX:,} items; {there:,} are there", "items")
+def validate_items(store: Store, items: tuple[bytes, ...], queued: int) -> Refused | None:
+    if queued + len(items) > ITEMS_MAX:
+        return Refused("too_many_items", f"a bag holds at most {ITEMS_MAX:,} items; {queued:,} are there", "items")
     size = sum(map(len, items))
     if max(map(len, items), default=0) > ITEM_BYTES_MAX:
         return Refused("too_large", f"an item has at most {ITEM_BYTES_MAX:,} bytes", "items")
@@ -46,7 +46,7 @@ def validate_items(store: Store, items: tuple[bytes, ...], there: int) -> Refuse
 
 
 def enqueue_items(store: Store, group: GroupRecord, items: tuple[bytes, ...]) -> Applied:
-    """The items join the bag."""
+    """Append validated items to the group's work queue."""
     store.groups.touch(group.id)
     for value in items:
         group.items += 1
@@ -57,6 +57,7 @@ def enqueue_items(store: Store, group: GroupRecord, items: tuple[bytes, ...]) ->
 
 
 def take_item(store: Store, command: TakeItem) -> Applied:
+    """Complete the worker's previous item and give it the next one. A repeated request returns the same item."""
     task = store.tasks.records.get(command.task)
     if task is None or task.state is not RUNNING or task.fence != command.fence:
         return Refused("stale_fence", f"fence {command.fence} is not that of a running attempt", "fence")
@@ -85,7 +86,7 @@ def _item_result(item: WorkItem) -> Done:
 
 
 def finish_item(store: Store, task: Task) -> None:
-    """The item that an attempt holds, if any, is done."""
+    """Mark the item held by the task's attempt, if any, as complete."""
     item = _held_item(store, task)
     if item is None:
         return
@@ -97,7 +98,7 @@ def finish_item(store: Store, task: Task) -> None:
 
 
 def requeue_item(store: Store, task: Task) -> None:
-    """The item that an attempt holds, if any, goes back to its place."""
+    """Return the item held by the task's attempt, if any, to its original queue position."""
     item = _held_item(store, task)
     if item is None:
         return
@@ -115,7 +116,7 @@ def _held_item(store: Store, task: Task) -> WorkItem | None:
 
 
 def drop_one(store: Store, group: GroupRecord) -> bool:
-    """One unit of forgetting what is left in the bag of a group that has ended."""
+    """Delete one remaining item of an ended group. Return False if the queue is empty."""
     waiting = store.group_index.waiting.get(group.id)
     if not waiting:
         return False

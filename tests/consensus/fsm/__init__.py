@@ -1,1 +1,1 @@
-"""The replicated state machine."""
+"""Tests for the replicated state machine."""

@@ -1,4 +1,4 @@
-"""A log with one machine at its end, for tests: commands in, outcomes out, and what must hold after every entry."""
+"""A test harness that applies commands to one state machine, and checks for the state's invariants."""
 
 from hashlib import blake2b
 from typing import Any
@@ -36,19 +36,18 @@ TTL_MS = 5_000
 
 
 def id_of(number: int) -> TaskId:
-    """A task id for a small number."""
+    """Return a deterministic task ID for a small number."""
     return ulid.make(START_MS, number)
 
 
-def new(number: int, **more: Any) -> NewTask:
-    """A plain submission: `new(3, after=(1, 2))`."""
-    after = tuple(id_of(one) for one in more.pop("after", ()))
-    return NewTask(id_of(number), more.pop("handler", "h"), more.pop("args", b"{}"), after=after, **more)
+def new(number: int, **overrides: Any) -> NewTask:
+    """Build a task, referring to dependencies by number: `new(3, after=(1, 2))`."""
+    after = tuple(id_of(item) for item in overrides.pop("after", ()))
+    return NewTask(id_of(number), overrides.pop("handler", "h"), overrides.pop("args", b"{}"), after=after, **overrides)
 
 
 class LogHarness:
-    """Every `apply` is one entry, a millisecond after the last. `level`: of the cluster; by default all peers have this
-    version of Quorate, and know it."""
+    """Applies log entries to a state machine at feature level `level`. Each entry advances time by 1 ms."""
 
     def __init__(self, level: int = NEWEST) -> None:
         self.machine = StateMachine()
@@ -61,7 +60,7 @@ class LogHarness:
         self.numbers: dict[tuple[str, int], int] = {}
 
     def op(self, command: Command, peer: str = "client", incarnation: int = 1) -> msgspec.Raw:
-        """Encoded, under the client's next number; every earlier one counts as answered."""
+        """Encode a command as the proposer's next operation, acknowledging all earlier ones."""
         number = self.numbers[peer, incarnation] = self.numbers.get((peer, incarnation), 0) + 1
         return msgspec.Raw(encode(Op(peer, incarnation, number, number, encode(command))))
 
@@ -77,18 +76,18 @@ class LogHarness:
         return change
 
     def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
-        """One command in an entry of its own."""
+        """Apply a command in its own entry and return the result."""
         change = self.entry([self.op(command, peer, incarnation)])
         return change.results[0][3]
 
     def done(self, command: Command, peer: str = "client", incarnation: int = 1) -> list[str]:
-        """The value of a command that must be done."""
+        """Apply a command, assert that it succeeds, and return its value."""
         outcome = self.do(command, peer, incarnation)
         assert isinstance(outcome, Done), outcome
         return outcome.value
 
     def rejected(self, command: Command, reason: str, field: str = "") -> Refused:
-        """A command that must be refused, and so change nothing."""
+        """Apply a command, and assert that it is rejected without changing the state."""
         before = content(self.machine)
         outcome = self.do(command)
         assert isinstance(outcome, Refused), outcome
@@ -98,12 +97,11 @@ class LogHarness:
         return outcome
 
     def wait(self, ms: int) -> ApplyResult:
-        """Time passes, on both clocks; then an empty entry."""
+        """Advance both clocks and apply an empty entry."""
         self.elapsed += ms
         self.wall_ms += ms
         return self.entry([])
 
-    # --- the usual commands ---------------------------------------------------------------------------------------
     def open(self, peer: str = "a", incarnation: int = 1, slots: int = 10) -> None:
         info = PeerDescriptor("", slots, ("h",))
         self.done(OpenSession(peer, incarnation, TTL_MS, info), peer, incarnation)
@@ -115,7 +113,7 @@ class LogHarness:
         return self.machine.tasks[id_of(number)]
 
     def claim(self, number: int, peer: str = "a", incarnation: int = 1) -> int:
-        """The fence of a granted attempt."""
+        """Claim a task and return its fencing token."""
         wanted = ((id_of(number), self.task(number).attempt),)
         (fence,) = self.done(Claim(peer, incarnation, wanted), peer, incarnation)
         assert fence, f"task {number} was not granted: {self.task(number)}"
@@ -129,7 +127,7 @@ class LogHarness:
         self.done(Finish(id_of(number), self.task(number).fence, (ending,)))
 
     def run(self, number: int) -> None:
-        """Claim and succeed."""
+        """Claim a task and finish it successfully."""
         self.claim(number)
         self.succeed(number)
 
@@ -141,59 +139,63 @@ class LogHarness:
         return str(task.state if task is not None else self.machine.tombstones[id_of(number)].state)
 
     def tasks_of(self, kind: str) -> list[TaskId]:
-        """Of the last entry's events of that kind."""
+        """Return the tasks for which the last entry emitted an event of this kind."""
         return [event.task for event in self.changes[-1].events if isinstance(event, TaskEvent) and event.kind == kind]
 
     def kinds(self) -> list[str]:
-        """Of the last entry's events."""
+        """Return the kinds of the events that the last entry emitted."""
         return [event.kind for event in self.changes[-1].events]
 
 
 def content(machine: StateMachine) -> Any:
-    """The state without what every entry moves on: index, times, and what clients were told."""
+    """Return the state without the parts that every entry changes: index, clocks and cached proposal results."""
     tables = dict(msgspec.msgpack.decode(machine.dump()))
     counters = tables.pop("counters")[0][4:]
     return counters, {name: rows for name, rows in tables.items() if name not in ("clients", "told")}
 
 
 def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:
-    """Through a snapshot."""
+    """Copy a state machine by taking and restoring a snapshot."""
     restore = SnapshotRestore()
-    walk = machine.begin_snapshot()
-    while (chunk := walk.chunk(limit_bytes)) is not None:
+    writer = machine.begin_snapshot()
+    while (chunk := writer.chunk(limit_bytes)) is not None:
         restore.feed(chunk)
     return restore.finish()
 
 
-def queued_tombstones(machine: StateMachine, line: str) -> list[TaskId]:
-    """Stubs that still stand in a line: not those that live again, nor those past their time that something keeps."""
-    now = machine.elapsed if line == "tombstone_expiry" else 0
-    places = [(machine.tombstones.get(place[-2]), place[-1]) for place in getattr(machine._store, line)]
-    return [stub.id for stub, end_seq in places if stub and stub.end_seq == end_seq and stub.until_elapsed > now]
+def queued_tombstones(machine: StateMachine, queue: str) -> list[TaskId]:
+    """Return the tombstones in a housekeeping queue, ignoring stale and overdue entries."""
+    now = machine.elapsed if queue == "tombstone_expiry" else 0
+    entries = [(machine.tombstones.get(entry[-2]), entry[-1]) for entry in getattr(machine._store, queue)]
+    return [
+        tombstone.id
+        for tombstone, end_seq in entries
+        if tombstone and tombstone.end_seq == end_seq and tombstone.until_elapsed > now
+    ]
 
 
 def dump_lock_index(machine: StateMachine) -> Any:
-    """Who stands where, and what is due."""
-    lines = machine._store.lock_index
+    """Return the lock index in a comparable form."""
+    index = machine._store.lock_index
     return {
         name: dict(value) if isinstance(value, dict) else list(value)
-        for name, value in vars(lines).items()
+        for name, value in vars(index).items()
         if name != "queues"
-    } | {address: (line.held, line.taken, list(line.waiting or ())) for address, line in lines.queues.items()}
+    } | {address: (queue.held, queue.taken, list(queue.waiting or ())) for address, queue in index.queues.items()}
 
 
 def dump_index(index: object) -> dict[str, Any]:
-    """What is derived, for comparing."""
+    """Return an index's attributes in a comparable form."""
     return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in vars(index).items()}
 
 
 def dump_expiry_queues(machine: StateMachine) -> Any:
-    """What is remembered by a key, and rate limiters."""
+    """Return the expiry queues of idempotency records and rate limiters."""
     return list(machine._store.idempotency_expiry), list(machine._store.limiter_expiry)
 
 
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
-    """What the law of `tables.py` says, reckoned anew."""
+    """Compute a record's hash independently of the implementation."""
     return int.from_bytes(blake2b(canonical(record), digest_size=16, person=table.name.encode()).digest(), "big")
 
 
@@ -203,44 +205,44 @@ def hash_of_all(tables: Tables) -> bytes:
 
 
 def check_invariants(machine: StateMachine) -> None:
-    """What must hold after every entry: stored hash, derived tables, sums."""
+    """Assert that the state hash is correct and that all indexes equal those rebuilt from a snapshot."""
     store = machine._store
     assert machine.state_hash == hash_of_all(store), "a record changed without touch"
     rebuilt = copy_of(machine)
     assert rebuilt.dump() == machine.dump()
-    again = rebuilt._store
-    assert again.by_seq.keys() == store.by_seq.keys()
-    for lines in ("due", "releasable"):
-        assert list(getattr(again.schedule_index, lines)) == list(getattr(store.schedule_index, lines)), lines
-    assert again.schedule_index.live == store.schedule_index.live
+    restored = rebuilt._store
+    assert restored.by_seq.keys() == store.by_seq.keys()
+    for index in ("due", "releasable"):
+        assert list(getattr(restored.schedule_index, index)) == list(getattr(store.schedule_index, index)), index
+    assert restored.schedule_index.live == store.schedule_index.live
     for derived in ("keys", "dependants", "counts", "namespace_counts", "live_bytes"):
-        assert getattr(again, derived) == getattr(store, derived), derived
-    mine, theirs = dump_index(store.value_index), dump_index(again.value_index)
+        assert getattr(restored, derived) == getattr(store, derived), derived
+    original, copied = dump_index(store.value_index), dump_index(restored.value_index)
     for values in ("size", "by_lease", "expiring", "orphans"):
-        assert theirs[values] == mine[values], values
-    assert again.checkpoint_index.size == store.checkpoint_index.size
-    assert list(again.checkpoint_index.ended) == list(store.checkpoint_index.ended)
-    assert list(again.breaker_index.timers) == list(store.breaker_index.timers)
-    assert again.breaker_index.tripped == store.breaker_index.tripped
+        assert copied[values] == original[values], values
+    assert restored.checkpoint_index.size == store.checkpoint_index.size
+    assert list(restored.checkpoint_index.ended) == list(store.checkpoint_index.ended)
+    assert list(restored.breaker_index.timers) == list(store.breaker_index.timers)
+    assert restored.breaker_index.tripped == store.breaker_index.tripped
     assert dump_expiry_queues(rebuilt) == dump_expiry_queues(machine)
     assert dump_lock_index(rebuilt) == dump_lock_index(machine)
-    assert dump_index(again.barrier_index) == dump_index(store.barrier_index)
-    assert dump_index(again.vote_index) == dump_index(store.vote_index)
-    assert dump_index(again.conflict_index) == dump_index(store.conflict_index)
-    assert again.recovering == store.recovering
-    for line in ("tombstone_expiry", "notify_queue"):
-        assert queued_tombstones(rebuilt, line) == queued_tombstones(machine, line), line
-    assert {peer: set(held) for peer, held in again.running.items()} == {
+    assert dump_index(restored.barrier_index) == dump_index(store.barrier_index)
+    assert dump_index(restored.vote_index) == dump_index(store.vote_index)
+    assert dump_index(restored.conflict_index) == dump_index(store.conflict_index)
+    assert restored.recovering == store.recovering
+    for queue in ("tombstone_expiry", "notify_queue"):
+        assert queued_tombstones(rebuilt, queue) == queued_tombstones(machine, queue), queue
+    assert {peer: set(held) for peer, held in restored.running.items()} == {
         peer: set(held) for peer, held in store.running.items()
     }
     for timers in ("attempts", "retries", "starts", "deadlines", "totals"):
-        assert list(getattr(again.timers, timers)) == list(getattr(store.timers, timers)), timers
+        assert list(getattr(restored.timers, timers)) == list(getattr(store.timers, timers)), timers
     first = machine._housekeeper._earliest_due(machine._housekeeper._tracked)
     assert first is None or store.timers.quiet_until <= first, "due, and not looked for"
     handlers = sorted({task.current_handler for task in machine.tasks.values()})
-    heads = [one.ready_head(handlers, 1 << 20) for one in (machine, rebuilt)]
+    heads = [item.ready_head(handlers, 1 << 20) for item in (machine, rebuilt)]
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]
     assert len(heads[0]) == machine.ready_count
-    assert again.throttle_index.dump() == store.throttle_index.dump()
+    assert restored.throttle_index.dump() == store.throttle_index.dump()
     for session in machine.sessions.values():
         assert session.running == len(machine.running_on(session.peer)) <= 999

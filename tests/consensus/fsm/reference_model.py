@@ -1,7 +1,7 @@
-"""The dumb model of the state machine: plain dictionaries, searched from end to end, everything told at once.
+"""A reference model of the task lifecycle, without indexes, budgets or hashes.
 
-Law: as simple as the contract's words; no index, no heap, no budget, no hash. Where it and the machine differ, one is
-wrong.
+The model is kept as simple as the specification, so any difference from the state machine indicates a bug in one of
+them.
 """
 
 from dataclasses import dataclass, field
@@ -30,7 +30,7 @@ class ModelTask:
     by_elapsed: bool = False
     ready_ms: int = 0
     inherited_priority: int = -100
-    """The highest priority of what was submitted to wait for it, and for that."""
+    """Highest priority among the task's direct and indirect dependents."""
 
 
 @dataclass
@@ -48,7 +48,7 @@ class ModelPeerLoss:
 
 
 class Model:
-    """One call is one entry."""
+    """The reference model. Each command method corresponds to one log entry."""
 
     def __init__(self, poison_limit: int) -> None:
         self.poison_limit = poison_limit
@@ -59,12 +59,11 @@ class Model:
         self.wall_ms = 0
         self.fence = 0
 
-    # --- commands -------------------------------------------------------------------------------------------------
     def record_activity(self, peer: str, incarnation: int) -> None:
         session = self.sessions.get(peer)
         if session is not None and session.incarnation == incarnation:
-            for death in self.peer_losses:
-                death.awaited.discard(peer)
+            for loss in self.peer_losses:
+                loss.awaited.discard(peer)
 
     def open(self, peer: str, incarnation: int, ttl_ms: int, slots: int) -> None:
         session = self.sessions.get(peer)
@@ -88,7 +87,7 @@ class Model:
             self.propagate_priority(task)
 
     def propagate_priority(self, task: ModelTask) -> None:
-        """Priority goes up to what the task waits for."""
+        """Pass the task's priority on to its dependencies."""
         for other in [self.tasks[number] for number in task.after]:
             if (
                 other.state in LIVE
@@ -99,9 +98,9 @@ class Model:
                 self.propagate_priority(other)
 
     def begin(self, task: ModelTask, held: bool) -> None:
-        ended = [one for one in task.after if self.tasks[one].state not in LIVE]
+        ended = [dependency for dependency in task.after if self.tasks[dependency].state not in LIVE]
         task.waits = set(task.after) - set(ended)
-        if any(self.tasks[one].state != "succeeded" for one in ended) and not task.run_after_failure:
+        if any(self.tasks[dependency].state != "succeeded" for dependency in ended) and not task.run_after_failure:
             self.end(task, "failed")
         elif held:
             task.state = "held"
@@ -160,9 +159,8 @@ class Model:
                 other.waits.add(task.number)
         self.begin(task, held=False)
 
-    # --- time and death -------------------------------------------------------------------------------------------
     def pass_time(self) -> None:
-        """What is due at the end of every entry."""
+        """Expire sessions and fire timers, as housekeeping does at the end of each entry."""
         due = sorted((s.expires, peer) for peer, s in self.sessions.items() if s.expires <= self.elapsed)
         for _, peer in due:
             self.lose(peer)
@@ -177,12 +175,12 @@ class Model:
     def lose(self, peer: str) -> None:
         lost = self.held_by(peer)
         del self.sessions[peer]
-        shared = [death for death in self.peer_losses if peer in death.awaited]
-        for death in shared:
-            for number in death.counted:
+        shared = [loss for loss in self.peer_losses if peer in loss.awaited]
+        for loss in shared:
+            for number in loss.counted:
                 self.uncount_loss(self.tasks[number])
-            death.counted = []
-            death.awaited.discard(peer)
+            loss.counted = []
+            loss.awaited.discard(peer)
         for task in lost:
             self.requeue(task)
             task.peer_losses += not shared

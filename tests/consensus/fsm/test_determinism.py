@@ -1,4 +1,4 @@
-"""The same entries give the same state, events and answers on every peer, for ever."""
+"""Checks that the same log entries produce the same state, events and results on every peer."""
 
 import os
 import subprocess
@@ -23,10 +23,10 @@ SEEDS = range(16)
 
 
 def traffic(seed: int, steps: int = 400) -> Traffic:
-    made = Traffic(seed)
+    generator = Traffic(seed)
     for _ in range(steps):
-        made.step()
-    return made
+        generator.step()
+    return generator
 
 
 def encode_result(change: ApplyResult) -> bytes:
@@ -34,31 +34,31 @@ def encode_result(change: ApplyResult) -> bytes:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_machine_that_joins_by_snapshot_is_told_apart_by_nothing(seed: int) -> None:
-    made = Traffic(seed)
+def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
+    generator = Traffic(seed)
     other = StateMachine()
     for step in range(400):
-        made.step()
-        log = made.log
+        generator.step()
+        log = generator.log
         change = other.apply(step + 1, 1, log.entries[-1])
         assert encode_result(change) == encode_result(log.changes[-1])
         if step % 40 == 0:
             check_invariants(log.machine)
             other = copy_of(log.machine, 300 + step)
-    assert other.dump() == made.log.machine.dump()
-    assert other.state_hash == made.log.machine.state_hash
-    assert other.next_due() == made.log.machine.next_due()
+    assert other.dump() == generator.log.machine.dump()
+    assert other.state_hash == generator.log.machine.state_hash
+    assert other.next_due() == generator.log.machine.next_due()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_event_of_any_run_follows_the_transition_table(seed: int) -> None:
+def test_events_follow_transition_table(seed: int) -> None:
     states: dict[TaskId, State] = {}
     fences: list[int] = []
     results: Counter[TaskId] = Counter()
-    made = Traffic(seed)
+    generator = Traffic(seed)
     for _ in range(400):
-        made.step()
-        for event in made.log.changes[-1].events:
+        generator.step()
+        for event in generator.log.changes[-1].events:
             if not isinstance(event, TaskEvent):
                 continue
             before = states.get(event.task)
@@ -67,21 +67,20 @@ def test_every_event_of_any_run_follows_the_transition_table(seed: int) -> None:
             if event.kind in ("running", "reconciled"):
                 fences.append(event.fence)
             if event.kind == "reconciled":
-                results[event.task] = 0  # by the task's own rule, an island's result takes the place of another
+                results[event.task] = 0  # A conflict policy may replace an earlier result.
             results[event.task] += event.kind == "succeeded"
     assert fences == sorted(set(fences)), "fences strictly rise"
     assert max(results.values()) == 1, "at most one result is committed"
 
 
-def test_random_traffic_reaches_every_moment_of_the_table_and_every_refusal() -> None:
-    """Otherwise the tests above would prove less than they say."""
+def test_random_traffic_covers_all_transitions_and_main_rejections() -> None:
     kinds: set[str] = set()
     reasons: set[str] = set()
     for seed in range(30):
         for change in traffic(seed).log.changes:
             kinds |= {event.kind for event in change.events}
             reasons |= {outcome.reason for *_, outcome in change.results if isinstance(outcome, Refused)}
-    assert kinds >= {moment for moments in TRANSITIONS.values() for moment in moments}
+    assert kinds >= {kind for allowed in TRANSITIONS.values() for kind in allowed}
     assert reasons >= {"stale_lookup", "unknown_dependency", "no_session", "stale_fence", "not_found", "already_ended"}
     assert reasons >= {"not_held", "not_failed", "not_ended", "superseded"}
     assert reasons >= {"decided", "too_early", "overlaps", "conflict"}
@@ -91,22 +90,21 @@ def test_random_traffic_reaches_every_moment_of_the_table_and_every_refusal() ->
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_in_random_traffic_every_kind_of_ending_is_common(seed: int) -> None:
-    """Otherwise what follows a success, say, would be met by chance only."""
-    endings = Counter(event.kind for change in traffic(seed).log.changes for event in change.events)
-    assert endings["succeeded"] >= 15, endings
-    assert endings["failed"] >= 15, endings
-    assert endings["cancelled"] >= 4, endings
-    assert endings["retrying"] + endings["requeued"] >= 15, endings
+def test_random_traffic_produces_each_outcome_frequently(seed: int) -> None:
+    outcomes = Counter(event.kind for change in traffic(seed).log.changes for event in change.events)
+    assert outcomes["succeeded"] >= 15, outcomes
+    assert outcomes["failed"] >= 15, outcomes
+    assert outcomes["cancelled"] >= 4, outcomes
+    assert outcomes["retrying"] + outcomes["requeued"] >= 15, outcomes
 
 
-def test_random_traffic_meets_everything_that_keeps_a_task_waiting() -> None:
+def test_random_traffic_covers_all_blocking_reasons() -> None:
     waited: Counter[str] = Counter()
     for seed in range(10):
-        made = Traffic(seed)
+        generator = Traffic(seed)
         for _ in range(400):
-            made.step()
-            waited.update(made.log.machine.count_by_blocking_reason().keys())
+            generator.step()
+            waited.update(generator.log.machine.count_by_blocking_reason().keys())
     kinds = ("", "paused", "throttled", "quota", "circuit_open", "no_suitable_peer", "no_free_peer")
     assert all(waited[kind] >= 3 for kind in kinds), waited
 
@@ -121,15 +119,15 @@ print(fingerprint())
 def fingerprint() -> str:
     digest = blake2b(digest_size=16)
     for seed in (1, 2):
-        made = Traffic(seed)
+        generator = Traffic(seed)
         for _ in range(300):
-            made.step()
-            digest.update(encode_result(made.log.changes[-1]))
-        digest.update(made.log.machine.dump())
+            generator.step()
+            digest.update(encode_result(generator.log.changes[-1]))
+        digest.update(generator.log.machine.dump())
     return digest.hexdigest()
 
 
-def test_nothing_depends_on_the_order_of_hashes() -> None:
+def test_state_is_independent_of_python_hash_seed() -> None:
     fingerprints = set()
     for hash_seed in ("0", "1", "4711"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}

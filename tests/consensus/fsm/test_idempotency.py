@@ -1,4 +1,4 @@
-"""Commands under a key of whoever asks."""
+"""Tests for commands with idempotency keys."""
 
 import msgspec
 
@@ -13,7 +13,7 @@ def put(key: str, value: bytes, expect: int | None = None) -> IdempotentCommand:
     return IdempotentCommand(key, msgspec.msgpack.encode(command))
 
 
-def test_what_comes_again_under_its_key_is_done_once_and_told_the_same() -> None:
+def test_repeated_key_returns_first_result() -> None:
     log = LogHarness()
     first = log.done(put("k", b"1", expect=0))
     assert log.done(put("k", b"1", expect=0)) == first
@@ -23,7 +23,7 @@ def test_what_comes_again_under_its_key_is_done_once_and_told_the_same() -> None
     check_invariants(log.machine)
 
 
-def test_a_refusal_is_not_remembered() -> None:
+def test_rejection_does_not_consume_key() -> None:
     log = LogHarness()
     log.rejected(put("k", b"1", expect=9), "version_mismatch", "expect")
     log.done(put("other", b"1"))
@@ -31,7 +31,7 @@ def test_a_refusal_is_not_remembered() -> None:
     assert log.done(put("k", b"3"))
 
 
-def test_keys_are_forgotten_in_time() -> None:
+def test_idempotency_key_expires() -> None:
     log = LogHarness()
     first = log.done(put("k", b"1"))
     log.wait(RETENTION_MS - 2)
@@ -41,8 +41,7 @@ def test_keys_are_forgotten_in_time() -> None:
     check_invariants(log.machine)
 
 
-def test_one_that_carries_another_is_no_command() -> None:
-    """However deep they are packed, nothing is unpacked more than once."""
+def test_nested_idempotent_command_is_rejected() -> None:
     log = LogHarness()
     packed = put("k", b"1")
     for _ in range(3):
@@ -50,26 +49,25 @@ def test_one_that_carries_another_is_no_command() -> None:
     log.rejected(packed, "malformed")
 
 
-def test_a_task_is_tried_again_once_under_a_key_whatever_was_looked_up_for_it() -> None:
+def test_retry_is_idempotent_despite_different_lookup_index() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
 
-    def again(number: int) -> IdempotentCommand:
+    def retry(number: int) -> IdempotentCommand:
         return IdempotentCommand("k", msgspec.msgpack.encode(RetryTask(id_of(number), b"", log.machine.index)))
 
     log.claim(1)
     log.fail(1)
-    first = log.done(again(1))
+    first = log.done(retry(1))
     log.claim(1)
     log.fail(1)
-    assert log.done(again(1)) == first
+    assert log.done(retry(1)) == first
     assert log.state(1) == "failed"
-    log.rejected(again(2), "key_reused", "Idempotency-Key")
+    log.rejected(retry(2), "key_reused", "Idempotency-Key")
 
 
 def test_until_all_know_better_what_was_looked_up_makes_another_wish() -> None:
-    """As older versions have it: else their states would differ."""
     log = LogHarness(level=1)
     log.open()
     log.submit(new(1))

@@ -1,4 +1,4 @@
-"""Peers on different versions of Python reach the same state, and compare it."""
+"""Checks that the state and its schema hash do not depend on the Python version."""
 
 import ast
 
@@ -13,23 +13,25 @@ from tests.consensus.fsm.harness import LogHarness
 
 
 @pytest.mark.parametrize("name", ["Zürich", "\U0001fa77", "\U0001fae9", "\U00050000"])
-def test_a_refusal_is_the_same_whichever_characters_the_interpreter_knows(name: str) -> None:
-    """Known to all, since Python 3.12, since 3.14, and to none."""
-    refused = LogHarness().do(CastVote("default", name, "x", "yes", ""))
-    assert refused == Refused("not_found", f"there is no vote '{name}' (any more)", "name")
+def test_quoting_is_independent_of_unicode_version(name: str) -> None:
+    """The characters are known to all Python versions, since 3.12, since 3.14, and to none."""
+    rejection = LogHarness().do(CastVote("default", name, "x", "yes", ""))
+    assert rejection == Refused("not_found", f"there is no vote '{name}' (any more)", "name")
 
 
 @given(st.text() | st.text("'\"\\\n\u202eü"))
-def test_a_quoted_name_can_be_read_back(name: str) -> None:
+def test_quoted_name_is_valid_python_literal(name: str) -> None:
     assert ast.literal_eval(quoted(name)) == name
 
 
 @given(st.text(st.characters(max_codepoint=0xFF)) | st.text("'\"\\\x1b\u202e"))
-def test_plain_names_and_control_characters_are_quoted_as_python_does(name: str) -> None:
+def test_quoting_matches_repr_for_latin1_and_control_characters(name: str) -> None:
     assert quoted(name) == repr(name)
 
 
-def test_the_shape_changes_with_tables_and_fields_only() -> None:
-    """Whoever adds one writes the new value here. If anything else changes it, a docstring or another version of
-    Python or msgspec, peers of one release silently cease to compare their states."""
+def test_schema_hash_is_stable() -> None:
+    """Update the expected value when you add a table or field.
+
+    If anything else changed the hash, peers of the same release would silently stop comparing their states.
+    """
     assert schema_hash().hex() == "de2a29ea"

@@ -1,4 +1,4 @@
-"""The machine beside a dumb model of it."""
+"""Compares the state machine with the reference model under random commands."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -37,8 +37,10 @@ RULE = Retry(max=1, schedule=(1,))
 
 
 class ModelComparison(RuleBasedStateMachine):
-    """Every rule is one entry. The submitter knows history, as a peer would. Sessions do not offer the handler, so
-    that no run times are known, which would enter the order."""
+    """Applies each rule as one log entry to both the state machine and the model.
+
+    Sessions do not register the handler, so measured run times cannot affect the task order.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -50,7 +52,7 @@ class ModelComparison(RuleBasedStateMachine):
         self.model.elapsed, self.model.wall_ms = self.log.elapsed, self.log.wall_ms
 
     def entry(self, command: Command | None, peer: str = "a") -> Applied | None:
-        """Both clocks move; the machine applies; the caller then tells the model, before `settle`."""
+        """Apply an entry to the state machine and advance the model's clocks. The caller then updates the model."""
         ops = [] if command is None else [self.log.op(command, peer, self.incarnations[peer])]
         change = self.log.entry(ops)
         self.history.update({row.id: row for row in change.ended})
@@ -60,7 +62,7 @@ class ModelComparison(RuleBasedStateMachine):
         return change.results[0][3] if change.results else None
 
     def rejected(self, command: Command, peer: str = "a") -> None:
-        """Refused; that nothing has changed but by time is seen by the invariants, which compare with the model."""
+        """Assert that a command is rejected. The invariants verify that it changed nothing."""
         assert isinstance(self.entry(command, peer), Refused)
         self.model.pass_time()
 
@@ -96,7 +98,7 @@ class ModelComparison(RuleBasedStateMachine):
         recent = list(self.model.tasks)[-6:]
         after = tuple(data.draw(st.lists(st.sampled_from(recent), max_size=3, unique=True))) if recent else ()
         not_before_ms = self.log.wall_ms + later_ms if later_ms else 0
-        asked = new(
+        new_task = new(
             number,
             after=after,
             priority=priority,
@@ -106,11 +108,11 @@ class ModelComparison(RuleBasedStateMachine):
             retry=retry,
             run_after_failure=run_after_failure,
         )
-        rows = [self.history[id_of(one)] for one in after if id_of(one) in self.history]
+        rows = [self.history[id_of(dependency)] for dependency in after if id_of(dependency) in self.history]
         found = tuple(
             [FinishedDependency(row.id, row.state, row.result) for row in rows if row.state in TERMINAL_STATES]
         )
-        assert self.done(Submit((asked,), self.log.machine.index, found)) == [id_of(number)]
+        assert self.done(Submit((new_task,), self.log.machine.index, found)) == [id_of(number)]
         retries = retry.max if retry else 0
         task = ModelTask(number, after, priority, not_before_ms, timeout_ms, retries, run_after_failure)
         self.model.submit(task, held)
@@ -157,10 +159,10 @@ class ModelComparison(RuleBasedStateMachine):
 
     @rule(
         data=st.data(),
-        how=st.sampled_from(("succeed", "succeed", "fail", "give back")),
+        outcome=st.sampled_from(("succeed", "succeed", "fail", "give back")),
         stale=st.sampled_from((0, 0, 1)),
     )
-    def finish(self, data: st.DataObject, how: str, stale: int) -> None:
+    def finish(self, data: st.DataObject, outcome: str, stale: int) -> None:
         task = self.draw_task(data, "running")
         if task is None:
             return
@@ -169,14 +171,14 @@ class ModelComparison(RuleBasedStateMachine):
             "fail": SetError(TaskError("Broken", "it broke"), 700),
             "give back": Requeue("full"),
         }
-        command = Finish(id_of(task.number), task.fence - stale, (endings[how],))
+        command = Finish(id_of(task.number), task.fence - stale, (endings[outcome],))
         if stale:
             self.rejected(command)
             return
         self.done(command)
-        if how == "succeed":
+        if outcome == "succeed":
             self.model.end(task, "succeeded")
-        elif how == "fail":
+        elif outcome == "fail":
             self.model.fail(task, 700)
         else:
             self.model.requeue(task)
@@ -212,8 +214,8 @@ class ModelComparison(RuleBasedStateMachine):
             return
         row = self.history.get(id_of(task.number))
         record = encode(row) if row is not None else b""
-        rows = [self.history[id_of(one)] for one in task.after if id_of(one) in self.history]
-        found = tuple([FinishedDependency(one.id, one.state, one.result) for one in rows])
+        rows = [self.history[id_of(dependency)] for dependency in task.after if id_of(dependency) in self.history]
+        found = tuple([FinishedDependency(dependency.id, dependency.state, dependency.result) for dependency in rows])
         command = RetryTask(id_of(task.number), record, self.log.machine.index, found)
         if task.state != "failed":
             self.rejected(command)

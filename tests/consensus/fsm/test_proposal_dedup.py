@@ -1,4 +1,4 @@
-"""Each operation of a client is applied once."""
+"""Tests for the deduplication of proposals."""
 
 import msgspec
 
@@ -13,7 +13,7 @@ def op(number: int, command: Command = SUBMIT, floor: int = 0, peer: str = "a", 
     return msgspec.Raw(encode(Op(peer, incarnation, number, floor, encode(command))))
 
 
-def test_an_operation_that_comes_again_changes_nothing_and_is_told_the_same() -> None:
+def test_duplicate_operation_returns_cached_result() -> None:
     log = LogHarness()
     first = log.entry([op(5), op(5)]).results
     assert first == [("a", 1, 5, Done([id_of(1)]))] * 2
@@ -23,16 +23,16 @@ def test_an_operation_that_comes_again_changes_nothing_and_is_told_the_same() ->
     assert log.machine.recorded("a", 1, 5) == Done([id_of(1)])
 
 
-def test_a_refusal_is_remembered_too_so_that_a_late_repetition_cannot_succeed() -> None:
+def test_cached_rejection_prevents_late_duplicate_from_succeeding() -> None:
     log = LogHarness()
     impossible = Submit((new(2, after=(1,)),))
-    (answer,) = log.entry([op(1, impossible)]).results
+    (result,) = log.entry([op(1, impossible)]).results
     log.submit(new(1))
-    assert log.entry([op(1, impossible)]).results == [answer]
+    assert log.entry([op(1, impossible)]).results == [result]
     assert id_of(2) not in log.machine.tasks
 
 
-def test_below_the_floor_nothing_is_applied_and_nothing_told() -> None:
+def test_acknowledged_operation_is_ignored() -> None:
     log = LogHarness()
     log.entry([op(1), op(2, Submit((new(2),)), floor=2)])
     assert log.machine.recorded("a", 1, 1) == Done([id_of(1)]), "the outcomes of one entry are dropped together"
@@ -44,16 +44,16 @@ def test_below_the_floor_nothing_is_applied_and_nothing_told() -> None:
     check_invariants(log.machine)
 
 
-def test_numbers_far_above_the_lowest_unanswered_are_refused_and_not_remembered() -> None:
+def test_operation_beyond_window_is_rejected_and_not_cached() -> None:
     log = LogHarness()
-    (answer,) = log.entry([op(WINDOW)]).results
-    assert isinstance(answer[3], Refused)
-    assert answer[3].reason == "window"
+    (result,) = log.entry([op(WINDOW)]).results
+    assert isinstance(result[3], Refused)
+    assert result[3].reason == "window"
     assert log.machine.recorded("a", 1, WINDOW) is None
     assert isinstance(log.entry([op(WINDOW, floor=1)]).results[0][3], Done)
 
 
-def test_the_table_stays_as_small_as_what_is_unanswered() -> None:
+def test_dedup_table_drops_acknowledged_results() -> None:
     log = LogHarness()
     for number in range(1, 500):
         log.entry([op(number, Submit(()), floor=number - 3)])
@@ -61,18 +61,18 @@ def test_the_table_stays_as_small_as_what_is_unanswered() -> None:
     check_invariants(log.machine)
 
 
-def test_operations_of_an_older_life_are_refused_and_leave_no_record() -> None:
+def test_operation_of_old_incarnation_is_rejected() -> None:
     log = LogHarness()
     log.entry([op(1, OpenSession("a", 2, TTL_MS, PeerDescriptor("", 1, ())), incarnation=2)])
-    before, told = content(log.machine), dict(log.machine._store.proposal_results.records)
+    before, cached = content(log.machine), dict(log.machine._store.proposal_results.records)
     change = log.entry([op(1)])
-    assert [answer[3].reason for answer in change.results if isinstance(answer[3], Refused)] == ["superseded"]
+    assert [result[3].reason for result in change.results if isinstance(result[3], Refused)] == ["superseded"]
     assert log.machine.recorded("a", 1, 1) is None
     assert content(log.machine) == before
-    assert log.machine._store.proposal_results.records == told
+    assert log.machine._store.proposal_results.records == cached
 
 
-def test_a_new_life_begins_with_an_empty_record() -> None:
+def test_new_incarnation_clears_cached_results() -> None:
     log = LogHarness()
     log.entry([op(1)])
     log.entry([op(1, Submit((new(2),)), incarnation=2)])
@@ -81,14 +81,14 @@ def test_a_new_life_begins_with_an_empty_record() -> None:
     check_invariants(log.machine)
 
 
-def test_two_lives_in_one_entry() -> None:
+def test_incarnation_can_change_within_one_entry() -> None:
     log = LogHarness()
-    answers = log.entry([op(1), op(1, Submit((new(2),)), incarnation=2), op(2)]).results
-    assert [type(answer[3]) for answer in answers] == [Done, Done, Refused]
+    results = log.entry([op(1), op(1, Submit((new(2),)), incarnation=2), op(2)]).results
+    assert [type(result[3]) for result in results] == [Done, Done, Refused]
     check_invariants(log.machine)
 
 
-def test_what_was_told_survives_a_snapshot() -> None:
+def test_cached_results_survive_snapshot() -> None:
     log = LogHarness()
     log.entry([op(1), op(2, Submit((new(2, after=(9,)),)))])
     check_invariants(log.machine)

@@ -1,6 +1,6 @@
-"""What a million tasks cost.
+"""Checks that the work per operation does not grow with the number of tasks.
 
-Law: work per operation does not grow with the table. Counted where it can be, so that a busy computer cannot fail it.
+The tests count work instead of timing it, so a busy host cannot make them fail.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ BUDGET = 1_000
 
 
 @pytest.mark.parametrize("kind", ["retries", "starts", "attempts", "stubs"])
-def test_a_due_crowd_is_worked_off_a_thousand_per_entry(kind: str) -> None:
+def test_housekeeping_stays_within_budget_per_entry(kind: str) -> None:
     log = LogHarness()
     count = 2_500
     prepare: dict[str, Callable[[], object]] = {
@@ -28,11 +28,11 @@ def test_a_due_crowd_is_worked_off_a_thousand_per_entry(kind: str) -> None:
     log.wait(60_000)
     entries = 1
     while log.machine.due(log.elapsed, log.wall_ms):
-        tasks, stubs = len(log.machine.tasks), len(log.machine.tombstones)
+        tasks, tombstones = len(log.machine.tasks), len(log.machine.tombstones)
         log.entry([])
         entries += 1
         assert (
-            len(log.changes[-1].events) + stubs - len(log.machine.tombstones) - (tasks - len(log.machine.tasks))
+            len(log.changes[-1].events) + tombstones - len(log.machine.tombstones) - (tasks - len(log.machine.tasks))
             <= BUDGET
         )
     assert entries >= 3
@@ -67,10 +67,10 @@ def create_tombstones(log: LogHarness, count: int) -> None:
         log.cancel(number)
 
 
-# Slow: a million records have to be made.
+# Slow because it creates a million records.
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_million_tasks_are_taken_claimed_and_walked() -> None:
+def test_million_tasks_can_be_submitted_claimed_and_snapshotted() -> None:
     log = LogHarness()
     log.open(slots=999)
     for first in range(1, 1_000_001, 10_000):
@@ -82,9 +82,9 @@ def test_a_million_tasks_are_taken_claimed_and_walked() -> None:
     head = machine.ready_head(("h", "other"), 100)
     assert len(log.done(Claim("a", 1, tuple((task.id, 0) for task in head)))) == 100
     assert len(machine.running_on("a")) == 100
-    walk = machine.begin_snapshot()
+    writer = machine.begin_snapshot()
     longest, chunks = 0, 0
-    while (chunk := walk.chunk(256 * 1024)) is not None:
+    while (chunk := writer.chunk(256 * 1024)) is not None:
         longest, chunks = max(longest, len(chunk)), chunks + 1
         if chunks == 3:
             log.wait(TTL_MS)

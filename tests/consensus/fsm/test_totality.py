@@ -1,4 +1,4 @@
-"""No data can make `apply` raise, and what is refused changes nothing."""
+"""Checks that no log data can make `apply` raise and that rejected commands change nothing."""
 
 from typing import get_args
 
@@ -21,7 +21,7 @@ def busy() -> LogHarness:
 
 
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_entry_change_nothing(data: bytes) -> None:
+def test_invalid_entry_changes_nothing(data: bytes) -> None:
     log = busy()
     before = content(log.machine)
     log.raw(data)
@@ -29,7 +29,7 @@ def test_bytes_that_are_no_entry_change_nothing(data: bytes) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_command_are_refused_and_change_nothing(data: bytes) -> None:
+def test_invalid_command_is_rejected(data: bytes) -> None:
     log = busy()
     before = content(log.machine)
     change = log.entry([msgspec.Raw(encode(Op("x", 1, 1, 0, data)))])
@@ -50,16 +50,16 @@ JUNK = st.recursive(
 
 
 @given(st.lists(JUNK, max_size=4))
-def test_operations_that_are_none_are_passed_over_and_the_others_applied(junk: list[object]) -> None:
+def test_invalid_operations_are_skipped_and_valid_ones_applied(junk: list[object]) -> None:
     log = busy()
-    ops = [msgspec.Raw(encode(one)) for one in junk]
+    ops = [msgspec.Raw(encode(item)) for item in junk]
     good = log.op(Submit((new(9),)))
     log.entry([*ops, good])
     assert id_of(9) in log.machine.tasks
     check_invariants(log.machine)
 
 
-TAGS = st.sampled_from([one.__struct_config__.tag for one in get_args(Command)])
+TAGS = st.sampled_from([item.__struct_config__.tag for item in get_args(Command)])
 WORDS = st.sampled_from(["a", "h", "", id_of(1), id_of(2), id_of(3), id_of(4), "\x00", "é" * 300])
 NUMBERS = st.sampled_from([0, 1, 2, 3, 999, 1000, 1 << 46, (1 << 46) + 1, 1 << 48, 1 << 62, (1 << 64) - 1, -1])
 LEAVES = WORDS | NUMBERS | st.none() | st.booleans() | st.binary(max_size=4)
@@ -67,7 +67,7 @@ FIELDS = st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=4), max_lea
 
 
 @given(st.lists(st.tuples(TAGS, st.lists(FIELDS, max_size=6)), max_size=6))
-def test_whatever_follows_a_known_tag_apply_goes_on_and_the_state_stays_sound(
+def test_arbitrary_command_fields_preserve_invariants(
     commands: list[tuple[str, list[object]]],
 ) -> None:
     log = busy()
@@ -79,7 +79,7 @@ def test_whatever_follows_a_known_tag_apply_goes_on_and_the_state_stays_sound(
 
 
 @given(st.data())
-def test_a_good_entry_with_one_byte_changed_stops_nobody(data: st.DataObject) -> None:
+def test_corrupted_byte_in_entry_preserves_invariants(data: st.DataObject) -> None:
     log = busy()
     commands: list[Command] = [Submit((new(8, after=(1,)), new(9))), Claim("a", 1, ((id_of(2), 0),))]
     commands.append(Finish(id_of(1), 1, (SetResult(b"1"),)))
@@ -94,7 +94,7 @@ def test_a_good_entry_with_one_byte_changed_stops_nobody(data: st.DataObject) ->
 
 
 @pytest.mark.parametrize("depth", [17, 900, 1_000, 100_000])
-def test_deep_nesting_is_refused_at_the_same_depth_however_deep_the_callers_stack_is(depth: int) -> None:
+def test_deeply_nested_entry_is_ignored(depth: int) -> None:
     log = busy()
     before = content(log.machine)
     deep = b"\x91" * depth + b"\x01"
@@ -106,7 +106,7 @@ def test_deep_nesting_is_refused_at_the_same_depth_however_deep_the_callers_stac
 
 
 @pytest.mark.parametrize(("elapsed", "stamp"), [(1 << 46, 1 << 62), (0, 0)])
-def test_times_may_jump_to_their_bounds_or_back(elapsed: int, stamp: int) -> None:
+def test_clocks_accept_extreme_values_and_never_go_back(elapsed: int, stamp: int) -> None:
     log = busy()
     times = log.machine.elapsed, log.machine.stamp
     log.raw(encode(LogEntry(elapsed, stamp, False, [])))
@@ -115,7 +115,7 @@ def test_times_may_jump_to_their_bounds_or_back(elapsed: int, stamp: int) -> Non
     check_invariants(log.machine)
 
 
-def test_the_largest_numbers_that_are_taken_can_be_stored() -> None:
+def test_largest_accepted_numbers_can_be_stored() -> None:
     log = LogHarness()
     log.raw(encode(LogEntry(1 << 46, 1 << 62, False, [])))
     log.open(incarnation=1 << 48)
@@ -125,7 +125,7 @@ def test_the_largest_numbers_that_are_taken_can_be_stored() -> None:
     check_invariants(log.machine)
 
 
-def test_an_entry_is_applied_once_and_in_order() -> None:
+def test_apply_raises_on_repeated_index() -> None:
     machine = StateMachine()
     machine.apply(3, 1, b"")
     with pytest.raises(ValueError, match="in order"):

@@ -1,4 +1,4 @@
-"""Short ways to ask a machine for locks."""
+"""Helpers for sending lock commands to a state machine."""
 
 from typing import Any
 
@@ -14,32 +14,32 @@ def begin(log: LogHarness, *sessions: str, ttl_ms: int = TTL_MS) -> None:
         log.done(OpenClientSession(session, ttl_ms))
 
 
-def acquire_command(session: str, *names: str, key: str = "k", **more: Any) -> Acquire:
-    """By the owner that is the session itself, for as long as a minute."""
+def acquire_command(session: str, *names: str, key: str = "k", **overrides: Any) -> Acquire:
+    """Build an `Acquire` command for a session, with a default wait timeout of one minute."""
     return Acquire(
-        more.pop("kind", "lock"),
+        overrides.pop("kind", "lock"),
         "default",
         names,
         session,
-        more.pop("owner", ""),
+        overrides.pop("owner", ""),
         key,
-        wait_ms=more.pop("wait_ms", 60_000),
-        **more,
+        wait_ms=overrides.pop("wait_ms", 60_000),
+        **overrides,
     )
 
 
-def acquire(log: LogHarness, session: str, *names: str, **more: Any) -> tuple[int, ...]:
-    """The request's number, then its fences if it has all."""
-    outcome: Applied = log.do(acquire_command(session, *names, **more))
+def acquire(log: LogHarness, session: str, *names: str, **overrides: Any) -> tuple[int, ...]:
+    """Request locks. Return the request number, followed by the fencing tokens if all were granted."""
+    outcome: Applied = log.do(acquire_command(session, *names, **overrides))
     assert isinstance(outcome, Done), outcome
     return tuple(map(int, outcome.value))
 
 
-def release(log: LogHarness, session: str, name: str, **more: Any) -> None:
-    """What the session holds there."""
-    kind = more.pop("kind", "lock")
-    (place,) = [one for one in holders(log, name, kind) if one.lease == session]
-    log.done(Release(kind, "default", name, session, place.owner, place.fence, **more))
+def release(log: LogHarness, session: str, name: str, **overrides: Any) -> None:
+    """Release a lock that the session holds."""
+    kind = overrides.pop("kind", "lock")
+    (ticket,) = [holder for holder in holders(log, name, kind) if holder.lease == session]
+    log.done(Release(kind, "default", name, session, ticket.owner, ticket.fence, **overrides))
 
 
 def end(log: LogHarness, session: str) -> None:
@@ -51,10 +51,10 @@ def holders(log: LogHarness, name: str, kind: str = "lock") -> list[LockTicket]:
 
 
 def held(log: LogHarness, name: str, kind: str = "lock") -> list[str]:
-    """The sessions that hold it."""
-    return [place.lease for place in holders(log, name, kind)]
+    """Return the sessions that hold a lock."""
+    return [ticket.lease for ticket in holders(log, name, kind)]
 
 
 def waiting(log: LogHarness, name: str, kind: str = "lock") -> list[str]:
-    """The sessions in line, the next one first."""
-    return [place.lease for place in log.machine.coordination.waiting((kind, "default", name), 1_000)]
+    """Return the sessions that wait for a lock, in queue order."""
+    return [ticket.lease for ticket in log.machine.coordination.waiting((kind, "default", name), 1_000)]

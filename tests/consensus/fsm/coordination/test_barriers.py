@@ -1,4 +1,4 @@
-"""Barriers and latches in the replicated state."""
+"""Tests for barriers and latches."""
 
 from typing import Any
 
@@ -23,31 +23,31 @@ RETENTION_MS = 60_000
 
 @pytest.fixture
 def log() -> LogHarness:
-    """With three clients."""
+    """Return a harness with three client sessions."""
     log = LogHarness()
     begin(log, "a", "b", "c")
     return log
 
 
-def arrive_command(party: str, parties: int = 3, key: str = "1", **more: Any) -> Arrive:
-    """By the session of the same name, for ten minutes."""
+def arrive_command(party: str, parties: int = 3, key: str = "1", **overrides: Any) -> Arrive:
+    """Build an `Arrive` command that uses the party's name as its session and a ten-minute timeout."""
     return Arrive(
-        more.pop("kind", "barrier"),
+        overrides.pop("kind", "barrier"),
         "default",
-        more.pop("name", "gate"),
+        overrides.pop("name", "gate"),
         party,
         key,
-        more.pop("life", party),
+        overrides.pop("life", party),
         parties,
-        more.pop("patience_ms", 600_000),
-        retention_ms=more.pop("kept_ms", RETENTION_MS),
-        **more,
+        overrides.pop("patience_ms", 600_000),
+        retention_ms=overrides.pop("kept_ms", RETENTION_MS),
+        **overrides,
     )
 
 
-def arrive(log: LogHarness, party: str, parties: int = 3, key: str = "1", **more: Any) -> tuple[int, str]:
-    """The round's number, and its state."""
-    outcome = log.do(arrive_command(party, parties, key, **more))
+def arrive(log: LogHarness, party: str, parties: int = 3, key: str = "1", **overrides: Any) -> tuple[int, str]:
+    """Arrive at the barrier, and return the generation's number and state."""
+    outcome = log.do(arrive_command(party, parties, key, **overrides))
     assert isinstance(outcome, Done), outcome
     return int(outcome.value[0]), outcome.value[1]
 
@@ -58,13 +58,13 @@ def leave(log: LogHarness, party: str, key: str = "out") -> tuple[int, str]:
 
 
 def present(log: LogHarness, kind: str = "barrier") -> list[str]:
-    """Who is at the current round."""
+    """Return the parties that have arrived in the current generation."""
     coordination = log.machine.coordination
     current = coordination.current_generation((kind, "default", "gate"))
-    return [] if current is None else [one.party for one in coordination.arrivals(current.number, 100)]
+    return [] if current is None else [arrival.party for arrival in coordination.arrivals(current.number, 100)]
 
 
-def test_all_pass_in_the_entry_in_which_the_last_arrives(log: LogHarness) -> None:
+def test_barrier_passes_in_entry_of_last_arrival(log: LogHarness) -> None:
     first, state = arrive(log, "a")
     assert (state, arrive(log, "b")) == ("open", (first, "open"))
     assert arrive(log, "c") == (first, "passed")
@@ -72,7 +72,7 @@ def test_all_pass_in_the_entry_in_which_the_last_arrives(log: LogHarness) -> Non
     check_invariants(log.machine)
 
 
-def test_an_arrival_repeated_is_told_the_same_and_never_counts_for_the_next_round(log: LogHarness) -> None:
+def test_repeated_arrival_does_not_count_for_next_generation(log: LogHarness) -> None:
     for party in "abc":
         arrive(log, party)
     after, _ = arrive(log, "a", key="2")
@@ -83,7 +83,7 @@ def test_an_arrival_repeated_is_told_the_same_and_never_counts_for_the_next_roun
     assert arrive(log, "a", key="2") == (after, "open")
 
 
-def test_a_party_started_again_takes_its_own_place(log: LogHarness) -> None:
+def test_restarted_party_takes_over_its_arrival(log: LogHarness) -> None:
     arrive(log, "a", 2)
     begin(log, "d")
     assert arrive(log, "a", 2, key="again", life="d")[1] == "open"
@@ -93,7 +93,7 @@ def test_a_party_started_again_takes_its_own_place(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_who_dies_breaks_the_round_for_all(log: LogHarness) -> None:
+def test_lost_party_breaks_barrier(log: LogHarness) -> None:
     arrive(log, "a")
     number, _ = arrive(log, "b")
     end(log, "a")
@@ -106,7 +106,7 @@ def test_who_dies_breaks_the_round_for_all(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_or_the_others_pass_without_it_unless_it_comes_back(log: LogHarness) -> None:
+def test_shrinking_barrier_passes_without_lost_party(log: LogHarness) -> None:
     arrive(log, "a", on_death="shrink")
     end(log, "a")
     assert arrive(log, "b", on_death="shrink")[1] == "open"
@@ -118,14 +118,14 @@ def test_or_the_others_pass_without_it_unless_it_comes_back(log: LogHarness) -> 
     check_invariants(log.machine)
 
 
-def test_who_waits_no_more_is_to_the_others_as_if_it_had_died(log: LogHarness) -> None:
+def test_withdrawing_party_breaks_barrier(log: LogHarness) -> None:
     number, _ = arrive(log, "a")
     arrive(log, "b")
     assert leave(log, "a") == (number, "broken")
     assert arrive(log, "b") == (number, "broken")
 
 
-def test_the_patience_of_one_is_the_patience_of_all(log: LogHarness) -> None:
+def test_shortest_timeout_applies_to_all_parties(log: LogHarness) -> None:
     arrive(log, "a", patience_ms=5_000)
     number, _ = arrive(log, "b", patience_ms=2_000)
     log.wait(1_998)
@@ -137,7 +137,7 @@ def test_the_patience_of_one_is_the_patience_of_all(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_whoever_comes_says_the_same_as_the_first(log: LogHarness) -> None:
+def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
     arrive(log, "a")
     log.rejected(arrive_command("b", 4), "differs", "parties")
     log.rejected(arrive_command("b", on_death="shrink"), "differs", "on_death")
@@ -145,7 +145,7 @@ def test_whoever_comes_says_the_same_as_the_first(log: LogHarness) -> None:
     log.rejected(arrive_command("b", life="nobody"), "no_session", "session")
 
 
-def test_what_passes_once_stays_open_until_it_is_forgotten_or_cleared(log: LogHarness) -> None:
+def test_one_shot_barrier_stays_passed_until_cleared(log: LogHarness) -> None:
     for party in "ab":
         arrive(log, party, 2, style="once")
     assert arrive(log, "c", 2, style="once")[1] == "passed"
@@ -156,7 +156,7 @@ def test_what_passes_once_stays_open_until_it_is_forgotten_or_cleared(log: LogHa
     check_invariants(log.machine)
 
 
-def test_nothing_is_left_of_a_barrier_when_its_time_is_over(log: LogHarness) -> None:
+def test_barrier_records_are_deleted_after_retention(log: LogHarness) -> None:
     for party in "abc":
         arrive(log, party, life="")
     log.wait(RETENTION_MS - 2)
@@ -167,63 +167,61 @@ def test_nothing_is_left_of_a_barrier_when_its_time_is_over(log: LogHarness) -> 
     assert arrive(log, "a", life="")[1] == "open"
 
 
-def test_a_cyclic_barrier_keeps_only_its_last_rounds(log: LogHarness) -> None:
-    for turn in range(30):
+def test_cyclic_barrier_retains_only_latest_generation(log: LogHarness) -> None:
+    for cycle in range(30):
         for party in "abc":
-            arrive(log, party, key=str(turn))
+            arrive(log, party, key=str(cycle))
     assert len(log.machine._store.generations.records) == 1
     assert len(log.machine._store.arrivals.records) == 3
     check_invariants(log.machine)
 
 
-# --- two doors --------------------------------------------------------------------------------------------------------
-def enter_all(log: LogHarness, **more: Any) -> int:
-    return max(arrive(log, party, style="double", **more)[0] for party in "abc")
+def enter_all(log: LogHarness, **overrides: Any) -> int:
+    return max(arrive(log, party, style="double", **overrides)[0] for party in "abc")
 
 
-def test_those_who_enter_together_leave_together(log: LogHarness) -> None:
+def test_double_barrier_parties_leave_together(log: LogHarness) -> None:
     log.rejected(Depart("default", "gate", "a", "out", 1_000), "not_inside", "party")
     enter_all(log)
-    way_out, state = leave(log, "a")
-    assert (state, leave(log, "a")) == ("open", (way_out, "open"))
+    exit_generation, state = leave(log, "a")
+    assert (state, leave(log, "a")) == ("open", (exit_generation, "open"))
     begin(log, "d")
     log.rejected(arrive_command("d", style="double"), "occupied", "name")
     check_invariants(log.machine)
     leave(log, "b")
-    assert leave(log, "c") == (way_out, "passed")
-    assert leave(log, "a") == (way_out, "passed")
+    assert leave(log, "c") == (exit_generation, "passed")
+    assert leave(log, "a") == (exit_generation, "passed")
     check_invariants(log.machine)
     assert arrive(log, "a", key="2", style="double")[1] == "open"
 
 
-def test_who_dies_inside_breaks_the_way_out(log: LogHarness) -> None:
+def test_party_lost_inside_double_barrier_breaks_exit(log: LogHarness) -> None:
     number = enter_all(log)
-    way_out, _ = leave(log, "a")
+    exit_generation, _ = leave(log, "a")
     end(log, "b")
     assert log.kinds()[-1] == "broken"
-    assert leave(log, "a") == leave(log, "c") == (way_out, "broken")
+    assert leave(log, "a") == leave(log, "c") == (exit_generation, "broken")
     assert arrive(log, "c", style="double") == (number, "passed"), "that they entered stays true"
     check_invariants(log.machine)
     log.wait(RETENTION_MS + 1)
     assert not log.machine._store.generations.records
 
 
-def test_or_the_others_leave_without_it(log: LogHarness) -> None:
+def test_shrinking_double_barrier_exits_without_lost_party(log: LogHarness) -> None:
     enter_all(log, on_death="shrink")
     leave(log, "a")
-    end(log, "a")  # it has left already
+    end(log, "a")  # Party a has already left.
     leave(log, "b")
     end(log, "c")
     assert log.kinds()[-1] == "passed"
     check_invariants(log.machine)
 
 
-# --- latches ----------------------------------------------------------------------------------------------------------
 def count_down(log: LogHarness, party: str, key: str = "1") -> str:
     return arrive(log, party, 2, key, kind="latch", life="", on_death="shrink", style="once")[1]
 
 
-def test_a_latch_opens_when_all_have_counted_and_each_counts_once(log: LogHarness) -> None:
+def test_latch_counts_each_party_once(log: LogHarness) -> None:
     expected = CreateLatch("default", "gate", 2, 600_000, RETENTION_MS)
     assert log.done(expected)[1] == "open"
     assert [count_down(log, "x"), count_down(log, "x"), count_down(log, "x", "2")] == ["open"] * 3
@@ -233,16 +231,15 @@ def test_a_latch_opens_when_all_have_counted_and_each_counts_once(log: LogHarnes
     check_invariants(log.machine)
 
 
-# --- people, attempts, crowds -----------------------------------------------------------------------------------------
-def test_a_person_lets_those_pass_who_are_there(log: LogHarness) -> None:
+def test_operator_can_force_barrier_to_pass(log: LogHarness) -> None:
     number, _ = arrive(log, "a")
     log.done(ResolveBarrier("barrier", "default", "gate", "passed", "c is on holiday", "ann"))
     assert arrive(log, "a") == (number, "passed")
     log.rejected(ResolveBarrier("barrier", "default", "gate", "broken", "", "ann"), "not_found", "name")
 
 
-def test_nobody_is_waited_for_at_a_way_out_that_nobody_needs(log: LogHarness) -> None:
-    """All who were there have died: the name would be taken for a week."""
+def test_empty_double_barrier_has_no_exit_phase(log: LogHarness) -> None:
+    """An exit phase without parties would block the barrier's name for a week."""
     arrive(log, "a", style="double", on_death="shrink")
     end(log, "a")
     log.done(ResolveBarrier("barrier", "default", "gate", "passed", "", "ann"))
@@ -250,23 +247,22 @@ def test_nobody_is_waited_for_at_a_way_out_that_nobody_needs(log: LogHarness) ->
     check_invariants(log.machine)
 
 
-def test_the_arrival_of_an_attempt_goes_with_it(log: LogHarness) -> None:
+def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
-    life = attempt_lease(log.task(1))
-    number, _ = arrive(log, "worker", life=life)
+    lease = attempt_lease(log.task(1))
+    number, _ = arrive(log, "worker", life=lease)
     log.done(Finish(id_of(1), log.task(1).fence, (SetResult(b"1"),)))
     assert log.kinds()[-1] == "broken"
     assert log.machine.coordination.generation(number) is None, "nobody is left to ask"
     check_invariants(log.machine)
 
 
-def test_the_last_of_ten_thousand_costs_no_more_than_the_first(log: LogHarness) -> None:
-    """What is done for each party is done when it arrives, and when it is forgotten, a thousand at a time."""
+def test_large_barrier_passes_at_once_and_is_deleted_in_batches(log: LogHarness) -> None:
     parties = 10_000
     for start in range(0, parties, 1_000):
-        log.entry([log.op(arrive_command(f"p{one}", parties, life="")) for one in range(start, start + 1_000)])
+        log.entry([log.op(arrive_command(f"p{n}", parties, life="")) for n in range(start, start + 1_000)])
     assert log.kinds() == ["passed"]
     left = len(log.machine._store.arrivals.records)
     log.wait(RETENTION_MS)
@@ -278,10 +274,10 @@ def test_the_last_of_ten_thousand_costs_no_more_than_the_first(log: LogHarness) 
     assert not log.machine._store.generations.records
 
 
-def test_a_session_stays_until_its_arrivals_are_mourned(log: LogHarness) -> None:
-    """Otherwise its name, taken up again, would bring them back."""
-    for one in range(1_200):
-        arrive(log, f"p{one}", name=f"n{one}", life="a")
+def test_closed_session_remains_until_its_arrivals_are_removed(log: LogHarness) -> None:
+    """Otherwise, reusing the session ID would revive the arrivals."""
+    for n in range(1_200):
+        arrive(log, f"p{n}", name=f"n{n}", life="a")
     end(log, "a")
     outcome = log.do(arrive_command("x", life="a"))
     assert isinstance(outcome, Refused)

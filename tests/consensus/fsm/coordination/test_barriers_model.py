@@ -1,4 +1,4 @@
-"""Barriers beside a naive model: sets of names, and a list of how rounds ended."""
+"""Compares barriers with a simple reference model based on sets."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -18,18 +18,18 @@ class Model:
     def __init__(self, on_death: str, style: str) -> None:
         self.on_death, self.style = on_death, style
         self.states: list[str] = []
-        """Of each round, those in which a double barrier is left among them."""
+        """State of each generation, including the exit generations of double barriers."""
         self.arrivals: dict[str, list[tuple[str, int]]] = {name: [] for name in NAMES}
-        """(key, round) of the arrivals of each party."""
+        """(idempotency key, generation) of each party's arrivals."""
         self.present: set[str] = set()
         self.dead: set[str] = set()
         self.loose: set[str] = set()
-        """Whose arrival outlasts its session."""
+        """Parties whose arrival has outlived their session."""
         self.inside: set[str] = set()
         self.outside = 0
-        """How many have left."""
+        """Number of parties that have left the double barrier."""
         self.exits: dict[str, int] = {}
-        """By whom it has passed: the round in which it leaves."""
+        """Exit generation of each party that has entered the double barrier."""
         self.since = 0
 
     def arrive(self, name: str, key: str, now: int) -> str:
@@ -115,12 +115,14 @@ steps = st.one_of(
 
 @settings(max_examples=150)
 @given(st.sampled_from(["break", "shrink"]), st.sampled_from(["again", "once", "double"]), st.lists(steps, max_size=40))
-def test_barriers_do_what_sets_do(on_death: OnDeath, style: BarrierStyle, story: list[tuple[str, str, int]]) -> None:
+def test_barriers_match_reference_model(
+    on_death: OnDeath, style: BarrierStyle, actions: list[tuple[str, str, int]]
+) -> None:
     log, model = LogHarness(), Model(on_death, style)
     begin(log, *NAMES, ttl_ms=HOUR_MS)
-    for what, name, key in story:
+    for action, name, key in actions:
         now = log.elapsed + 1
-        if what == "arrive":
+        if action == "arrive":
             command = Arrive(
                 "barrier",
                 "default",
@@ -135,11 +137,11 @@ def test_barriers_do_what_sets_do(on_death: OnDeath, style: BarrierStyle, story:
                 HOUR_MS,
             )
             assert outcome_of(log, command) == model.arrive(name, f"i{key}", now)
-        elif what == "leave":
+        elif action == "leave":
             assert outcome_of(log, Depart("default", "gate", name, f"o{key}", PATIENCE_MS)) == model.leave(
                 name, f"o{key}", now
             )
-        elif what == "die":
+        elif action == "die":
             end(log, name)
             model.die(name)
             begin(log, name, ttl_ms=HOUR_MS)

@@ -1,4 +1,4 @@
-"""Rate limiters in the replicated state."""
+"""Tests for rate limiters."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +13,7 @@ def take(count: int = 1, wait_ms: int = 0) -> ReservePermits:
     return ReservePermits("default", "gateway", count, RATE, PER_MS, BURST, wait_ms)
 
 
-def test_a_burst_goes_at_once_and_the_rest_at_the_rate() -> None:
+def test_limiter_allows_burst_then_enforces_rate() -> None:
     log = LogHarness()
     for _ in range(BURST):
         assert int(log.done(take())[0]) == log.elapsed
@@ -24,7 +24,7 @@ def test_a_burst_goes_at_once_and_the_rest_at_the_rate() -> None:
     check_invariants(log.machine)
 
 
-def test_one_at_rest_is_forgotten() -> None:
+def test_idle_limiter_is_deleted() -> None:
     log = LogHarness()
     log.done(take(3))
     log.wait(PER_MS)
@@ -33,9 +33,9 @@ def test_one_at_rest_is_forgotten() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 700), st.integers(1, 3), st.sampled_from([0, 500, 5_000])), max_size=40))
-def test_never_more_than_the_rate_and_one_burst_between_any_two_moments(asked: list[tuple[int, int, int]]) -> None:
+def test_limiter_never_exceeds_rate_plus_burst(requests: list[tuple[int, int, int]]) -> None:
     log, done = LogHarness(), list[int]()
-    for pause_ms, count, wait_ms in asked:
+    for pause_ms, count, wait_ms in requests:
         log.wait(pause_ms)
         outcome = log.do(take(count, wait_ms))
         if isinstance(outcome, Done):

@@ -1,4 +1,4 @@
-"""Locks, semaphores and elections in the replicated state."""
+"""Tests for locks, semaphores and elections."""
 
 from typing import Any
 
@@ -35,13 +35,13 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
 @pytest.fixture
 def log() -> LogHarness:
-    """With four clients."""
+    """Return a harness with four client sessions."""
     log = LogHarness()
     begin(log, "a", "b", "c", "d")
     return log
 
 
-def test_one_holds_it_and_the_next_gets_it_in_the_very_entry_in_which_it_is_released(log: LogHarness) -> None:
+def test_release_grants_lock_to_next_waiter_in_same_entry(log: LogHarness) -> None:
     _, first = acquire(log, "a", "door")
     assert len(acquire(log, "b", "door")) == 1
     assert (held(log, "door"), waiting(log, "door")) == (["a"], ["b"])
@@ -52,36 +52,36 @@ def test_one_holds_it_and_the_next_gets_it_in_the_very_entry_in_which_it_is_rele
     check_invariants(log.machine)
 
 
-def test_only_one_of_many_is_woken(log: LogHarness) -> None:
+def test_release_wakes_only_one_waiter(log: LogHarness) -> None:
     for session in "abcd":
         acquire(log, session, "door")
     release(log, "a", "door")
     assert log.kinds() == ["released", "granted"]
 
 
-def test_the_same_request_is_the_same_place_and_the_same_grant(log: LogHarness) -> None:
+def test_repeated_acquire_is_idempotent(log: LogHarness) -> None:
     acquire(log, "a", "door")
-    place = acquire(log, "b", "door")
+    ticket = acquire(log, "b", "door")
     acquire(log, "c", "door")
-    assert acquire(log, "b", "door") == place
+    assert acquire(log, "b", "door") == ticket
     release(log, "a", "door")
     granted = acquire(log, "b", "door")
-    assert granted == acquire(log, "b", "door") == (*place, holders(log, "door")[0].fence)
+    assert granted == acquire(log, "b", "door") == (*ticket, holders(log, "door")[0].fence)
     assert waiting(log, "door") == ["c"]
 
 
-def test_another_request_of_the_owner_holds_it_once_more(log: LogHarness) -> None:
+def test_lock_is_reentrant_for_same_owner(log: LogHarness) -> None:
     granted = acquire(log, "a", "door", key="outer")
     assert acquire(log, "a", "door", key="inner") == granted
     release(log, "a", "door", key="inner")
-    release(log, "a", "door", key="inner")  # said twice, done once
+    release(log, "a", "door", key="inner")  # The repeated release has no effect.
     assert held(log, "door") == ["a"]
     release(log, "a", "door", key="outer")
     assert held(log, "door") == []
     assert log.machine.coordination.count == 0
 
 
-def test_a_fence_of_old_releases_nothing(log: LogHarness) -> None:
+def test_release_rejects_stale_fence(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "door")
     release(log, "a", "door")
     acquire(log, "a", "door", key="again")
@@ -89,12 +89,12 @@ def test_a_fence_of_old_releases_nothing(log: LogHarness) -> None:
     log.rejected(Release("lock", "default", "door", "b", "", holders(log, "door")[0].fence), "not_held", "fence")
 
 
-def test_who_does_not_want_to_wait_is_told_who_holds_it(log: LogHarness) -> None:
+def test_nonblocking_acquire_reports_holder(log: LogHarness) -> None:
     acquire(log, "a", "door")
     assert "held by a" in log.rejected(acquire_command("b", "door", wait_ms=0), "held").detail
 
 
-def test_readers_share_and_a_waiting_writer_lets_no_more_of_them_pass(log: LogHarness) -> None:
+def test_waiting_writer_blocks_new_readers(log: LogHarness) -> None:
     acquire(log, "a", "book", share=1)
     acquire(log, "b", "book", share=1)
     acquire(log, "c", "book")
@@ -108,14 +108,14 @@ def test_readers_share_and_a_waiting_writer_lets_no_more_of_them_pass(log: LogHa
     check_invariants(log.machine)
 
 
-def test_a_reader_cannot_become_a_writer_and_a_writer_may_read(log: LogHarness) -> None:
+def test_reader_cannot_upgrade_but_writer_can_read(log: LogHarness) -> None:
     acquire(log, "a", "book", share=1)
     log.rejected(acquire_command("a", "book", key="more"), "cannot_upgrade", "shared")
     granted = acquire(log, "b", "other")
     assert acquire(log, "b", "other", key="read", share=1) == granted
 
 
-def test_permits_of_a_semaphore_add_up(log: LogHarness) -> None:
+def test_semaphore_permits_add_up(log: LogHarness) -> None:
     pool: dict[str, Any] = {"kind": "semaphore", "limit": 3}
     acquire(log, "a", "pool", share=1, key="1", **pool)
     acquire(log, "a", "pool", share=1, key="2", **pool)
@@ -128,7 +128,7 @@ def test_permits_of_a_semaphore_add_up(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_the_urgent_go_first_and_equals_in_the_order_they_came(log: LogHarness) -> None:
+def test_waiters_are_ordered_by_priority_then_arrival(log: LogHarness) -> None:
     acquire(log, "a", "door")
     acquire(log, "b", "door")
     acquire(log, "c", "door", priority=5)
@@ -136,8 +136,8 @@ def test_the_urgent_go_first_and_equals_in_the_order_they_came(log: LogHarness) 
     assert waiting(log, "door") == ["c", "d", "b"]
 
 
-def test_who_keeps_the_urgent_waiting_is_as_urgent_wherever_it_waits_itself(log: LogHarness) -> None:
-    """Otherwise c would wait for d, whom it precedes by far."""
+def test_holder_inherits_priority_of_waiter(log: LogHarness) -> None:
+    """Without inheritance, c would wait indirectly for d, which has a much lower priority."""
     acquire(log, "a", "inner")
     acquire(log, "b", "outer")
     acquire(log, "d", "inner", priority=3)
@@ -148,7 +148,7 @@ def test_who_keeps_the_urgent_waiting_is_as_urgent_wherever_it_waits_itself(log:
     check_invariants(log.machine)
 
 
-def test_what_one_holds_lends_its_priority_also_to_what_one_asks_for_later(log: LogHarness) -> None:
+def test_inherited_priority_applies_to_later_requests(log: LogHarness) -> None:
     acquire(log, "a", "inner")
     acquire(log, "b", "outer")
     acquire(log, "c", "outer", priority=9)
@@ -157,7 +157,7 @@ def test_what_one_holds_lends_its_priority_also_to_what_one_asks_for_later(log: 
     assert waiting(log, "inner") == ["b", "d"]
 
 
-def test_a_wait_ends_in_time(log: LogHarness) -> None:
+def test_waiter_is_removed_after_timeout(log: LogHarness) -> None:
     acquire(log, "a", "door")
     acquire(log, "b", "door", wait_ms=500)
     log.wait(498)
@@ -167,7 +167,7 @@ def test_a_wait_ends_in_time(log: LogHarness) -> None:
     assert waiting(log, "door") == []
 
 
-def test_the_dead_let_go_and_what_they_held_may_rest(log: LogHarness) -> None:
+def test_expired_session_releases_lock_after_lock_delay(log: LogHarness) -> None:
     acquire(log, "a", "door", delay_ms=3_000)
     acquire(log, "b", "door")
     log.wait(9_000)
@@ -183,14 +183,14 @@ def test_the_dead_let_go_and_what_they_held_may_rest(log: LogHarness) -> None:
     assert log.done(RenewClientSessions(("a", "b"))) == ["a"]
 
 
-def test_who_leaves_in_peace_leaves_nothing_to_rest(log: LogHarness) -> None:
+def test_closed_session_skips_lock_delay(log: LogHarness) -> None:
     acquire(log, "a", "door", delay_ms=3_000)
     acquire(log, "b", "door")
     end(log, "a")
     assert held(log, "door") == ["b"]
 
 
-def test_a_request_taken_back_waits_no_more_and_holds_nothing(log: LogHarness) -> None:
+def test_withdraw_removes_waiter_or_holder(log: LogHarness) -> None:
     acquire(log, "a", "door")
     acquire(log, "b", "door")
     log.done(Withdraw("lock", "default", ("door",), "b", "", "k"))
@@ -200,8 +200,7 @@ def test_a_request_taken_back_waits_no_more_and_holds_nothing(log: LogHarness) -
     assert held(log, "door") == []
 
 
-# --- several at once --------------------------------------------------------------------------------------------------
-def test_several_are_held_together_or_not_at_all(log: LogHarness) -> None:
+def test_multi_lock_request_completes_when_all_are_granted(log: LogHarness) -> None:
     acquire(log, "a", "y")
     (request,) = acquire(log, "b", "x", "y", "z")
     assert (held(log, "x"), held(log, "z")) == (["b"], [])
@@ -214,7 +213,7 @@ def test_several_are_held_together_or_not_at_all(log: LogHarness) -> None:
     assert (held(log, "x"), held(log, "y"), held(log, "z")) == (["b"], [], ["b"]), "each is let go by itself"
 
 
-def test_of_several_that_are_held_together_each_is_let_go_by_itself(log: LogHarness) -> None:
+def test_locks_acquired_together_are_released_individually(log: LogHarness) -> None:
     acquire(log, "a", "x", "y", "z")
     for left, name in ((("x", "y"), "z"), (("y",), "x")):
         release(log, "a", name)
@@ -222,8 +221,8 @@ def test_of_several_that_are_held_together_each_is_let_go_by_itself(log: LogHarn
         check_invariants(log.machine)
 
 
-def test_a_lent_priority_closes_no_circle_in_the_entry_in_which_it_counts(log: LogHarness) -> None:
-    """Found as an exception in `apply`: the circle was looked for with the priority that was asked for."""
+def test_deadlock_check_uses_inherited_priority(log: LogHarness) -> None:
+    """Regression test: checking with the requested priority made `apply` raise."""
     acquire(log, "b", "inner")
     acquire(log, "a", "outer")
     acquire(log, "c", "shared", share=1)
@@ -232,7 +231,7 @@ def test_a_lent_priority_closes_no_circle_in_the_entry_in_which_it_counts(log: L
     log.rejected(acquire_command("a", "shared", "inner", share=1, key="both"), "deadlock", "name")
 
 
-def test_who_gives_up_waiting_for_one_keeps_none(log: LogHarness) -> None:
+def test_multi_lock_timeout_releases_partial_grants(log: LogHarness) -> None:
     acquire(log, "a", "y")
     acquire(log, "b", "x", "y", "z", wait_ms=100)
     acquire(log, "c", "x")
@@ -241,8 +240,7 @@ def test_who_gives_up_waiting_for_one_keeps_none(log: LogHarness) -> None:
     log.rejected(acquire_command("d", "w", "x", wait_ms=0), "held")
 
 
-# --- deadlocks --------------------------------------------------------------------------------------------------------
-def test_a_circle_is_found_at_the_moment_it_closes_and_named(log: LogHarness) -> None:
+def test_deadlock_rejection_describes_cycle(log: LogHarness) -> None:
     for session, name in ("ax", "by", "cz"):
         acquire(log, session, name)
     acquire(log, "a", "y")
@@ -251,13 +249,12 @@ def test_a_circle_is_found_at_the_moment_it_closes_and_named(log: LogHarness) ->
     assert detail.endswith("c waits for lock 'x', a waits for lock 'y', b waits for lock 'z'")
 
 
-def test_a_request_for_several_that_comes_to_close_a_circle_lets_all_go(log: LogHarness) -> None:
-    """It waits for the first of them, and meanwhile the second is caught behind it."""
+def test_multi_lock_request_is_aborted_on_later_deadlock(log: LogHarness) -> None:
     acquire(log, "d", "s")
     acquire(log, "c", "r")
     (request,) = acquire(log, "c", "s", "q", key="2")
     acquire(log, "b", "q")
-    acquire(log, "b", "r", key="2")  # b waits for c
+    acquire(log, "b", "r", key="2")  # Session b now waits for c.
     log.rejected(acquire_command("c", "t", "q", key="3"), "deadlock", "name")
     release(log, "d", "s")
     assert log.machine.coordination.tickets_of(request) == []
@@ -266,7 +263,7 @@ def test_a_request_for_several_that_comes_to_close_a_circle_lets_all_go(log: Log
     check_invariants(log.machine)
 
 
-def test_a_semaphore_is_stuck_only_when_all_who_hold_it_are(log: LogHarness) -> None:
+def test_semaphore_deadlocks_only_when_all_holders_are_blocked(log: LogHarness) -> None:
     pool: dict[str, Any] = {"kind": "semaphore", "limit": 2, "share": 1}
     acquire(log, "a", "pool", **pool)
     acquire(log, "b", "pool", **pool)
@@ -278,9 +275,7 @@ def test_a_semaphore_is_stuck_only_when_all_who_hold_it_are(log: LogHarness) -> 
     log.rejected(acquire_command("c", "pool", key="2", **pool), "deadlock", "name")
 
 
-# --- attempts ---------------------------------------------------------------------------------------------------------
-def test_of_what_very_many_hold_somebody_is_taken_to_let_go(log: LogHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One new wait costs the log no more than so many looks, however many hold what is waited for."""
+def test_deadlock_search_skips_semaphore_with_many_holders(log: LogHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wait_queues, "SEARCH_LIMIT", 2)
     acquire(log, "a", "door")
     for session in "bc":
@@ -289,12 +284,12 @@ def test_of_what_very_many_hold_somebody_is_taken_to_let_go(log: LogHarness, mon
     assert len(acquire(log, "a", "s", kind="semaphore", share=1, limit=2)) == 1
 
 
-def test_an_attempt_holds_until_it_ends_and_longer_if_it_was_lost(log: LogHarness) -> None:
+def test_lock_delay_applies_only_to_lost_attempts(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
-    life = attempt_lease(log.task(1))
-    acquire(log, life, "door", delay_ms=1_000)
+    lease = attempt_lease(log.task(1))
+    acquire(log, lease, "door", delay_ms=1_000)
     acquire(log, "a", "door")
     log.done(Finish(id_of(1), log.task(1).fence, (Requeue("stopping"),)))
     assert held(log, "door") == ["a"]
@@ -302,49 +297,48 @@ def test_an_attempt_holds_until_it_ends_and_longer_if_it_was_lost(log: LogHarnes
     log.claim(1)
     lost = attempt_lease(log.task(1))
     acquire(log, lost, "door", delay_ms=1_000)
-    log.open(incarnation=2)  # the peer died
+    log.open(incarnation=2)  # The peer restarts and loses the attempt.
     assert (held(log, "door"), "lost" in log.kinds()) == ([], True)
     log.rejected(acquire_command("a", "door", wait_ms=0), "held")
     log.rejected(acquire_command(lost, "other"), "no_session", "session")
     check_invariants(log.machine)
 
 
-def test_an_attempt_holds_no_more_than_one_entry_can_let_go(log: LogHarness) -> None:
+def test_locks_per_attempt_are_limited(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
-    life = attempt_lease(log.task(1))
-    acquire(log, life, *[f"n{number}" for number in range(16)])
-    log.rejected(acquire_command(life, "one more", key="2"), "too_many_held", "names")
+    lease = attempt_lease(log.task(1))
+    acquire(log, lease, *[f"n{number}" for number in range(16)])
+    log.rejected(acquire_command(lease, "one more", key="2"), "too_many_held", "names")
 
 
-def test_a_staged_release_and_the_result_come_together_or_not_at_all(log: LogHarness) -> None:
+def test_staged_release_commits_atomically_with_result(log: LogHarness) -> None:
     log.open()
     for number, is_broken in ((1, False), (2, True)):
         log.submit(new(number))
         log.claim(number)
-        life = attempt_lease(log.task(number))
-        _, fence = acquire(log, life, "door")
+        lease = attempt_lease(log.task(number))
+        _, fence = acquire(log, lease, "door")
         acquire(log, "a", "door", key=f"{number}")
         if is_broken:
             log.done(ForceRelease("lock", "default", "door", fence, "", "ann"))
         ops = (SetResult(b"1"), StagedRelease("lock", "default", "door", fence), CustomEvent("done"))
-        told = log.done(Finish(id_of(number), log.task(number).fence, ops))
-        assert told == (["staged_refused", "not_held"] if is_broken else [])
+        result = log.done(Finish(id_of(number), log.task(number).fence, ops))
+        assert result == (["staged_refused", "not_held"] if is_broken else [])
         assert held(log, "door") == ["a"]
         release(log, "a", "door")
     check_invariants(log.machine)
 
 
-def test_the_same_key_for_something_else_is_refused(log: LogHarness) -> None:
+def test_acquire_rejects_reused_idempotency_key(log: LogHarness) -> None:
     acquire(log, "a", "x", "y")
     assert acquire(log, "a", "x", "y")
     log.rejected(acquire_command("a", "x"), "key_reused", "Idempotency-Key")
     log.rejected(acquire_command("a", "x", "y", share=1), "key_reused", "Idempotency-Key")
 
 
-# --- people -----------------------------------------------------------------------------------------------------------
-def test_a_person_breaks_it_and_that_is_remembered_for_a_week(log: LogHarness) -> None:
+def test_forced_release_is_recorded_for_one_week(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "door")
     acquire(log, "b", "door")
     log.rejected(ForceRelease("lock", "default", "door", fence + 7, "", "ann"), "not_held", "fence")
@@ -364,7 +358,7 @@ def test_a_person_breaks_it_and_that_is_remembered_for_a_week(log: LogHarness) -
     assert log.machine.coordination.primitive(("lock", "default", "door")) is None
 
 
-def test_a_leader_proclaims_and_its_followers_hear(log: LogHarness) -> None:
+def test_proclaim_updates_leader_value_and_emits_event(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "chief", kind="election", data=b'"here"')
     log.done(Proclaim("election", "default", "chief", "a", "", fence, b'"there"'))
     (event,) = log.changes[-1].events
@@ -374,8 +368,7 @@ def test_a_leader_proclaims_and_its_followers_hear(log: LogHarness) -> None:
     log.rejected(Proclaim("election", "default", "chief", "b", "", fence, b"1"), "not_held", "fence")
 
 
-def test_a_thousand_that_die_together_are_let_go_in_pieces(log: LogHarness) -> None:
-    """No entry does more than its measure, and nobody takes the dead one's name up before all is done."""
+def test_expired_session_releases_many_locks_in_batches(log: LogHarness) -> None:
     for number in range(1_500):
         acquire(log, "a", f"n{number}", key=str(number))
     acquire(log, "b", "n1499")
@@ -387,8 +380,7 @@ def test_a_thousand_that_die_together_are_let_go_in_pieces(log: LogHarness) -> N
     check_invariants(log.machine)
 
 
-def test_a_claim_of_tasks_is_not_disturbed(log: LogHarness) -> None:
-    """Fences of locks and of attempts come from one line of numbers."""
+def test_locks_and_attempts_share_fencing_token_sequence(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     _, fence = acquire(log, "a", "door")

@@ -1,4 +1,4 @@
-"""Locks beside a naive model: lists, gone through from the beginning each time."""
+"""Compares locks with a simple reference model based on lists."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -13,11 +13,11 @@ SESSIONS, NAMES = "abcd", "xyz"
 class Model:
     def __init__(self) -> None:
         self.held: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
-        """(session, whether it only reads)."""
+        """(session, whether the lock is shared) for each holder."""
         self.waiters: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
 
     def take(self, session: str, name: str, reads: bool) -> str:
-        """What is said of it; "": nothing."""
+        """Request a lock, and return the rejection code or ""."""
         for holder, holder_reads in self.held[name]:
             if holder == session:
                 return "cannot_upgrade" if holder_reads and not reads else ""
@@ -30,13 +30,13 @@ class Model:
         return ""
 
     def drop(self, session: str, name: str) -> None:
-        self.held[name] = [one for one in self.held[name] if one[0] != session]
+        self.held[name] = [entry for entry in self.held[name] if entry[0] != session]
         self._grant()
 
     def end(self, session: str) -> None:
         for name in NAMES:
-            self.held[name] = [one for one in self.held[name] if one[0] != session]
-            self.waiters[name] = [one for one in self.waiters[name] if one[0] != session]
+            self.held[name] = [entry for entry in self.held[name] if entry[0] != session]
+            self.waiters[name] = [entry for entry in self.waiters[name] if entry[0] != session]
         self._grant()
 
     def _is_free(self, name: str, reads: bool) -> bool:
@@ -45,7 +45,7 @@ class Model:
         )
 
     def _leads_to(self, session: str, name: str, seen: list[str]) -> bool:
-        """Whether somebody who holds `name` waits, however indirectly, for `session`."""
+        """Return whether a holder of `name` waits directly or indirectly for `session`."""
         holders = [holder for holder, _ in self.held[name]]
         further = [other for other in NAMES if any(waiter in holders for waiter, _ in self.waiters[other])]
         return session in holders or any(
@@ -73,15 +73,15 @@ steps = st.one_of(
 
 @settings(max_examples=150)
 @given(st.lists(steps, max_size=40))
-def test_locks_do_what_lists_do(story: list[tuple[str, str, str, bool]]) -> None:
+def test_locks_match_reference_model(actions: list[tuple[str, str, str, bool]]) -> None:
     log, model = LogHarness(), Model()
     begin(log, *SESSIONS)
-    for number, (what, session, name, reads) in enumerate(story):
-        if what == "take":
+    for number, (action, session, name, reads) in enumerate(actions):
+        if action == "take":
             outcome = log.do(acquire_command(session, name, key=str(number), share=int(reads)))
-            said = outcome.reason if isinstance(outcome, Refused) else ""
-            assert said == model.take(session, name, reads)
-        elif what == "end":
+            reason = outcome.reason if isinstance(outcome, Refused) else ""
+            assert reason == model.take(session, name, reads)
+        elif action == "end":
             assert isinstance(log.do(CloseClientSession(session)), Done)
             begin(log, session)
             model.end(session)

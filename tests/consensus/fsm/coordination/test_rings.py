@@ -1,4 +1,4 @@
-"""A token that goes round: a lock whose turns have an order, and an end."""
+"""Tests for token rings: locks that are granted in ring order and held for a limited time."""
 
 from collections.abc import Iterable
 
@@ -30,7 +30,7 @@ def holder(log: LogHarness) -> str:
     return found
 
 
-def test_it_goes_round_in_the_order_of_the_ring_whoever_asked_first(log: LogHarness) -> None:
+def test_token_follows_ring_order_not_request_order(log: LogHarness) -> None:
     request_token(log, "cba")
     seen = []
     for number in range(6):
@@ -41,19 +41,19 @@ def test_it_goes_round_in_the_order_of_the_ring_whoever_asked_first(log: LogHarn
     check_invariants(log.machine)
 
 
-def test_who_holds_it_too_long_loses_it_and_the_next_has_a_higher_fence(log: LogHarness) -> None:
+def test_overdue_holder_loses_token_to_next_member(log: LogHarness) -> None:
     request_token(log, "ab")
-    (place,) = holders(log, "round", "ring")
+    (ticket,) = holders(log, "round", "ring")
     log.wait(4_990)
     assert holder(log) == "a"
     log.wait(10)
     assert log.kinds() == ["overdue", "granted"]
     assert holder(log) == "b"
-    assert holders(log, "round", "ring")[0].fence > place.fence
+    assert holders(log, "round", "ring")[0].fence > ticket.fence
     check_invariants(log.machine)
 
 
-def test_the_dead_are_skipped_and_their_token_is_made_anew(log: LogHarness) -> None:
+def test_ring_skips_members_with_closed_sessions(log: LogHarness) -> None:
     request_token(log, "abc")
     end(log, "b")
     end(log, "a")
@@ -62,33 +62,33 @@ def test_the_dead_are_skipped_and_their_token_is_made_anew(log: LogHarness) -> N
     check_invariants(log.machine)
 
 
-def test_a_member_of_a_ring_is_not_hurried_by_who_waits_for_it_elsewhere(log: LogHarness) -> None:
+def test_ring_position_ignores_priority_inheritance(log: LogHarness) -> None:
     acquire(log, "b", "door")
     request_token(log, "ab")
     acquire(log, "c", "door", priority=99)
-    assert [place.priority for place in log.machine.coordination.waiting(("ring", "default", "round"), 9)] == [20]
+    assert [ticket.priority for ticket in log.machine.coordination.waiting(("ring", "default", "round"), 9)] == [20]
 
 
 @given(st.lists(st.sampled_from("abcABC"), max_size=30))
-def test_the_next_is_the_next_in_the_ring_among_those_who_wait(story: list[str]) -> None:
-    """A small letter asks for its turn, a capital lets go; beside a list that is gone through."""
+def test_ring_matches_reference_model(actions: list[str]) -> None:
+    """A lowercase letter requests the token for that member, and an uppercase letter releases it."""
     log = LogHarness()
     begin(log, *POSITIONS, ttl_ms=HOUR_MS)
-    has, last, wait = "", "", set[str]()
-    for number, letter in enumerate(story):
+    current, last, wait = "", "", set[str]()
+    for number, letter in enumerate(actions):
         member = letter.lower()
-        if letter == member and member != has and member not in wait:
+        if letter == member and member != current and member not in wait:
             request_token(log, member, str(number))
             wait.add(member)
-        elif letter != member and member == has:
+        elif letter != member and member == current:
             release(log, member, "round", kind="ring")
-            has = ""
-        if not has and wait:
+            current = ""
+        if not current and wait:
             ring = "abcabc"
-            has = next(one for one in ring[ring.index(last) + 1 if last else 0 :] if one in wait)
-            last = has
-            wait.remove(has)
-        if not has and not wait:
-            last = ""  # nobody is there, and nothing is remembered
-        assert held(log, "round", "ring") == list(has)
+            current = next(candidate for candidate in ring[ring.index(last) + 1 if last else 0 :] if candidate in wait)
+            last = current
+            wait.remove(current)
+        if not current and not wait:
+            last = ""  # An idle ring does not retain its position.
+        assert held(log, "round", "ring") == list(current)
     check_invariants(log.machine)

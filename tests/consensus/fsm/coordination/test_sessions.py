@@ -1,4 +1,4 @@
-"""The sessions of clients: what they live by, and what keeping them costs."""
+"""Tests for the expiry and renewal cost of client sessions."""
 
 import sys
 from collections.abc import Callable
@@ -19,23 +19,23 @@ def log() -> LogHarness:
     return LogHarness()
 
 
-def count_calls(deed: Callable[[], object]) -> int:
-    """How many functions it calls, ours and Python's own: the same on every machine."""
+def count_calls(action: Callable[[], object]) -> int:
+    """Count the Python and C function calls made by `action`, as a hardware-independent measure of cost."""
     count = 0
 
-    def called(_frame: FrameType, event: str, _what: object) -> None:
+    def called(_frame: FrameType, event: str, _arg: object) -> None:
         nonlocal count
         count += event in ("call", "c_call")
 
     sys.setprofile(called)
     try:
-        deed()
+        action()
     finally:
         sys.setprofile(None)
     return count
 
 
-def test_a_new_leader_renews_everybody_in_full(log: LogHarness) -> None:
+def test_new_leader_renews_all_client_sessions(log: LogHarness) -> None:
     begin(log, "a", "b")
     acquire(log, "a", "door")
     log.elapsed += TTL_MS - 1
@@ -48,7 +48,7 @@ def test_a_new_leader_renews_everybody_in_full(log: LogHarness) -> None:
     assert log.machine.coordination.sessions == {}
 
 
-def test_who_takes_over_from_a_snapshot_grants_the_same_time(log: LogHarness) -> None:
+def test_renewal_by_new_leader_survives_snapshot(log: LogHarness) -> None:
     begin(log, "a")
     log.elapsed += TTL_MS - 1
     log.entry([], fresh=True)
@@ -57,15 +57,14 @@ def test_who_takes_over_from_a_snapshot_grants_the_same_time(log: LogHarness) ->
     assert machine.coordination.expires_at(session) == machine.elapsed + TTL_MS
 
 
-def test_a_new_leaders_first_entry_costs_the_same_however_many_there_are(log: LogHarness) -> None:
+def test_leader_change_cost_is_independent_of_session_count(log: LogHarness) -> None:
     begin(log, "a")
     alone = count_calls(lambda: log.entry([], fresh=True))
     begin(log, *[f"s{number}" for number in range(MANY)])
     assert count_calls(lambda: log.entry([], fresh=True)) <= alone + 2
 
 
-def test_of_thousands_that_a_new_leader_renewed_no_entry_looks_at_more_than_its_measure(log: LogHarness) -> None:
-    """Nobody renews itself any more: first each is given what the new leader granted, then all end, in pieces."""
+def test_many_sessions_expire_in_batches_after_leader_change(log: LogHarness) -> None:
     begin(log, *[f"s{number}" for number in range(1_500)])
     log.elapsed += TTL_MS - 1_600
     log.entry([], fresh=True)
@@ -81,7 +80,7 @@ def test_of_thousands_that_a_new_leader_renewed_no_entry_looks_at_more_than_its_
     check_invariants(log.machine)
 
 
-def test_to_renew_a_session_costs_the_same_however_much_it_holds(log: LogHarness) -> None:
+def test_keepalive_cost_is_independent_of_lock_count(log: LogHarness) -> None:
     sessions = tuple(f"s{number}" for number in range(MANY))
     begin(log, *sessions)
     for session in sessions:
@@ -93,7 +92,7 @@ def test_to_renew_a_session_costs_the_same_however_much_it_holds(log: LogHarness
     assert count_calls(lambda: log.done(RenewClientSessions(sessions))) <= few + 2
 
 
-def test_who_asks_for_more_with_a_shorter_life_loses_nothing_he_has(log: LogHarness) -> None:
+def test_ttl_is_not_shortened_while_session_holds_locks(log: LogHarness) -> None:
     begin(log, "a", ttl_ms=10 * TTL_MS)
     acquire(log, "a", "door")
     begin(log, "a", ttl_ms=TTL_MS)

@@ -1,4 +1,4 @@
-"""Votes in the replicated state, and the counting beside a model that tries everything that may still come."""
+"""Tests for application-level votes."""
 
 from itertools import product
 from typing import Any
@@ -20,23 +20,25 @@ def log() -> LogHarness:
     return LogHarness()
 
 
-def proposal(voters: str = "abc", rule: VoteRule = "majority", **more: Any) -> OpenVote:
-    """Voters in capitals weigh 5."""
-    named = tuple([Voter(one.lower(), 5 if one.isupper() else 1, one in more.get("veto", "")) for one in voters])
+def proposal(voters: str = "abc", rule: VoteRule = "majority", **overrides: Any) -> OpenVote:
+    """Build an `OpenVote` command. Voters given in uppercase have weight 5."""
+    named = tuple(
+        [Voter(name.lower(), 5 if name.isupper() else 1, name in overrides.get("veto", "")) for name in voters]
+    )
     return OpenVote(
-        "default", "plan", more.get("value", b"1"), named, rule, more.get("quorum", 0), 10_000, RETENTION_MS
+        "default", "plan", overrides.get("value", b"1"), named, rule, overrides.get("quorum", 0), 10_000, RETENTION_MS
     )
 
 
-def propose(log: LogHarness, voters: str = "abc", rule: VoteRule = "majority", **more: Any) -> str:
-    return log.done(proposal(voters, rule, **more))[1]
+def propose(log: LogHarness, voters: str = "abc", rule: VoteRule = "majority", **overrides: Any) -> str:
+    return log.done(proposal(voters, rule, **overrides))[1]
 
 
 def cast(log: LogHarness, voter: str, choice: Choice = "yes") -> str:
     return log.done(CastVote("default", "plan", voter, choice))[1]
 
 
-def test_it_is_accepted_as_soon_as_no_missing_vote_could_change_it(log: LogHarness) -> None:
+def test_vote_is_accepted_once_outcome_is_certain(log: LogHarness) -> None:
     propose(log)
     assert [cast(log, "a"), cast(log, "b")] == ["open", "accepted"]
     assert log.kinds() == ["accepted"]
@@ -44,7 +46,7 @@ def test_it_is_accepted_as_soon_as_no_missing_vote_could_change_it(log: LogHarne
     check_invariants(log.machine)
 
 
-def test_a_voter_votes_once(log: LogHarness) -> None:
+def test_voter_cannot_change_ballot(log: LogHarness) -> None:
     propose(log)
     cast(log, "a")
     assert cast(log, "a") == "open"
@@ -52,36 +54,36 @@ def test_a_voter_votes_once(log: LogHarness) -> None:
     log.rejected(CastVote("default", "plan", "x", "no"), "no_voter", "voter")
 
 
-def test_weights_count_where_they_are_to(log: LogHarness) -> None:
+def test_weighted_rule_uses_voter_weights(log: LogHarness) -> None:
     propose(log, "Abc", "weighted")
     assert cast(log, "a", "no") == "rejected"
 
 
-def test_one_against_it_is_enough_where_all_have_to_agree(log: LogHarness) -> None:
+def test_single_no_rejects_unanimous_vote(log: LogHarness) -> None:
     propose(log, rule="unanimous")
     assert [cast(log, "a"), cast(log, "b", "no")] == ["open", "rejected"]
 
 
-def test_a_veto_stops_it_at_once(log: LogHarness) -> None:
+def test_veto_rejects_immediately(log: LogHarness) -> None:
     propose(log, "abcde", veto="e")
     assert cast(log, "e", "no") == "rejected"
 
 
-def test_nothing_is_accepted_before_whoever_has_a_veto_has_voted_or_time_is_over(log: LogHarness) -> None:
+def test_vote_stays_open_until_veto_holder_votes(log: LogHarness) -> None:
     propose(log, "abcde", veto="e")
-    assert [cast(log, one) for one in "abcd"] == ["open"] * 4
+    assert [cast(log, name) for name in "abcd"] == ["open"] * 4
     assert cast(log, "e", "no") == "rejected"
 
 
-def test_a_veto_that_nobody_used_in_time_stops_nothing(log: LogHarness) -> None:
+def test_unused_veto_is_ignored_at_timeout(log: LogHarness) -> None:
     propose(log, "abcde", veto="e")
-    for one in "abcd":
-        cast(log, one)
+    for name in "abcd":
+        cast(log, name)
     log.wait(10_000)
     assert log.kinds() == ["accepted"]
 
 
-def test_when_time_is_over_what_was_cast_decides_if_it_is_enough(log: LogHarness) -> None:
+def test_timeout_decides_vote_if_quorum_is_met(log: LogHarness) -> None:
     propose(log, "abcde", quorum=2)
     cast(log, "a")
     cast(log, "b", "abstain")
@@ -89,14 +91,14 @@ def test_when_time_is_over_what_was_cast_decides_if_it_is_enough(log: LogHarness
     assert log.kinds() == ["accepted"]
 
 
-def test_without_a_quorum_nothing_is_decided(log: LogHarness) -> None:
+def test_vote_without_quorum_is_undecided(log: LogHarness) -> None:
     propose(log)
     cast(log, "a")
     assert log.done(CloseVote("default", "plan", "ann"))[1] == "undecided"
     check_invariants(log.machine)
 
 
-def test_who_asks_late_is_told_for_a_while(log: LogHarness) -> None:
+def test_decision_is_readable_during_retention(log: LogHarness) -> None:
     propose(log)
     cast(log, "a")
     cast(log, "b")
@@ -110,7 +112,7 @@ def test_who_asks_late_is_told_for_a_while(log: LogHarness) -> None:
 
 
 @pytest.mark.parametrize(("voters", "quorum", "field"), [("aab", 0, "voters"), ("abc", 4, "quorum")])
-def test_a_vote_that_nobody_could_decide_is_refused(log: LogHarness, voters: str, quorum: int, field: str) -> None:
+def test_invalid_voters_or_quorum_are_rejected(log: LogHarness, voters: str, quorum: int, field: str) -> None:
     log.rejected(proposal(voters, quorum=quorum), "malformed", field)
 
 
@@ -122,8 +124,7 @@ CHOICES = ("yes", "no", "abstain")
     st.lists(st.sampled_from([*CHOICES, ""]), min_size=1, max_size=6),
     st.integers(0, 6),
 )
-def test_an_early_decision_is_what_all_possible_ends_agree_on(rule: VoteRule, votes: list[str], quorum: int) -> None:
-    """Each missing voter may vote as it likes, or not at all."""
+def test_early_decision_agrees_with_all_possible_outcomes(rule: VoteRule, votes: list[str], quorum: int) -> None:
     total = len(votes)
     quorum = min(quorum, total) or default_quorum(rule, total)
 
@@ -133,8 +134,8 @@ def test_an_early_decision_is_what_all_possible_ends_agree_on(rule: VoteRule, vo
     missing = votes.count("")
     known = [vote for vote in votes if vote]
     ends = {
-        decide_vote(rule, quorum, tally([*known, *more]), is_over=True)
-        for more in product([*CHOICES, ""], repeat=missing)
+        decide_vote(rule, quorum, tally([*known, *overrides]), is_over=True)
+        for overrides in product([*CHOICES, ""], repeat=missing)
     }
     early = decide_vote(rule, quorum, tally(known), is_over=False)
     assert (early is None) == (len(ends) > 1)

@@ -1,4 +1,4 @@
-"""What is read from the machine."""
+"""Tests for task queries."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,7 +16,7 @@ def five() -> LogHarness:
     return log
 
 
-def test_tasks_are_selected_by_every_filter_oldest_first() -> None:
+def test_select_applies_filters_in_both_orders() -> None:
     machine = five().machine
     for wanted, numbers in (
         (TaskFilter(), [1, 2, 3, 4, 5]),
@@ -31,7 +31,7 @@ def test_tasks_are_selected_by_every_filter_oldest_first() -> None:
         assert [task.id for task in newest] == [id_of(number) for number in reversed(numbers)]
 
 
-def test_a_selection_goes_on_where_it_stopped_by_limit_or_by_scan() -> None:
+def test_select_returns_cursor_at_result_or_scan_limit() -> None:
     machine = five().machine
     first = machine.select(TaskFilter(), 0, 2)
     assert [task.seq for task in first.tasks] == [1, 2]
@@ -44,10 +44,10 @@ def test_a_selection_goes_on_where_it_stopped_by_limit_or_by_scan() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(-100, 100), st.sampled_from("ghi"), st.integers(0, 400_000)), max_size=30))
-def test_the_ready_head_is_in_total_order_over_all_handlers(asked: list[tuple[int, str, int]]) -> None:
+def test_ready_head_is_ordered_across_handlers(requests: list[tuple[int, str, int]]) -> None:
     log = LogHarness()
     keys = []
-    for number, (priority, handler, gap_ms) in enumerate(asked, start=1):
+    for number, (priority, handler, gap_ms) in enumerate(requests, start=1):
         log.wall_ms += gap_ms
         log.submit(new(number, priority=priority, handler=handler))
         keys.append((log.wall_ms - priority * 10_000, number, handler))
@@ -57,7 +57,7 @@ def test_the_ready_head_is_in_total_order_over_all_handlers(asked: list[tuple[in
         assert [task.id for task in log.machine.ready_head(handlers, 3)] == expected[:3]
 
 
-def test_the_next_due_times_are_those_at_which_something_is_due() -> None:
+def test_next_due_reports_earliest_timers() -> None:
     log = LogHarness()
     assert log.machine.next_due() == (None, None)
     log.submit(new(1, not_before_ms=log.wall_ms + 60_000))
@@ -75,7 +75,7 @@ def test_the_next_due_times_are_those_at_which_something_is_due() -> None:
     )
 
 
-def test_a_task_is_found_by_its_key_as_long_as_the_machine_knows_it() -> None:
+def test_key_lookup_works_until_tombstone_expires() -> None:
     log = LogHarness()
     log.submit(new(1, key="k"))
     assert log.machine.by_key("default", "k") == id_of(1)

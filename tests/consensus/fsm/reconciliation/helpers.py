@@ -1,4 +1,4 @@
-"""Islands for state-machine tests: what one did, and how it is told."""
+"""Helpers for building and uploading results produced in a minority partition."""
 
 from quorate.consensus.protocol.commands import (
     FinishOp,
@@ -16,21 +16,21 @@ FAILED = SetError(TaskError("Broken", "it broke there"), None)
 
 
 def stamp(ms: int) -> int:
-    """After the start of the log."""
+    """Return the HLC timestamp `ms` milliseconds after the start of the log."""
     return START_MS + ms << 16
 
 
-def with_rule(rule: OnConflict, **more: object) -> TaskOptions:
-    return TaskOptions(island=IslandOptions(run=True, on_conflict=rule, **more))  # type: ignore[arg-type]
+def with_rule(rule: OnConflict, **overrides: object) -> TaskOptions:
+    return TaskOptions(island=IslandOptions(run=True, on_conflict=rule, **overrides))  # type: ignore[arg-type]
 
 
 def offline_result(
     task: int | NewTask, *ops: FinishOp, fence: int = 0, ended: int = 50, peer: str = "b", attempts: int = 1
 ) -> OfflineResult:
-    """Of a task that an outbox accepted, or (by its number) of an attempt that the log had granted."""
-    name, asked = (id_of(task), None) if isinstance(task, int) else (task.id, task)
+    """Build an offline result for an outbox task or, given a task number, for an attempt granted through the log."""
+    name, new_task = (id_of(task), None) if isinstance(task, int) else (task.id, task)
     return OfflineResult(
-        name, asked, fence, peer, attempts, stamp(ended - 10), stamp(ended), ops or (SetResult(b'"island"'),)
+        name, new_task, fence, peer, attempts, stamp(ended - 10), stamp(ended), ops or (SetResult(b'"island"'),)
     )
 
 
@@ -39,12 +39,12 @@ def episode(peer: str = "b", cut: int = 10) -> PartitionEpisode:
 
 
 def upload(
-    log: LogHarness, *deeds: OfflineResult, first: int = 0, last: bool = True, of: PartitionEpisode | None = None
+    log: LogHarness, *results: OfflineResult, first: int = 0, last: bool = True, of: PartitionEpisode | None = None
 ) -> list[str]:
-    """What became of each."""
-    return log.done(Reconcile(of or episode(), first, deeds, last, log.machine.index))
+    """Upload offline results, and return the outcome code of each."""
+    return log.done(Reconcile(of or episode(), first, results, last, log.machine.index))
 
 
-def outbox_task(number: int, **more: object) -> NewTask:
-    """As an outbox accepts it."""
-    return new(number, **{"key": f"k{number}", "digest": b"same", **more})
+def outbox_task(number: int, **overrides: object) -> NewTask:
+    """Build a task with an idempotency key, as the outbox would accept it."""
+    return new(number, **{"key": f"k{number}", "digest": b"same", **overrides})

@@ -1,4 +1,4 @@
-"""Conflicts between an island and the cluster, by every rule."""
+"""Tests for resolving conflicts between offline results and the cluster under each policy."""
 
 from itertools import permutations
 
@@ -31,11 +31,11 @@ UNDO = Compensation("undo", b'{"of":{"$result":"%s","or":null}}' % id_of(1).enco
 EARLY, LATE = 1, 10_000_000
 
 
-def with_task(terms: TaskOptions, state: str) -> LogHarness:
-    """Task 1 in that state, by the cluster."""
+def with_task(options: TaskOptions, state: str) -> LogHarness:
+    """Return a harness in which task 1 has the given state."""
     log = LogHarness()
     log.open("a")
-    log.submit(outbox_task(1, terms=terms))
+    log.submit(outbox_task(1, terms=options))
     if state != "cancelled":
         log.claim(1, "a")
     if state == "succeeded":
@@ -47,10 +47,10 @@ def with_task(terms: TaskOptions, state: str) -> LogHarness:
     return log
 
 
-def heal(log: LogHarness, terms: TaskOptions, *ops: object, ended: int = EARLY) -> ConflictRecord:
-    """An island has done it as well, under its key."""
-    asked = outbox_task(2, key="k1", terms=terms)
-    assert upload(log, offline_result(asked, *ops, ended=ended)) == ["conflict"]  # type: ignore[arg-type]
+def heal(log: LogHarness, options: TaskOptions, *ops: object, ended: int = EARLY) -> ConflictRecord:
+    """Upload an offline result with the same idempotency key as task 1, and return the conflict."""
+    new_task = outbox_task(2, key="k1", terms=options)
+    assert upload(log, offline_result(new_task, *ops, ended=ended)) == ["conflict"]  # type: ignore[arg-type]
     check_invariants(log.machine)
     return only_conflict(log)
 
@@ -65,7 +65,7 @@ def result(log: LogHarness, number: int = 1) -> bytes | None:
 
 
 def resolution_task(log: LogHarness) -> Task:
-    """The task that is to settle the conflict."""
+    """Return the merge or compensation task of the only conflict."""
     return log.machine.tasks[only_conflict(log).awaits]
 
 
@@ -79,10 +79,10 @@ def finish(log: LogHarness, task: TaskId, ending: SetResult | SetError) -> None:
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
 @pytest.mark.parametrize("rule", ["keep_first", "keep_latest"])
 @pytest.mark.parametrize("ended", [EARLY, LATE])
-def test_the_first_or_latest_end_stands_and_a_failure_never_does(rule: str, ended: int, state: str) -> None:
-    terms = with_rule(rule)  # type: ignore[arg-type]
-    log = with_task(terms, state)
-    conflict = heal(log, terms, ended=ended)
+def test_keep_first_and_keep_latest_choose_by_time_and_prefer_success(rule: str, ended: int, state: str) -> None:
+    options = with_rule(rule)  # type: ignore[arg-type]
+    log = with_task(options, state)
+    conflict = heal(log, options, ended=ended)
     if state == "running" and rule == "keep_latest":
         assert conflict.phase == "waiting"
         log.succeed(1, CLUSTER)
@@ -96,30 +96,30 @@ def test_the_first_or_latest_end_stands_and_a_failure_never_does(rule: str, ende
     check_invariants(log.machine)
 
 
-def test_who_still_runs_what_an_island_has_done_first_finds_its_fence_stale() -> None:
-    terms = with_rule("keep_first")
-    log = with_task(terms, "running")
+def test_keep_first_fences_off_running_attempt() -> None:
+    options = with_rule("keep_first")
+    log = with_task(options, "running")
     fence = log.task(1).fence
-    heal(log, terms)
+    heal(log, options)
     log.rejected(Finish(id_of(1), fence, (SetResult(CLUSTER),)), "stale_fence", "fence")
 
 
-def test_an_end_that_was_overruled_is_forgotten_by_every_history() -> None:
-    terms = with_rule("keep_first")
-    log = with_task(terms, "succeeded")
+def test_replaced_outcome_is_purged_from_history() -> None:
+    options = with_rule("keep_first")
+    log = with_task(options, "succeeded")
     first = log.machine.tombstones[id_of(1)].end_seq
-    heal(log, terms)
+    heal(log, options)
     assert log.changes[-1].purged == [first]
     assert log.changes[-1].ended[0].end_seq > first
 
 
-def test_a_handler_makes_one_result_of_two() -> None:
-    terms = with_rule("merge", merge="merge")
-    log = with_task(terms, "succeeded")
-    assert heal(log, terms).phase == "merging"
+def test_merge_handler_combines_both_results() -> None:
+    options = with_rule("merge", merge="merge")
+    log = with_task(options, "succeeded")
+    assert heal(log, options).phase == "merging"
     task = resolution_task(log)
-    handed = log.machine.results_for(task)
-    results = {str(name): msgspec.json.decode(value) for name, value in handed.items()}
+    inputs = log.machine.results_for(task)
+    results = {str(name): msgspec.json.decode(value) for name, value in inputs.items()}
     assert fill_results(msgspec.json.decode(task.args), results) == {"cluster": "cluster", "island": "island"}
     assert task.handler == "merge"
     assert result(log) == CLUSTER
@@ -127,20 +127,20 @@ def test_a_handler_makes_one_result_of_two() -> None:
     assert (only_conflict(log).outcome, result(log)) == ("merged", b'"both"')
 
 
-def test_of_an_attempt_that_runs_the_result_is_awaited_before_both_are_merged() -> None:
-    terms = with_rule("merge", merge="merge")
-    log = with_task(terms, "running")
-    assert heal(log, terms).phase == "waiting"
+def test_merge_waits_for_running_attempt() -> None:
+    options = with_rule("merge", merge="merge")
+    log = with_task(options, "running")
+    assert heal(log, options).phase == "waiting"
     log.succeed(1, CLUSTER)
     assert only_conflict(log).phase == "merging"
     check_invariants(log.machine)
 
 
-def test_a_result_that_is_forgotten_in_the_entry_that_brings_it_is_awaited_no_longer() -> None:
-    """Otherwise the conflict would be due for ever, and no other derived work would be done."""
-    terms = with_rule("keep_latest")
-    log = with_task(terms, "running")
-    heal(log, terms)
+def test_conflict_settles_if_awaited_task_is_purged_in_same_entry() -> None:
+    """Otherwise the conflict would stay due forever and starve other housekeeping."""
+    options = with_rule("keep_latest")
+    log = with_task(options, "running")
+    heal(log, options)
     end = Finish(id_of(1), log.task(1).fence, (SetResult(CLUSTER),))
     log.entry([log.op(end), log.op(PurgeTasks(((id_of(1), log.machine.end_seq + 1),), log.machine.index))])
     assert (only_conflict(log).phase, only_conflict(log).outcome) == ("settled", "cluster")
@@ -148,12 +148,12 @@ def test_a_result_that_is_forgotten_in_the_entry_that_brings_it_is_awaited_no_lo
     check_invariants(log.machine)
 
 
-def test_a_merged_result_replaces_only_the_one_that_it_was_made_from() -> None:
-    terms = with_rule("merge", merge="merge")
-    log = with_task(terms, "succeeded")
+def test_merge_reruns_if_cluster_result_changed() -> None:
+    options = with_rule("merge", merge="merge")
+    log = with_task(options, "succeeded")
     for number in (2, 3):
-        asked = outbox_task(number, key="k1", terms=terms)
-        assert upload(log, offline_result(asked, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
+        new_task = outbox_task(number, key="k1", terms=options)
+        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
     second, first = log.machine.reconciliation.conflicts()
     finish(log, first.awaits, SetResult(b'"cluster+2"'))
     finish(log, second.awaits, SetResult(b'"cluster+3"'))
@@ -165,24 +165,24 @@ def test_a_merged_result_replaces_only_the_one_that_it_was_made_from() -> None:
 
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
-def test_what_an_island_did_is_undone_and_its_compensation_is_handed_its_result(state: str) -> None:
-    terms = with_rule("compensate", undo=UNDO)
-    log = with_task(terms, state)
-    asked = outbox_task(2, key="k1", terms=with_rule("compensate", undo=Compensation("undo", UNDO.args.replace(
+def test_compensation_receives_offline_result(state: str) -> None:
+    options = with_rule("compensate", undo=UNDO)
+    log = with_task(options, state)
+    new_task = outbox_task(2, key="k1", terms=with_rule("compensate", undo=Compensation("undo", UNDO.args.replace(
         id_of(1).encode(), id_of(2).encode()), (id_of(2),), retries=0)))  # fmt: skip
-    assert upload(log, offline_result(asked)) == ["conflict"]
+    assert upload(log, offline_result(new_task)) == ["conflict"]
     task = resolution_task(log)
-    ((name, handed),) = log.machine.results_for(task).items()
-    assert handed == ISLAND
+    ((name, inputs),) = log.machine.results_for(task).items()
+    assert inputs == ISLAND
     assert name.encode() in task.args
     finish(log, task.id, SetResult(b"null"))
     assert only_conflict(log).outcome == "undone"
 
 
-def test_a_compensation_that_fails_for_good_is_left_to_a_person_who_may_try_it_again() -> None:
-    terms = with_rule("compensate", undo=UNDO)
-    log = with_task(terms, "succeeded")
-    heal(log, terms)
+def test_operator_can_retry_failed_compensation() -> None:
+    options = with_rule("compensate", undo=UNDO)
+    log = with_task(options, "succeeded")
+    heal(log, options)
     finish(log, resolution_task(log).id, SetError(TaskError("Down", "no connection"), None))
     assert only_conflict(log).phase == "asked"
     assert "no connection" in only_conflict(log).detail
@@ -193,10 +193,10 @@ def test_a_compensation_that_fails_for_good_is_left_to_a_person_who_may_try_it_a
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
 @pytest.mark.parametrize("verdict", ["cluster", "island"])
-def test_a_person_decides_and_may_say_so_twice(state: str, verdict: str) -> None:
-    terms = with_rule("ask")
-    log = with_task(terms, state)
-    number = heal(log, terms).number
+def test_manual_resolution_is_idempotent(state: str, verdict: str) -> None:
+    options = with_rule("ask")
+    log = with_task(options, state)
+    number = heal(log, options).number
     log.wait(60_000)
     assert log.done(ResolveConflict(number, verdict)) == ["settled", verdict]  # type: ignore[arg-type]
     assert log.done(ResolveConflict(number, verdict)) == ["settled", verdict]  # type: ignore[arg-type]
@@ -207,10 +207,10 @@ def test_a_person_decides_and_may_say_so_twice(state: str, verdict: str) -> None
     check_invariants(log.machine)
 
 
-def test_what_cannot_be_is_refused_with_the_reason() -> None:
-    terms = with_rule("ask")
-    log = with_task(terms, "succeeded")
-    number = heal(log, terms).number
+def test_impossible_resolution_is_rejected() -> None:
+    options = with_rule("ask")
+    log = with_task(options, "succeeded")
+    number = heal(log, options).number
     log.rejected(ResolveConflict(number + 9, "cluster"), "not_found")
     log.rejected(ResolveConflict(number, "undo"), "impossible", "verdict")
     log.rejected(ResolveConflict(number, "merge"), "impossible", "verdict")
@@ -220,34 +220,34 @@ def test_what_cannot_be_is_refused_with_the_reason() -> None:
     log.rejected(ResolveConflict(number, "island"), "impossible", "verdict")
 
 
-def test_what_has_failed_on_an_island_claims_nothing() -> None:
+def test_failed_offline_attempt_loses_conflict() -> None:
     for rule in ("keep_first", "keep_latest", "ask", "compensate"):
-        terms = with_rule(rule, undo=UNDO)
-        log = with_task(terms, "succeeded")
-        assert heal(log, terms, FAILED).outcome == "cluster"
+        options = with_rule(rule, undo=UNDO)
+        log = with_task(options, "succeeded")
+        assert heal(log, options, FAILED).outcome == "cluster"
 
 
-def test_unless_nobody_can_say_what_it_left_behind() -> None:
-    terms = with_rule("compensate", undo=UNDO)
-    log = with_task(terms, "succeeded")
-    assert heal(log, terms, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "undoing"
+def test_timed_out_offline_attempt_is_compensated() -> None:
+    options = with_rule("compensate", undo=UNDO)
+    log = with_task(options, "succeeded")
+    assert heal(log, options, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "undoing"
 
 
-def test_open_conflicts_are_never_dropped_and_at_the_limit_a_branch_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_pauses_at_open_conflict_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)
-    terms = with_rule("ask")
+    options = with_rule("ask")
     log = LogHarness()
     log.open("a")
     for number in (1, 2, 3):
-        log.submit(outbox_task(number, terms=terms))
+        log.submit(outbox_task(number, terms=options))
         log.run(number)
-    deeds = [offline_result(outbox_task(10 + number, key=f"k{number}", terms=terms)) for number in (1, 2, 3)]
-    assert upload(log, *deeds) == ["conflict", "conflict"]
-    log.rejected(Reconcile(episode(), 2, (deeds[2],), True, log.machine.index), "too_many_conflicts")
+    results = [offline_result(outbox_task(10 + number, key=f"k{number}", terms=options)) for number in (1, 2, 3)]
+    assert upload(log, *results) == ["conflict", "conflict"]
+    log.rejected(Reconcile(episode(), 2, (results[2],), True, log.machine.index), "too_many_conflicts")
     log.done(ResolveConflict(log.machine.reconciliation.conflicts()[0].number, "cluster"))
-    assert upload(log, deeds[2], first=2) == ["conflict"]
-    (account,) = log.machine.reconciliation.episodes()
-    assert (account.uploaded, account.conflicts, account.open, account.settled_stamp) == (3, 3, 2, 0)
+    assert upload(log, results[2], first=2) == ["conflict"]
+    (record,) = log.machine.reconciliation.episodes()
+    assert (record.uploaded, record.conflicts, record.open, record.settled_stamp) == (3, 3, 2, 0)
     check_invariants(log.machine)
 
 
@@ -260,45 +260,44 @@ SIDES = st.lists(st.tuples(st.sampled_from("abcd"), st.integers(1, 5), st.boolea
     st.sampled_from(["keep_majority", "keep_first", "keep_latest", "merge"]),
     st.sampled_from(["", "ready", "succeeded"]),
 )
-def test_whatever_order_islands_heal_in_the_same_result_stands(
+def test_result_is_independent_of_partition_healing_order(
     sides: list[tuple[str, int, bool]], rule: str, state: str
 ) -> None:
-    """Each has done the task of one key: (peer, when it ended, whether well). The handler that merges adds up."""
-    terms = with_rule(rule, merge="merge" if rule == "merge" else "")  # type: ignore[arg-type]
-    done = {(peer, ended): (n, well) for n, (peer, ended, well) in enumerate(sides)}
-    stands = set()
+    """Each side is (peer, end time, success) for the same idempotency key. The merge handler adds the results."""
+    options = with_rule(rule, merge="merge" if rule == "merge" else "")  # type: ignore[arg-type]
+    done = {(peer, ended): (n, ok) for n, (peer, ended, ok) in enumerate(sides)}
+    outcomes = set()
     for order in permutations(done.items()):
         log = LogHarness()
         log.open("a")
         if state:
-            log.submit(outbox_task(1, key="k", terms=terms))
+            log.submit(outbox_task(1, key="k", terms=options))
         if state == "succeeded":
             log.run(1)
-        for (peer, ended), (n, well) in order:
-            asked = outbox_task(10 + n, key="k", terms=terms)
-            ops = (SetResult(b"%d" % (10 + n)),) if well else (FAILED,)
-            upload(log, offline_result(asked, *ops, peer=peer, ended=ended), of=episode(peer, n))
-        while errands := [task for task in log.machine.tasks.values() if task.handler == "merge"]:
-            handed = [msgspec.json.decode(one) for one in log.machine.results_for(errands[-1]).values()]
-            finish(log, errands[-1].id, SetResult(msgspec.json.encode(sum(handed))))
+        for (peer, ended), (n, ok) in order:
+            new_task = outbox_task(10 + n, key="k", terms=options)
+            ops = (SetResult(b"%d" % (10 + n)),) if ok else (FAILED,)
+            upload(log, offline_result(new_task, *ops, peer=peer, ended=ended), of=episode(peer, n))
+        while merges := [task for task in log.machine.tasks.values() if task.handler == "merge"]:
+            inputs = [msgspec.json.decode(encoded) for encoded in log.machine.results_for(merges[-1]).values()]
+            finish(log, merges[-1].id, SetResult(msgspec.json.encode(sum(inputs))))
         task = log.machine.by_key("default", "k")
         assert task is not None
-        stub = log.machine.tombstones[task]
-        stands.add((stub.state, stub.result))
-    assert len(stands) == 1
-    if rule == "merge" and any(well for _, well in done.values()):
+        tombstone = log.machine.tombstones[task]
+        outcomes.add((tombstone.state, tombstone.result))
+    assert len(outcomes) == 1
+    if rule == "merge" and any(ok for _, ok in done.values()):
         own = 1 if state == "succeeded" else 0
-        assert stands == {("succeeded", b"%d" % (own + sum([10 + n for n, well in done.values() if well])))}
+        assert outcomes == {("succeeded", b"%d" % (own + sum([10 + n for n, ok in done.values() if ok])))}
 
 
 @pytest.mark.parametrize("rule", ["ask", "merge"])
-def test_of_two_islands_that_did_the_same_the_second_is_decided_long_after_the_first(rule: str) -> None:
-    """The task has another end by then, and its stub is gone."""
-    terms = with_rule(rule, merge="merge")  # type: ignore[arg-type]
-    log = with_task(terms, "succeeded")
+def test_second_conflict_is_resolvable_after_tombstone_expires(rule: str) -> None:
+    options = with_rule(rule, merge="merge")  # type: ignore[arg-type]
+    log = with_task(options, "succeeded")
     for number in (2, 3):
-        asked = outbox_task(number, key="k1", terms=terms)
-        assert upload(log, offline_result(asked, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
+        new_task = outbox_task(number, key="k1", terms=options)
+        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
     second, first = log.machine.reconciliation.conflicts()
     for conflict in (first, second):
         if rule == "ask":

@@ -1,4 +1,4 @@
-"""What the log makes of the deeds of islands."""
+"""Tests for uploading results that were produced in a minority partition."""
 
 import msgspec
 import pytest
@@ -21,12 +21,12 @@ from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, 
 from tests.consensus.fsm.reconciliation.helpers import FAILED, episode, offline_result, outbox_task, upload, with_rule
 
 
-def partitioned(**more: object) -> LogHarness:
-    """Task 1 was granted to b, which the cluster then lost; a lives on."""
+def partitioned(**overrides: object) -> LogHarness:
+    """Return a harness in which task 1 was requeued after peer b lost its session. Peer a is alive."""
     log = LogHarness()
     log.open("a")
     log.open("b")
-    log.submit(new(1, **more))
+    log.submit(new(1, **overrides))
     log.claim(1, "b")
     for _ in range(3):
         log.wait(2_000)
@@ -35,7 +35,7 @@ def partitioned(**more: object) -> LogHarness:
     return log
 
 
-def test_what_the_cluster_has_never_heard_of_is_accepted_and_ended_with_the_islands_result() -> None:
+def test_unknown_task_is_created_with_offline_result() -> None:
     log = LogHarness()
     assert upload(log, offline_result(outbox_task(1, labels={"a": "1"}))) == ["taken"]
     (row,) = log.changes[-1].ended
@@ -46,7 +46,7 @@ def test_what_the_cluster_has_never_heard_of_is_accepted_and_ended_with_the_isla
     check_invariants(log.machine)
 
 
-def test_it_is_taken_whatever_the_quota_says_and_the_account_says_so() -> None:
+def test_offline_task_is_accepted_over_quota_and_counted() -> None:
     log = LogHarness()
     log.done(SetNamespace("default", live=1))
     log.submit(new(9))
@@ -55,7 +55,7 @@ def test_it_is_taken_whatever_the_quota_says_and_the_account_says_so() -> None:
     assert (record.taken, record.over_quota) == (2, 2)
 
 
-def test_a_task_that_nobody_runs_ends_with_the_islands_result_and_is_not_run_twice() -> None:
+def test_offline_result_completes_requeued_task() -> None:
     log = partitioned()
     assert upload(log, offline_result(1, fence=1)) == ["joined"]
     (row,) = log.changes[-1].ended
@@ -64,17 +64,17 @@ def test_a_task_that_nobody_runs_ends_with_the_islands_result_and_is_not_run_twi
     check_invariants(log.machine)
 
 
-@pytest.mark.parametrize("more", [{"held": True}, {"after": (8,)}, {"not_before_ms": 1 << 45}, {}])
-def test_so_does_one_of_the_same_key_wherever_it_waits(more: dict[str, object]) -> None:
+@pytest.mark.parametrize("overrides", [{"held": True}, {"after": (8,)}, {"not_before_ms": 1 << 45}, {}])
+def test_offline_result_completes_waiting_task_with_same_key(overrides: dict[str, object]) -> None:
     log = LogHarness()
-    log.submit(new(8), outbox_task(1, **more))
+    log.submit(new(8), outbox_task(1, **overrides))
     assert upload(log, offline_result(outbox_task(2, key="k1"))) == ["joined"]
     assert log.state(1) == "succeeded"
     assert id_of(2) not in log.machine.tombstones
     check_invariants(log.machine)
 
 
-def test_an_attempt_that_is_still_its_own_ends_as_if_there_had_been_no_cut() -> None:
+def test_offline_result_with_current_fence_finishes_normally() -> None:
     log = LogHarness()
     log.open("b")
     log.submit(new(1))
@@ -84,14 +84,14 @@ def test_an_attempt_that_is_still_its_own_ends_as_if_there_had_been_no_cut() -> 
     check_invariants(log.machine)
 
 
-def test_dependants_hear_of_a_result_that_an_island_brought() -> None:
+def test_offline_result_unblocks_dependents() -> None:
     log = partitioned()
     log.submit(new(2, after=(1,)))
     upload(log, offline_result(1, fence=1))
     assert log.state(2) == "ready"
 
 
-def test_what_failed_there_counts_as_a_failed_attempt_and_is_tried_again_by_its_own_rule() -> None:
+def test_offline_failure_follows_retry_policy() -> None:
     log = partitioned(retry=Retry(max=3))
     failed = SetError(FAILED.error, 500)
     assert upload(log, offline_result(1, failed, fence=1, attempts=2)) == ["joined"]
@@ -102,14 +102,14 @@ def test_what_failed_there_counts_as_a_failed_attempt_and_is_tried_again_by_its_
     assert log.state(1) == "ready"
 
 
-def test_what_an_island_staged_is_committed_with_its_result() -> None:
+def test_offline_effects_commit_with_result() -> None:
     log = partitioned()
     upload(log, offline_result(1, StageTasks((new(5),), log.machine.index), SetResult(b"1"), fence=1))
     assert log.state(5) == "ready"
     check_invariants(log.machine)
 
 
-def test_or_not_at_all_and_then_the_attempt_has_failed() -> None:
+def test_rejected_offline_effect_fails_attempt() -> None:
     log = partitioned()
     upload(log, offline_result(1, StageTasks((new(5, after=(77,)),), log.machine.index), SetResult(b"1"), fence=1))
     (row,) = log.changes[-1].ended
@@ -117,30 +117,30 @@ def test_or_not_at_all_and_then_the_attempt_has_failed() -> None:
     assert (row.state, row.error.type) == ("failed", "StagedRefused")
 
 
-def test_a_repetition_changes_nothing_and_an_interrupted_branch_goes_on() -> None:
+def test_upload_is_idempotent_and_resumable() -> None:
     log = LogHarness()
-    deeds = [offline_result(outbox_task(number)) for number in (1, 2, 3)]
-    assert upload(log, *deeds[:2], last=False) == ["taken", "taken"]
+    results = [offline_result(outbox_task(number)) for number in (1, 2, 3)]
+    assert upload(log, *results[:2], last=False) == ["taken", "taken"]
     before = content(log.machine)
-    assert upload(log, *deeds[:2], last=False) == ["known", "known"]
+    assert upload(log, *results[:2], last=False) == ["known", "known"]
     assert content(log.machine) == before
-    assert upload(log, *deeds[1:], first=1) == ["known", "taken"]
+    assert upload(log, *results[1:], first=1) == ["known", "taken"]
     before = content(log.machine)
-    assert upload(log, *deeds) == ["known"] * 3
+    assert upload(log, *results) == ["known"] * 3
     assert content(log.machine) == before
     log.rejected(Reconcile(episode(), 4, (), True, log.machine.index), "gap", "first")
     check_invariants(log.machine)
 
 
-def test_deeds_told_again_after_their_branch_was_forgotten_are_known_by_themselves() -> None:
+def test_duplicate_results_are_detected_across_episodes() -> None:
     log = partitioned()
-    deeds = offline_result(outbox_task(2)), offline_result(1, fence=1)
-    assert upload(log, *deeds) == ["taken", "joined"]
-    assert upload(log, *deeds, of=episode(cut=11)) == ["known", "known"]
+    results = offline_result(outbox_task(2)), offline_result(1, fence=1)
+    assert upload(log, *results) == ["taken", "joined"]
+    assert upload(log, *results, of=episode(cut=11)) == ["known", "known"]
     assert len(log.machine.tombstones) == 2
 
 
-def test_a_result_that_was_committed_before_the_cut_is_known() -> None:
+def test_result_committed_before_partition_is_duplicate() -> None:
     log = LogHarness()
     log.open("b")
     log.submit(new(1))
@@ -153,7 +153,7 @@ CAUSES = ("running", "ended", "cancelled", "deadline", "key_reused", "gone")
 
 
 @pytest.mark.parametrize("cause", CAUSES)
-def test_whatever_the_cluster_has_said_of_it_stands_by_the_first_rule_and_both_sides_are_on_record(cause: str) -> None:
+def test_default_policy_keeps_cluster_outcome_and_records_both_sides(cause: str) -> None:
     log = partitioned(deadline_ms=START_MS + 60_000, terms=TaskOptions(at_deadline="cancel"))
     done = offline_result(1, fence=1)
     if cause == "deadline":
@@ -169,11 +169,14 @@ def test_whatever_the_cluster_has_said_of_it_stands_by_the_first_rule_and_both_s
         done = offline_result(outbox_task(3, key="k2"))
     elif cause == "gone":
         done = offline_result(9, fence=1)
-    before = log.machine.count_by_blocking_reason(), {stub.id: stub.result for stub in log.machine.tombstones.values()}
+    before = (
+        log.machine.count_by_blocking_reason(),
+        {tombstone.id: tombstone.result for tombstone in log.machine.tombstones.values()},
+    )
     assert upload(log, done) == ["conflict"]
     assert (
         log.machine.count_by_blocking_reason(),
-        {stub.id: stub.result for stub in log.machine.tombstones.values()},
+        {tombstone.id: tombstone.result for tombstone in log.machine.tombstones.values()},
     ) == before
     (conflict,) = log.machine.reconciliation.conflicts()
     if cause == "running":
@@ -187,7 +190,7 @@ def test_whatever_the_cluster_has_said_of_it_stands_by_the_first_rule_and_both_s
     check_invariants(log.machine)
 
 
-def test_of_a_task_that_only_history_knows_the_record_is_brought_along() -> None:
+def test_upload_uses_supplied_history_record() -> None:
     log = partitioned()
     log.claim(1, "a")
     log.succeed(1, b'"cluster"')
@@ -212,19 +215,19 @@ def test_of_a_task_that_only_history_knows_the_record_is_brought_along() -> None
         (StageTasks(()),),
     ],
 )
-def test_a_deed_that_says_no_end_is_refused_with_all_that_came_with_it(ops: tuple[FinishOp, ...]) -> None:
+def test_result_without_valid_outcome_rejects_whole_upload(ops: tuple[FinishOp, ...]) -> None:
     log = partitioned()
-    deeds = offline_result(outbox_task(2)), offline_result(1, *ops, fence=1)
-    log.rejected(Reconcile(episode(), 0, deeds, True, log.machine.index), "malformed", "deeds")
+    results = offline_result(outbox_task(2)), offline_result(1, *ops, fence=1)
+    log.rejected(Reconcile(episode(), 0, results, True, log.machine.index), "malformed", "deeds")
 
 
-def test_a_deed_of_another_task_than_it_brings_along_is_refused() -> None:
+def test_result_with_mismatched_task_id_is_rejected() -> None:
     log = partitioned()
     wrong = msgspec.structs.replace(offline_result(outbox_task(1)), task=id_of(9))
     log.rejected(Reconcile(episode(), 0, (wrong,), True, log.machine.index), "malformed", "deeds")
 
 
-def test_each_attempt_of_an_island_has_a_fence_so_that_its_task_can_be_tried_again_from_history() -> None:
+def test_task_with_several_offline_attempts_can_be_retried_from_history() -> None:
     log = LogHarness()
     upload(log, offline_result(outbox_task(1), FAILED, attempts=5))
     row = log.changes[-1].ended[0]
@@ -234,7 +237,7 @@ def test_each_attempt_of_an_island_has_a_fence_so_that_its_task_can_be_tried_aga
     assert log.state(1) == "ready"
 
 
-def test_more_attempts_than_can_be_counted_are_refused() -> None:
+def test_out_of_range_attempt_count_is_rejected() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -242,25 +245,25 @@ def test_more_attempts_than_can_be_counted_are_refused() -> None:
     log.rejected(Reconcile(episode(), 0, (offline_result(1, attempts=1 << 48),), True, log.machine.index), "malformed")
 
 
-def test_a_branch_that_seemed_over_is_kept_while_something_of_it_is_open() -> None:
+def test_new_conflict_reopens_closed_episode() -> None:
     log = LogHarness()
     log.open()
-    terms = with_rule("ask")
-    log.submit(outbox_task(2, terms=terms))
+    options = with_rule("ask")
+    log.submit(outbox_task(2, terms=options))
     log.run(2)
     assert upload(log, offline_result(outbox_task(1))) == ["taken"]
-    assert upload(log, offline_result(outbox_task(3, key="k2", terms=terms)), first=1) == ["conflict"]
+    assert upload(log, offline_result(outbox_task(3, key="k2", terms=options)), first=1) == ["conflict"]
     log.wait(log.machine.limits.history_ms)
-    (account,) = log.machine.reconciliation.episodes()
-    assert (account.open, account.settled_stamp) == (1, 0)
+    (record,) = log.machine.reconciliation.episodes()
+    assert (record.open, record.settled_stamp) == (1, 0)
     check_invariants(log.machine)
     log.done(ResolveConflict(log.machine.reconciliation.conflicts()[0].number, "cluster"))
-    assert account.settled_stamp
+    assert record.settled_stamp
     log.wait(log.machine.limits.history_ms)
     assert not log.machine.reconciliation.episodes()
 
 
-def test_settled_conflicts_and_branches_go_with_the_history_or_when_there_are_too_many(
+def test_settled_conflicts_and_episodes_expire_by_age_and_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)
@@ -268,7 +271,7 @@ def test_settled_conflicts_and_branches_go_with_the_history_or_when_there_are_to
     log = LogHarness()
     for cut in range(4):
         upload(log, offline_result(cut + 1, fence=1), of=episode(cut=cut))
-    assert [one.task for one in log.machine.reconciliation.conflicts()] == [id_of(4), id_of(3)]
+    assert [conflict.task for conflict in log.machine.reconciliation.conflicts()] == [id_of(4), id_of(3)]
     assert len(log.machine.reconciliation.episodes()) == 2
     check_invariants(log.machine)
     log.wait(log.machine.limits.history_ms)

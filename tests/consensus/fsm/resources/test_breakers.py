@@ -1,4 +1,4 @@
-"""Circuit breakers, beside a naive one that keeps every end it ever saw."""
+"""Tests for circuit breakers, including comparisons with reference models."""
 
 import pytest
 from hypothesis import settings
@@ -31,7 +31,7 @@ BROKEN = TaskError("Broken", "it broke")
 
 
 class NaiveBreaker:
-    """What the words of the rule say, by looking at all ends again each time."""
+    """A reference model of a handler's breaker that recounts all outcomes every time."""
 
     def __init__(self) -> None:
         self.state = "closed"
@@ -50,7 +50,7 @@ class NaiveBreaker:
             self.probes.add(fence)
 
     def ended(self, now: int, fence: int, ok: bool | None) -> None:
-        """`ok` None: handed back."""
+        """Record an attempt's outcome. `ok` is None if the attempt was requeued."""
         was_probe = fence in self.probes
         self.probes.discard(fence)
         if ok is None:
@@ -66,7 +66,7 @@ class NaiveBreaker:
 
     def count(self, now: int, ok: bool) -> None:
         if ok and not self.ends:
-            return  # nobody counts before something has failed
+            return  # Counting starts at the first failure.
         self.ends.append((now, ok))
         slot_ms = RULE.window_ms // WINDOW_BUCKETS
         recent = [good for at, good in self.ends if at // slot_ms > now // slot_ms - WINDOW_BUCKETS]
@@ -112,30 +112,32 @@ class HandlerBreakerComparison(RuleBasedStateMachine):
             self.running[self.last] = int(fence)
         self.naive.time_passed(self.log.elapsed)
 
-    @rule(data=st.data(), how=st.sampled_from(("fails", "fails", "fails", "succeeds", "is handed back", "says fail")))
-    def end_attempt(self, data: st.DataObject, how: str) -> None:
+    @rule(
+        data=st.data(), outcome=st.sampled_from(("fails", "fails", "fails", "succeeds", "is handed back", "says fail"))
+    )
+    def end_attempt(self, data: st.DataObject, outcome: str) -> None:
         if not self.running:
             return
-        self.end(data.draw(st.sampled_from(sorted(self.running))), how)
+        self.end(data.draw(st.sampled_from(sorted(self.running))), outcome)
 
-    @rule(hows=st.lists(st.sampled_from(("fails", "fails", "succeeds")), min_size=3, max_size=6))
-    def run_attempts(self, hows: list[str]) -> None:
-        for how in hows:
+    @rule(outcomes=st.lists(st.sampled_from(("fails", "fails", "succeeds")), min_size=3, max_size=6))
+    def run_attempts(self, outcomes: list[str]) -> None:
+        for outcome in outcomes:
             self.claim_attempt()
             if self.last in self.running:
-                self.end(self.last, how)
+                self.end(self.last, outcome)
 
-    def end(self, number: int, how: str) -> None:
+    def end(self, number: int, outcome: str) -> None:
         fence = self.running.pop(number)
-        said = PlannedRecovery("handler_error", "fail", "built-in", counts=False)
+        decision = PlannedRecovery("handler_error", "fail", "built-in", counts=False)
         endings: dict[str, OutcomeOp] = {
             "fails": SetError(BROKEN, None),
             "succeeds": SetResult(b"1"),
             "is handed back": Requeue("full"),
-            "says fail": SetError(BROKEN, None, said),
+            "says fail": SetError(BROKEN, None, decision),
         }
-        self.log.done(Finish(id_of(number), fence, (endings[how],)))
-        self.naive.ended(self.log.elapsed, fence, {"fails": False, "succeeds": True}.get(how))
+        self.log.done(Finish(id_of(number), fence, (endings[outcome],)))
+        self.naive.ended(self.log.elapsed, fence, {"fails": False, "succeeds": True}.get(outcome))
         self.naive.time_passed(self.log.elapsed)
 
     @rule(ms=st.sampled_from((10, 99, 100, 101, 480, 1_000)))
@@ -161,11 +163,8 @@ TestHandlerBreakerMatchesModel = HandlerBreakerComparison.TestCase
 TestHandlerBreakerMatchesModel.settings = settings(stateful_step_count=60)
 
 
-# --- peers -----------------------------------------------------------------------------------------------------------
-
-
 class Peers:
-    """Some peers and a rule for peers."""
+    """A harness with several peers and a peer breaker rule."""
 
     def __init__(self, rule: BreakerRule | None, names: str = "ab") -> None:
         self.log = LogHarness()
@@ -192,7 +191,7 @@ class Peers:
 
 
 class NaivePeers:
-    """What the words say of peers, by looking at all ends again each time."""
+    """A reference model of peer breakers that recounts all outcomes every time."""
 
     def __init__(self) -> None:
         self.state = dict.fromkeys("abc", "closed")
@@ -202,7 +201,7 @@ class NaivePeers:
         self.passed = dict.fromkeys("abc", 0)
 
     def ended(self, now: int, peer: str, ok: bool) -> None:
-        """An attempt granted just before, so a probe if the peer is half-open."""
+        """Record the outcome of an attempt, which is a probe if the peer's breaker is half-open."""
         if not ok:
             self.failed_at = now
         if self.state[peer] == "half_open":
@@ -217,7 +216,7 @@ class NaivePeers:
                 self.open(now, peer)
 
     def is_at_fault(self, now: int, peer: str) -> bool:
-        """Much fails there, and half as much or less on the others, which have something to show."""
+        """Return whether the peer exceeds the failure threshold while the other peers stay below half of it."""
         slot_ms = RULE.window_ms // WINDOW_BUCKETS
         recent = [(at, good) for moment, at, good in self.ends if moment // slot_ms > now // slot_ms - WINDOW_BUCKETS]
         own = [good for at, good in recent if at == peer]
@@ -283,9 +282,9 @@ TestPeerBreakersMatchModel = PeerBreakerComparison.TestCase
 TestPeerBreakersMatchModel.settings = settings(stateful_step_count=15, max_examples=40)
 
 
-def test_a_peer_on_which_everything_fails_while_others_succeed_gets_nothing_but_a_probe() -> None:
+def test_failing_peer_is_blocked_except_for_probes() -> None:
     peers = Peers(RULE)
-    peers.run("b", False)  # somebody fails: from now on ends are counted
+    peers.run("b", False)  # The first failure starts the counting.
     peers.run("b", *[True] * 9)
     peers.run("a", False, False, False)
     assert (peers.state("a"), peers.state("b")) == ("open", "closed")
@@ -296,8 +295,7 @@ def test_a_peer_on_which_everything_fails_while_others_succeed_gets_nothing_but_
     assert [peers.is_granted("a") for _ in range(3)] == [True, True, False]
 
 
-def test_a_peer_that_breaks_again_is_not_excused_by_its_own_earlier_failures() -> None:
-    """They are not failures of the others."""
+def test_peer_breaker_opens_again_after_recovery() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
     peers.run("a", False, False, False)
@@ -308,7 +306,7 @@ def test_a_peer_that_breaks_again_is_not_excused_by_its_own_earlier_failures() -
     assert peers.state("a") == "open"
 
 
-def test_what_fails_everywhere_opens_no_peer() -> None:
+def test_failures_on_all_peers_open_no_peer_breaker() -> None:
     peers = Peers(RULE)
     for _ in range(10):
         peers.run("a", False)
@@ -316,13 +314,13 @@ def test_what_fails_everywhere_opens_no_peer() -> None:
     assert (peers.state("a"), peers.state("b")) == ("closed", "closed")
 
 
-def test_a_peer_alone_never_opens() -> None:
+def test_breaker_of_only_active_peer_stays_closed() -> None:
     peers = Peers(RULE)
     peers.run("a", *[False] * 20)
     assert peers.state("a") == "closed"
 
 
-def test_what_never_fails_costs_no_record() -> None:
+def test_breaker_records_exist_only_after_failures() -> None:
     peers = Peers(RULE)
     peers.run("a", *[True] * 5)
     assert not peers.log.machine.breakers
@@ -332,7 +330,7 @@ def test_what_never_fails_costs_no_record() -> None:
     assert not peers.log.machine.breakers
 
 
-def test_a_rule_taken_away_takes_its_breakers_with_it() -> None:
+def test_removing_rule_deletes_its_breakers() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
     peers.run("a", False, False, False)
@@ -342,7 +340,7 @@ def test_a_rule_taken_away_takes_its_breakers_with_it() -> None:
     assert ("peer", "a") not in peers.log.machine.breakers
 
 
-def test_each_step_is_told() -> None:
+def test_breaker_emits_event_for_each_transition() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
     peers.run("a", False, False, False)
@@ -357,5 +355,5 @@ def test_each_step_is_told() -> None:
 
 
 @pytest.mark.parametrize(("kind", "name"), [("handler", "h"), ("handler", "nobody's")])
-def test_a_breaker_that_does_not_exist_cannot_be_reset(kind: str, name: str) -> None:
-    Peers(None).log.rejected(ResetBreaker(kind, name), "not_found", "name")  # type: ignore[arg-type]  # of a parameter
+def test_reset_rejects_unknown_breaker(kind: str, name: str) -> None:
+    Peers(None).log.rejected(ResetBreaker(kind, name), "not_found", "name")  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Named configurations in the state: a change holds for whatever is submitted after it."""
+"""Tests for named task configs."""
 
 import msgspec
 
@@ -14,12 +14,12 @@ def named(number: int, reference: str) -> NewTask:
     return msgspec.structs.replace(new(number), options=TaskOptions(config=reference))
 
 
-def put(log: LogHarness, name: str, **says: object) -> int:
-    (version,) = log.done(PutConfig(name, TaskConfig(**says)))  # type: ignore[arg-type]  # fields by name
+def put(log: LogHarness, name: str, **fields: object) -> int:
+    (version,) = log.done(PutConfig(name, TaskConfig(**fields)))  # type: ignore[arg-type]
     return int(version)
 
 
-def test_what_was_made_with_an_older_version_is_refused() -> None:
+def test_submit_rejects_outdated_config_version() -> None:
     log = LogHarness()
     first = put(log, "c", retries=1)
     log.submit(named(1, f"c@{first}"))
@@ -30,12 +30,12 @@ def test_what_was_made_with_an_older_version_is_refused() -> None:
     check_invariants(log.machine)
 
 
-def test_the_same_again_is_the_same_version() -> None:
+def test_unchanged_config_keeps_its_version() -> None:
     log = LogHarness()
     assert put(log, "c", retries=1) == put(log, "c", retries=1)
 
 
-def test_a_deleted_name_that_is_used_again_goes_on_rising() -> None:
+def test_recreated_config_gets_higher_version() -> None:
     log = LogHarness()
     first = put(log, "c")
     log.done(DeleteConfig("c"))
@@ -44,7 +44,7 @@ def test_a_deleted_name_that_is_used_again_goes_on_rising() -> None:
     assert put(log, "c") > first
 
 
-def test_an_inactive_configuration_is_refused_for_tasks_and_groups() -> None:
+def test_inactive_config_is_rejected_for_tasks_and_groups() -> None:
     log = LogHarness()
     version = put(log, "c", active=False)
     log.rejected(Submit((named(1, f"c@{version}"),)), "inactive_config", "config")
@@ -52,14 +52,14 @@ def test_an_inactive_configuration_is_refused_for_tasks_and_groups() -> None:
     log.rejected(SubmitGroup(group, (member(1),)), "inactive_config", "config")
 
 
-def test_a_change_that_expects_another_version_is_refused() -> None:
+def test_put_rejects_version_mismatch() -> None:
     log = LogHarness()
     version = put(log, "c")
     log.rejected(PutConfig("c", TaskConfig(retries=1), expect=0), "version_mismatch", "expect")
     log.done(PutConfig("c", TaskConfig(retries=1), expect=version))
 
 
-def test_there_are_only_so_many() -> None:
+def test_config_count_and_name_are_validated() -> None:
     log = LogHarness()
     for n in range(CONFIGS_MAX):
         put(log, f"c{n}")

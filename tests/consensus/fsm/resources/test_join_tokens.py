@@ -1,4 +1,4 @@
-"""Who may join the cluster without being named by anybody."""
+"""Tests for join tokens."""
 
 from hashlib import sha256
 
@@ -17,11 +17,11 @@ def create_token(log: LogHarness, name: str = "monday", uses: int = 1, for_ms: i
     return log.done(CreateJoinToken(name, secret(name), uses, for_ms, "nonvoter", "client/admin"))
 
 
-def join_command(newcomer: str, peer: str, name: str = "monday", word: str = "") -> Join:
-    return Join(name, secret(word or name), secret(newcomer), peer)
+def join_command(joiner: str, peer: str, name: str = "monday", word: str = "") -> Join:
+    return Join(name, secret(word or name), secret(joiner), peer)
 
 
-def test_no_more_come_with_an_invitation_than_it_says() -> None:
+def test_token_enforces_use_limit() -> None:
     log = LogHarness()
     create_token(log, uses=2)
     assert log.done(join_command("first", "d")) == ["d", "nonvoter"]
@@ -30,7 +30,7 @@ def test_no_more_come_with_an_invitation_than_it_says() -> None:
     check_invariants(log.machine)
 
 
-def test_a_newcomer_that_was_interrupted_is_told_the_same_again_whatever_it_asks_and_however_late() -> None:
+def test_repeated_join_returns_same_id_after_token_expires() -> None:
     log = LogHarness()
     create_token(log)
     first = log.done(join_command("first", "d"))
@@ -39,7 +39,7 @@ def test_a_newcomer_that_was_interrupted_is_told_the_same_again_whatever_it_asks
     assert accepts_joins(copy_of(log.machine)._store)
 
 
-def test_nobody_comes_after_its_time() -> None:
+def test_expired_token_is_rejected() -> None:
     log = LogHarness()
     (until,) = create_token(log)
     assert int(until) == log.wall_ms + HOUR_MS
@@ -48,7 +48,7 @@ def test_nobody_comes_after_its_time() -> None:
     assert not accepts_joins(log.machine._store)
 
 
-def test_nobody_comes_with_another_secret_or_a_revoked_invitation() -> None:
+def test_wrong_secret_and_revoked_token_are_rejected() -> None:
     log = LogHarness()
     create_token(log, uses=2)
     log.rejected(join_command("first", "d", word="guessed"), "no_invitation", "token")
@@ -60,8 +60,7 @@ def test_nobody_comes_with_another_secret_or_a_revoked_invitation() -> None:
     check_invariants(log.machine)
 
 
-def test_whoever_was_taken_out_does_not_come_back_with_the_invitation_it_had() -> None:
-    """And its place is not free for another."""
+def test_removed_peer_cannot_reuse_its_token() -> None:
     log = LogHarness()
     create_token(log, uses=2)
     log.done(join_command("first", "d"))
@@ -73,7 +72,7 @@ def test_whoever_was_taken_out_does_not_come_back_with_the_invitation_it_had() -
     check_invariants(log.machine)
 
 
-def test_of_two_that_want_the_same_id_one_gets_it() -> None:
+def test_join_rejects_duplicate_peer_id() -> None:
     log = LogHarness()
     log.open("a")
     create_token(log, uses=9)
@@ -84,7 +83,7 @@ def test_of_two_that_want_the_same_id_one_gets_it() -> None:
     log.rejected(join_command("second", "a"), "peer_exists", "id")
 
 
-def test_there_is_room_for_so_many_and_those_long_over_make_room() -> None:
+def test_token_count_is_limited_and_expired_tokens_are_dropped() -> None:
     log = LogHarness()
     for number in range(MAX_TOKENS):
         create_token(log, f"number{number}")

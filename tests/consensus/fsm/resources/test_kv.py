@@ -1,4 +1,4 @@
-"""Kept values beside a naive model: a dictionary, and a version that only rises."""
+"""Tests for the key-value store."""
 
 from typing import Any
 
@@ -25,26 +25,26 @@ Change = PutValue | DeleteValue
 
 
 class Model:
-    """As simple as can be: copies everything, counts everything anew."""
+    """A reference model: a dictionary and an increasing version counter."""
 
     def __init__(self) -> None:
         self.values: dict[tuple[str, str], tuple[bytes, int]] = {}
         self.version = 0
 
-    def change(self, wanted: list[Change]) -> bool:
-        """Whether all were made; if not, none was."""
+    def change(self, batch: list[Change]) -> bool:
+        """Apply all changes or none, and return whether they were applied."""
         before, version = dict(self.values), self.version
-        for one in wanted:
-            key = one.namespace, one.key
-            if one.expect is not None and one.expect != before.get(key, (b"", 0))[1]:
+        for item in batch:
+            key = item.namespace, item.key
+            if item.expect is not None and item.expect != before.get(key, (b"", 0))[1]:
                 break
-            if isinstance(one, DeleteValue):
+            if isinstance(item, DeleteValue):
                 self.values.pop(key, None)
                 continue
-            if len(one.value) > LIMITS.value_bytes:
+            if len(item.value) > LIMITS.value_bytes:
                 break
             self.version += 1
-            self.values[key] = one.value, self.version
+            self.values[key] = item.value, self.version
         else:
             if self._fits(before):
                 return True
@@ -52,7 +52,7 @@ class Model:
         return False
 
     def _fits(self, before: dict[tuple[str, str], tuple[bytes, int]]) -> bool:
-        """What is not more than before is never too much."""
+        """Check the limits, which apply only to growth."""
         for namespace in {namespace for namespace, _ in self.values}:
             count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
             if count > max(LIMITS.value_keys, old):
@@ -79,17 +79,17 @@ def stored(log: LogHarness) -> dict[tuple[str, str], tuple[bytes, int]]:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(changes, max_size=12))
-def test_values_are_a_dictionary_whose_every_change_has_a_new_version(rounds: list[list[Change]]) -> None:
+def test_kv_store_matches_reference_model(batches: list[list[Change]]) -> None:
     log, model = LogHarness(), Model()
     log.done(SetLimits(LIMITS))
     log.open()
-    for number, wanted in enumerate(rounds, start=1):
-        if len(wanted) == 1:
-            made = isinstance(log.do(ChangeValue(wanted[0], "ann")), Done)
+    for number, batch in enumerate(batches, start=1):
+        if len(batch) == 1:
+            applied = isinstance(log.do(ChangeValue(batch[0], "ann")), Done)
         else:
             log.submit(new(number))
-            made = log.done(Finish(id_of(number), log.claim(number), (*wanted, SetResult(b"1")))) == []
-        assert made == model.change(wanted), wanted
+            applied = log.done(Finish(id_of(number), log.claim(number), (*batch, SetResult(b"1")))) == []
+        assert applied == model.change(batch), batch
         assert stored(log) == model.values
     assert log.machine.kv.value_count == len(model.values)
     assert log.machine.kv.value_bytes == Model._size(model.values)
@@ -98,15 +98,15 @@ def test_values_are_a_dictionary_whose_every_change_has_a_new_version(rounds: li
 
 @settings(max_examples=60, deadline=None)
 @given(st.sets(st.text("ab.", min_size=1, max_size=3)), st.text("ab.", max_size=2), st.text("ab.", max_size=2))
-def test_a_list_is_the_sorted_keys_with_the_prefix_behind_the_cursor(found: set[str], prefix: str, after: str) -> None:
+def test_list_returns_sorted_keys_by_prefix_and_cursor(found: set[str], prefix: str, after: str) -> None:
     log = LogHarness()
     for key in found:
         log.done(ChangeValue(PutValue("default", key, b"1")))
-    told = [value.key for value in log.machine.kv.values("default", prefix, after, 2)]
-    assert told == sorted(key for key in found if key.startswith(prefix) and key > after)[:2]
+    result = [value.key for value in log.machine.kv.values("default", prefix, after, 2)]
+    assert result == sorted(key for key in found if key.startswith(prefix) and key > after)[:2]
 
 
-def test_a_version_names_one_content_for_ever_deleted_and_written_again_included() -> None:
+def test_version_is_not_reused_after_delete() -> None:
     log = LogHarness()
     (first,) = log.done(ChangeValue(PutValue("default", "k", b"1")))
     log.done(ChangeValue(DeleteValue("default", "k")))
@@ -115,17 +115,17 @@ def test_a_version_names_one_content_for_ever_deleted_and_written_again_included
     log.rejected(ChangeValue(PutValue("default", "k", b"2", int(first))), "version_mismatch", "expect")
 
 
-def test_a_value_says_who_wrote_it() -> None:
+def test_entry_records_writing_task_and_principal() -> None:
     log = LogHarness()
     log.done(ChangeValue(PutValue("default", "outside", b"1"), "ann"))
     log.open()
     log.submit(new(1, principal="bob"))
     log.done(Finish(id_of(1), log.claim(1), (PutValue("default", "inside", b"2"), SetResult(b"1"))))
-    told = {value.key: (value.task, value.principal) for value in log.machine.kv.values("default", "", "", 9)}
-    assert told == {"outside": ("", "ann"), "inside": (id_of(1), "bob")}
+    result = {value.key: (value.task, value.principal) for value in log.machine.kv.values("default", "", "", 9)}
+    assert result == {"outside": ("", "ann"), "inside": (id_of(1), "bob")}
 
 
-def test_values_survive_snapshots_with_their_order_and_sums() -> None:
+def test_entries_survive_snapshot() -> None:
     log = LogHarness()
     for key in "cab":
         log.done(ChangeValue(PutValue("default", key, b'"x"')))
@@ -134,7 +134,7 @@ def test_values_survive_snapshots_with_their_order_and_sums() -> None:
     assert [value.key for value in copy.kv.values("default", "", "", 9)] == ["a", "b", "c"]
 
 
-def test_who_is_over_a_lowered_limit_may_still_delete_and_shrink() -> None:
+def test_delete_and_shrink_are_allowed_over_limit() -> None:
     log = LogHarness()
     for key in "abc":
         log.done(ChangeValue(PutValue("default", key, b'"12345"')))
@@ -144,11 +144,11 @@ def test_who_is_over_a_lowered_limit_may_still_delete_and_shrink() -> None:
     log.done(ChangeValue(DeleteValue("default", "b")))
 
 
-def test_a_limit_is_told_with_what_is_there_and_what_may_be() -> None:
+def test_size_rejection_reports_size_and_limit() -> None:
     log = LogHarness()
     log.done(SetLimits(LIMITS))
-    refused: Any = log.rejected(ChangeValue(PutValue("default", "k", b'"123456789"')), "value_too_large", "value")
-    assert "11 bytes, at most 8" in refused.detail
+    rejection: Any = log.rejected(ChangeValue(PutValue("default", "k", b'"123456789"')), "value_too_large", "value")
+    assert "11 bytes, at most 8" in rejection.detail
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ def log() -> LogHarness:
     return LogHarness()
 
 
-def test_a_counter_counts_whoever_counts(log: LogHarness) -> None:
+def test_increment_requires_integer_within_range(log: LogHarness) -> None:
     add = IncrementValue("default", "visits", 3)
     assert log.done(ChangeValue(add)) == ["1", "3"]
     assert log.done(ChangeValue(IncrementValue("default", "visits", -5))) == ["2", "-2"]
@@ -166,7 +166,7 @@ def test_a_counter_counts_whoever_counts(log: LogHarness) -> None:
     log.rejected(ChangeValue(add), "out_of_range", "delta")
 
 
-def test_a_value_goes_when_its_time_is_over_unless_it_was_put_again(log: LogHarness) -> None:
+def test_entry_expires_unless_rewritten(log: LogHarness) -> None:
     log.done(ChangeValue(PutValue("default", "k", b"1", ttl_ms=1_000)))
     log.wait(900)
     log.done(ChangeValue(PutValue("default", "k", b"2", ttl_ms=1_000)))
@@ -178,12 +178,12 @@ def test_a_value_goes_when_its_time_is_over_unless_it_was_put_again(log: LogHarn
     assert not stored(log)
 
 
-def test_a_value_goes_with_its_session_and_the_session_with_its_last_value(log: LogHarness) -> None:
+def test_entry_is_deleted_with_its_session(log: LogHarness) -> None:
     log.rejected(ChangeValue(PutValue("default", "k", b"1", session="a")), "no_session", "session")
     log.done(OpenClientSession("a", 5_000))
     for key in ("k", "l"):
         log.done(ChangeValue(PutValue("default", key, b"1", session="a")))
-    log.done(ChangeValue(PutValue("default", "l", b"2")))  # nobody's now
+    log.done(ChangeValue(PutValue("default", "l", b"2")))  # Detaches the entry from the session.
     check_invariants(log.machine)
     log.wait(5_000)
     assert list(stored(log)) == [("default", "l")]
@@ -191,7 +191,7 @@ def test_a_value_goes_with_its_session_and_the_session_with_its_last_value(log: 
     check_invariants(log.machine)
 
 
-def test_what_is_counted_up_after_its_session_has_ended_goes_all_the_same(log: LogHarness) -> None:
+def test_increment_does_not_rescue_entry_of_closed_session(log: LogHarness) -> None:
     log.done(OpenClientSession("s", 1_000))
     log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
     log.entry([log.op(CloseClientSession("s")), log.op(ChangeValue(IncrementValue("default", "n", 1)))])
@@ -200,15 +200,14 @@ def test_what_is_counted_up_after_its_session_has_ended_goes_all_the_same(log: L
     check_invariants(log.machine)
 
 
-def test_a_session_on_which_only_a_value_hangs_is_not_idle(log: LogHarness) -> None:
+def test_session_owning_an_entry_is_not_idle(log: LogHarness) -> None:
     log.done(OpenClientSession("s", 1_000))
     log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
     log.done(CloseClientSession("s", only_idle=True))
     assert log.machine.kv.value("default", "n") is not None
 
 
-def test_a_value_goes_with_its_attempt(log: LogHarness) -> None:
-    """Also while nothing else hangs on any life."""
+def test_entry_is_deleted_with_its_attempt(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     fence = log.claim(1)
@@ -218,12 +217,12 @@ def test_a_value_goes_with_its_attempt(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_as_many_older_contents_are_kept_as_were_asked_for(log: LogHarness) -> None:
+def test_requested_number_of_previous_versions_is_retained(log: LogHarness) -> None:
     for number in range(5):
         log.done(ChangeValue(PutValue("default", "k", b"%d" % number, keep_versions=3)))
     record = log.machine.kv.value("default", "k")
     assert record is not None
-    assert [(one.version, one.value) for one in record.previous] == [(4, b"3"), (3, b"2"), (2, b"1")]
+    assert [(item.version, item.value) for item in record.previous] == [(4, b"3"), (3, b"2"), (2, b"1")]
     check_invariants(log.machine)
     log.done(ChangeValue(PutValue("default", "k", b"9")))
     assert log.machine.kv.value_bytes == len("k") + 2

@@ -1,4 +1,4 @@
-"""What waits behind a task lends it importance, and takes it back."""
+"""Tests for recomputing inherited priority when dependents end or change."""
 
 from collections import Counter
 from typing import Any
@@ -17,7 +17,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.consensus.fsm.store.test_ready_queue import head, open_peer
 
 WHICH = st.integers(0, 5)
-"""Counted back from the latest that lives."""
+"""Position of a live task, counted back from the newest."""
 SUBMIT = st.tuples(st.just("submit"), st.lists(WHICH, max_size=2, unique=True), st.integers(-9, 9))
 CANCEL = st.tuples(st.just("cancel"), WHICH)
 PRIORITY = st.tuples(st.just("priority"), WHICH, st.integers(-9, 9))
@@ -25,34 +25,34 @@ STEPS = st.lists(st.one_of(SUBMIT, CANCEL, PRIORITY), min_size=6, max_size=16)
 
 
 def expected_priority(number: int, own: dict[int, int], after: dict[int, list[int]]) -> int:
-    """The highest priority of the task and of all that wait for it, directly or not."""
-    return max(own[number], *(expected_priority(one, own, after) for one in own if number in after[one]), -100)
+    """Return the highest priority among a task and its direct and indirect dependents."""
+    return max(own[number], *(expected_priority(other, own, after) for other in own if number in after[other]), -100)
 
 
 @given(STEPS)
 @of_hypothesis(max_examples=60)
-def test_a_task_is_as_important_as_the_most_important_that_still_waits_for_it(steps: list[Any]) -> None:
+def test_effective_priority_is_maximum_over_live_dependents(steps: list[Any]) -> None:
     log, own, after = LogHarness(), dict[int, int](), dict[int, list[int]]()
     open_peer(log)
     for number in range(1, 5):
         own[number], after[number] = number, [number - 1] if number > 1 else []
         log.submit(new(number, after=after[number], priority=number, run_after_failure=True))
-    for number, (what, *more) in enumerate(steps, 5):
+    for number, (action, *args) in enumerate(steps, 5):
         living = [*own]
-        if what == "submit":
-            own[number], after[number] = more[1], [living[-1 - n] for n in more[0] if n < len(living)]
-            log.submit(new(number, after=after[number], priority=more[1], run_after_failure=True))
-        elif more[0] < len(living) and what == "priority":
-            own[living[-1 - more[0]]] = more[1]
-            log.done(SetPriority(id_of(living[-1 - more[0]]), more[1]))
-        elif more[0] < len(living):
-            del own[living[-1 - more[0]]]
-            log.done(Cancel(id_of(living[-1 - more[0]]), ""))
+        if action == "submit":
+            own[number], after[number] = args[1], [living[-1 - n] for n in args[0] if n < len(living)]
+            log.submit(new(number, after=after[number], priority=args[1], run_after_failure=True))
+        elif args[0] < len(living) and action == "priority":
+            own[living[-1 - args[0]]] = args[1]
+            log.done(SetPriority(id_of(living[-1 - args[0]]), args[1]))
+        elif args[0] < len(living):
+            del own[living[-1 - args[0]]]
+            log.done(Cancel(id_of(living[-1 - args[0]]), ""))
         assert {n: effective_priority(log.task(n)) for n in own} == {n: expected_priority(n, own, after) for n in own}
     check_invariants(log.machine)
 
 
-def test_the_deadline_of_what_was_cancelled_hurries_nobody() -> None:
+def test_cancelling_dependent_removes_inherited_deadline() -> None:
     log = LogHarness()
     open_peer(log)
     soon = log.wall_ms + 60_000
@@ -64,18 +64,18 @@ def test_the_deadline_of_what_was_cancelled_hurries_nobody() -> None:
 
 @pytest.fixture
 def looked_at(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """How many `tasks` were asked how they press."""
-    looks = Counter[str]()
+    """Count the tasks whose urgency is evaluated."""
+    visits = Counter[str]()
 
     def counted(store: Store, task: Task) -> Urgency:
-        looks["tasks"] += 1
+        visits["tasks"] += 1
         return urgency_of(store, task)
 
     monkeypatch.setattr(priority_recompute, "urgency_of", counted)
-    return looks
+    return visits
 
 
-def test_those_that_end_together_relieve_what_they_share_once(looked_at: Counter[str]) -> None:
+def test_shared_dependency_is_recomputed_once_when_dependents_end(looked_at: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(n) for n in range(1, 12)])
@@ -88,7 +88,7 @@ def test_those_that_end_together_relieve_what_they_share_once(looked_at: Counter
     assert looked_at["tasks"] <= 2 * len(shared)
 
 
-def test_those_that_get_another_priority_together_as_well(looked_at: Counter[str]) -> None:
+def test_shared_dependency_is_recomputed_once_when_priorities_change(looked_at: Counter[str]) -> None:
     log = LogHarness()
     shared = tuple(range(1, 11))
     log.submit(*[new(n) for n in shared])
@@ -99,7 +99,7 @@ def test_those_that_get_another_priority_together_as_well(looked_at: Counter[str
     assert looked_at["tasks"] <= 80 * len(shared)
 
 
-def test_cancelling_a_crowd_of_dependants_one_by_one_looks_at_few_of_them(looked_at: Counter[str]) -> None:
+def test_cancelling_many_dependents_takes_bounded_work(looked_at: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1))

@@ -1,4 +1,4 @@
-"""Quotas, throttles and pauses under random traffic: never exceeded, never in the way without need."""
+"""Checks that quotas, throttles and pauses are enforced and block no more than necessary."""
 
 from collections import Counter
 from typing import Any
@@ -55,7 +55,7 @@ def opened() -> LogHarness:
 
 
 class NaiveThrottles:
-    """All starts and all that runs, looked at from end to end."""
+    """A reference model of throttles that records every start."""
 
     def __init__(self) -> None:
         self.limits: dict[str, Throttle] = {}
@@ -69,8 +69,7 @@ class NaiveThrottles:
 
 @of_hypothesis(deadline=None, max_examples=300)
 @given(STEPS)
-def test_a_throttle_is_never_exceeded_and_lets_in_whoever_there_is_room_for(steps: list[Any]) -> None:
-    """Beside a model that remembers every start. Who is refused is refused because the model says so."""
+def test_throttles_match_reference_model(steps: list[Any]) -> None:
     log, naive = opened(), NaiveThrottles()
     number = 0
     keys: dict[int, str] = {}
@@ -101,13 +100,13 @@ def test_a_throttle_is_never_exceeded_and_lets_in_whoever_there_is_room_for(step
 
 
 def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: int) -> None:
-    """Every ready task is asked for, one by one, in the order of the machine's head; then all that it did not show."""
+    """Try to claim every ready task, starting with the eligible ones, and compare each result with the model."""
     shown = [task.seq for task in log.machine.ready_for(log.machine.sessions["a"], limit)]
     hidden = [task.seq for task in log.machine.tasks.values() if task.state == "ready" and task.seq not in shown]
     for seq in [*shown, *hidden]:
         task = log.task(seq)
         key = keys.get(seq)
-        counts = Counter(keys.get(one.seq) for one in log.machine.running_on("a"))
+        counts = Counter(keys.get(other.seq) for other in log.machine.running_on("a"))
         (fence,) = log.done(Claim("a", 1, ((task.id, task.attempt),)), "a")
         if fence and key is not None:
             assert naive.may_start(key, counts[key], log.elapsed), "more than the throttle allows"
@@ -120,7 +119,7 @@ def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: i
 
 
 def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
-    """Another ready task of the same key stands inside, before it: the room there is, is that one's."""
+    """Return whether the throttle has admitted another ready task ahead of this one."""
     store = log.machine._store
     return any(
         task.state == "ready" and keys.get(task.seq) == keys[seq] and not store.throttle_index.is_waiting(task)
@@ -128,10 +127,10 @@ def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
     )
 
 
-def test_a_throttled_task_is_let_in_by_a_timer_without_anybody_looking() -> None:
+def test_timer_admits_throttled_task() -> None:
     log = opened()
-    terms = TaskOptions(throttle=Throttle("k", starts=1, per_ms=1_000))
-    log.submit(new(1, terms=terms), new(2, terms=terms))
+    options = TaskOptions(throttle=Throttle("k", starts=1, per_ms=1_000))
+    log.submit(new(1, terms=options), new(2, terms=options))
     log.run(1)
     assert log.machine.blocking_reason(log.task(2)) == "throttled"
     by_elapsed, _ = log.machine.next_due()
@@ -145,11 +144,10 @@ def test_a_throttled_task_is_let_in_by_a_timer_without_anybody_looking() -> None
     check_invariants(log.machine)
 
 
-def test_no_span_of_time_has_more_starts_than_the_throttle_says() -> None:
-    """Two starts in 50 ms: one at 0, one at 35, and the next one not before 50."""
+def test_throttle_rate_uses_sliding_window() -> None:
     log = opened()
-    terms = TaskOptions(throttle=Throttle("k", starts=2, per_ms=50))
-    log.submit(*[new(number, terms=terms) for number in (1, 2, 3)])
+    options = TaskOptions(throttle=Throttle("k", starts=2, per_ms=50))
+    log.submit(*[new(number, terms=options) for number in (1, 2, 3)])
     log.claim(1)
     began = log.elapsed
     log.wait(33)
@@ -161,8 +159,7 @@ def test_no_span_of_time_has_more_starts_than_the_throttle_says() -> None:
     log.claim(3)
 
 
-def test_throttles_have_a_limit_and_beyond_it_a_submission_is_refused_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A start may count for days after its task has ended: the throttle stays so long, and such are counted too."""
+def test_submission_exceeding_throttle_count_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(throttles, "THROTTLES_MAX", 3)
     log = opened()
     week_ms = 7 * 24 * 3600 * 1000
@@ -176,15 +173,13 @@ def test_throttles_have_a_limit_and_beyond_it_a_submission_is_refused_whole(monk
     log.submit(two_more[0], new(4, terms=TaskOptions(throttle=Throttle("k1", running=1))))
 
 
-def test_limits_that_change_to_and_fro_let_in_no_more_than_the_highest() -> None:
-    """Two programs disagree about a throttle, 10 and 1 starts a second: what started under 10 still counts when 1 has
-    come and gone."""
+def test_alternating_limits_never_exceed_the_highest() -> None:
     log = opened()
     number, starts, began = 0, 0, log.elapsed
     for _ in range(6):
         for limit in (10, 1):
-            terms = TaskOptions(throttle=Throttle("k", starts=limit, per_ms=1_000))
-            log.submit(*[new(number + nth, terms=terms) for nth in range(1, 12)])
+            options = TaskOptions(throttle=Throttle("k", starts=limit, per_ms=1_000))
+            log.submit(*[new(number + nth, terms=options) for nth in range(1, 12)])
             number += 11
             for task in log.machine.ready_for(log.machine.sessions["a"], 20):
                 starts += bool(log.done(Claim("a", 1, ((task.id, 0),)), "a")[0])
@@ -195,8 +190,6 @@ def test_limits_that_change_to_and_fro_let_in_no_more_than_the_highest() -> None
     log.machine = copy_of(log.machine)
     check_invariants(log.machine)
 
-
-# --- quotas
 
 QUOTA_STEPS = st.lists(
     st.one_of(
@@ -214,21 +207,21 @@ QUOTA_STEPS = st.lists(
 
 @of_hypothesis(deadline=None)
 @given(QUOTA_STEPS)
-def test_quotas_are_never_exceeded_and_refuse_nothing_else(steps: list[Any]) -> None:
+def test_quotas_match_reference_model(steps: list[Any]) -> None:
     log = opened()
     live_quota = running_quota = rate = burst = 0
     tokens, filled = 0.0, 0
     number = 0
     for step in steps:
-        mine = [task for task in log.machine.tasks.values() if task.namespace == "t"]
-        running = [task for task in mine if task.state == "running"]
+        tenant_tasks = [task for task in log.machine.tasks.values() if task.namespace == "t"]
+        running = [task for task in tenant_tasks if task.state == "running"]
         if step[0] == "submit":
             tasks = [new(number + 1 + nth, namespace="t") for nth in range(step[1])]
             number += len(tasks)
             outcome = log.do(Submit(tuple(tasks)))
             if rate:
                 tokens, filled = min(burst, tokens + (log.elapsed - filled) * rate / 1_000), log.elapsed
-            over_live = bool(live_quota) and len(mine) + len(tasks) > live_quota
+            over_live = bool(live_quota) and len(tenant_tasks) + len(tasks) > live_quota
             never = bool(live_quota) and len(tasks) > live_quota
             over_burst = bool(rate) and len(tasks) > burst
             over_rate = bool(rate) and tokens + 1e-9 < len(tasks)
@@ -247,11 +240,11 @@ def test_quotas_are_never_exceeded_and_refuse_nothing_else(steps: list[Any]) -> 
             tokens -= 0 if expected or not rate else len(tasks)
         elif step[0] == "claim":
             shown = log.machine.ready_for(log.machine.sessions["a"], step[1])
-            asked = log.done(Claim("a", 1, tuple((task.id, 0) for task in shown)), "a")
-            granted = len([fence for fence in asked if fence])
-            room = max(0, running_quota - len(running)) if running_quota else 1 << 30
-            ready = len(mine) - len(running)
-            assert granted == min(room, ready, step[1])
+            fences = log.done(Claim("a", 1, tuple((task.id, 0) for task in shown)), "a")
+            granted = len([fence for fence in fences if fence])
+            capacity = max(0, running_quota - len(running)) if running_quota else 1 << 30
+            ready = len(tenant_tasks) - len(running)
+            assert granted == min(capacity, ready, step[1])
         elif step[0] == "end" and running:
             log.succeed(running[step[1] % len(running)].seq)
         elif step[0] == "wait":
@@ -270,8 +263,7 @@ def test_quotas_are_never_exceeded_and_refuse_nothing_else(steps: list[Any]) -> 
     check_invariants(log.machine)
 
 
-def test_a_namespace_given_nothing_of_its_own_leaves_no_record() -> None:
-    """So those that were set once and are needed no more do not add up to the limit of namespaces."""
+def test_namespace_with_default_settings_has_no_record() -> None:
     log = opened()
     for settings in ({"weight": 2}, {"closed": True}, {"queues": {"q": 3}}, {"rate": 1}):
         log.done(SetNamespace("t", **settings))
@@ -283,7 +275,7 @@ def test_a_namespace_given_nothing_of_its_own_leaves_no_record() -> None:
     check_invariants(log.machine)
 
 
-def test_a_closed_namespace_takes_nothing_and_goes_on_with_what_it_has() -> None:
+def test_closed_namespace_rejects_submissions_but_runs_existing_tasks() -> None:
     log = opened()
     log.submit(new(1, namespace="t"))
     log.done(SetNamespace("t", closed=True))
@@ -291,15 +283,12 @@ def test_a_closed_namespace_takes_nothing_and_goes_on_with_what_it_has() -> None
     log.run(1)
 
 
-# --- pauses
-
-
-def test_what_is_paused_is_granted_nothing_and_what_runs_goes_on() -> None:
+def test_pause_blocks_claims_but_not_running_attempts() -> None:
     for kind, name in (("cluster", ""), ("namespace", "t"), ("queue", "t/q"), ("handler", "h"), ("peer", "a")):
         log = opened()
         log.submit(new(1, namespace="t", queue="q"), new(2, namespace="t", queue="q"), new(3, handler="g"))
         log.claim(1)
-        log.done(Pause(kind, name, "a look"))  # type: ignore[arg-type]  # the kinds above
+        log.done(Pause(kind, name, "a look"))  # type: ignore[arg-type]
         assert log.done(Claim("a", 1, ((id_of(2), 0),)), "a") == [""]
         assert id_of(2) not in [task.id for task in log.machine.ready_for(log.machine.sessions["a"], 9)]
         assert log.machine.blocking_reason(log.task(2)) == "paused"
@@ -311,28 +300,27 @@ def test_what_is_paused_is_granted_nothing_and_what_runs_goes_on() -> None:
         check_invariants(log.machine)
 
 
-def test_only_a_peer_is_drained_and_pausing_it_again_does_not_end_that() -> None:
+def test_drain_applies_only_to_peers_and_survives_repeated_pause() -> None:
     log = opened()
     log.rejected(Pause("queue", "t/q", drain_ms=5), "malformed", "kind")
     assert not log.machine.pauses
     log.done(Pause("peer", "a", "disk", drain_ms=5))
 
-    def empty_by() -> int | None:
+    def drain_deadline() -> int | None:
         return log.machine.pauses["peer", "a"].drain_deadline
 
-    before = empty_by()
+    before = drain_deadline()
     assert before is not None
     log.done(Pause("peer", "a", "a new one"))
     assert log.machine.pauses["peer", "a"].reason == "a new one"
-    assert empty_by() == before
+    assert drain_deadline() == before
     log.done(Resume("peer", "a"))
     log.done(Pause("peer", "a"))
-    assert empty_by() is None
+    assert drain_deadline() is None
     check_invariants(log.machine)
 
 
-def test_what_every_peer_that_could_take_it_is_paused_for_is_paused() -> None:
-    """Peers are paused one by one: the last one that has the handler makes the difference, and its return."""
+def test_task_is_paused_when_all_suitable_peers_are_paused() -> None:
     log = opened()
     log.done(OpenSession("b", 1, 1 << 40, PeerDescriptor("", 9, ("h",))), "b")
     log.done(OpenSession("c", 1, 1 << 40, PeerDescriptor("", 9, ("g",))), "c")
@@ -341,7 +329,7 @@ def test_what_every_peer_that_could_take_it_is_paused_for_is_paused() -> None:
     assert (log.machine.blocking_reason(log.task(1)), log.machine.explain(log.task(1)).pauses) == ("", ())
     log.done(Pause("peer", "b"))
     assert log.machine.blocking_reason(log.task(1)) == "paused"
-    assert [one.name for one in log.machine.explain(log.task(1)).pauses] == ["a", "b"]
+    assert [other.name for other in log.machine.explain(log.task(1)).pauses] == ["a", "b"]
     assert log.machine.blocking_reason(log.task(2)) == "no_suitable_peer", "no pause is at fault"
     assert log.machine.count_by_blocking_reason() == {"no_suitable_peer": 1, "paused": 1}
     log.done(Resume("peer", "a"))

@@ -1,4 +1,4 @@
-"""Rollouts: who gets the new, and when it is taken back."""
+"""Tests for rollout assignment, statistics and automatic rollback."""
 
 from collections import Counter
 from typing import Any
@@ -26,26 +26,26 @@ RULE = BreakerRule(failures=3, percent=50, window_ms=10_000)
 
 
 def cluster(**peers: tuple[str, ...]) -> LogHarness:
-    """Peers with these versions of handler `h`."""
+    """Return a harness whose peers have the given versions of handler `h`."""
     log = LogHarness()
-    for peer, versions in peers.items():
-        log.done(OpenSession(peer, 1, FOR_EVER_MS, PeerDescriptor("", 900, ("h",), versions={"h": versions})), peer)
+    for peer, provided in peers.items():
+        log.done(OpenSession(peer, 1, FOR_EVER_MS, PeerDescriptor("", 900, ("h",), versions={"h": provided})), peer)
     return log
 
 
-def rollout(percent: float, **more: Any) -> SetRollout:
-    return SetRollout("h", "handler", "1", "2", round(percent * 100), **more)
+def rollout(percent: float, **overrides: Any) -> SetRollout:
+    return SetRollout("h", "handler", "1", "2", round(percent * 100), **overrides)
 
 
 def claim_version(log: LogHarness, number: int, peer: str) -> str:
-    """The version of the attempt that the peer is granted; "": it is granted none."""
+    """Claim a task and return its handler version, or "" if the claim is denied."""
     wanted = ((id_of(number), log.task(number).attempt),)
     (fence,) = log.done(Claim(peer, 1, wanted), peer)
-    course = log.task(number).runtime
-    return course.version if fence and course is not None else ""
+    runtime = log.task(number).runtime
+    return runtime.version if fence and runtime is not None else ""
 
 
-def test_a_share_of_the_tasks_gets_the_new_and_a_greater_share_only_adds_to_them() -> None:
+def test_increasing_share_only_adds_tasks_to_new_version() -> None:
     chosen: list[set[int]] = []
     for percent in (0, 5, 30, 100):
         log = cluster(a=("1", "2"))
@@ -60,7 +60,7 @@ def test_a_share_of_the_tasks_gets_the_new_and_a_greater_share_only_adds_to_them
     assert len(chosen[3]) == 800
 
 
-def test_a_key_that_comes_again_is_treated_as_before() -> None:
+def test_same_key_gets_same_version() -> None:
     for key in ("order-1", "order-2", "order-3", "order-4"):
         got = set()
         for number in (7, 8):
@@ -71,7 +71,7 @@ def test_a_key_that_comes_again_is_treated_as_before() -> None:
         assert len(got) == 1
 
 
-def test_tasks_whose_version_no_peer_has_do_not_stop_those_behind_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_with_unavailable_version_do_not_block_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(versions, "SCAN_LIMIT", 20)
     log = cluster(a=("1",))
     log.done(rollout(30))
@@ -83,7 +83,7 @@ def test_tasks_whose_version_no_peer_has_do_not_stop_those_behind_them(monkeypat
     assert 100 <= log.machine.ready_count <= 200
 
 
-def test_a_task_goes_only_to_a_peer_that_has_its_version_and_each_peer_finds_its_own() -> None:
+def test_task_is_granted_only_to_peer_with_its_version() -> None:
     log = cluster(a=("1",), b=("2",))
     log.done(rollout(5))
     log.submit(*[new(number) for number in range(1, 201)])
@@ -94,15 +94,15 @@ def test_a_task_goes_only_to_a_peer_that_has_its_version_and_each_peer_finds_its
     assert 2 <= len(for_b) <= 25
     mine = next(number for number in range(1, 201) if id_of(number) in for_b)
     assert claim_version(log, mine, "a") == ""
-    standing = log.machine.explain(log.task(mine))
-    assert [(one.peer, one.blocking_reason, one.missing) for one in standing.peers] == [
+    explanation = log.machine.explain(log.task(mine))
+    assert [(entry.peer, entry.blocking_reason, entry.missing) for entry in explanation.peers] == [
         ("a", "no_suitable_peer", ("version 2 of h: it has 1",)),
         ("b", "", ()),
     ]
     assert claim_version(log, mine, "b") == "2"
 
 
-def test_without_a_peer_that_has_the_new_its_tasks_wait_and_say_so_until_it_is_rolled_back() -> None:
+def test_task_with_unavailable_version_waits_until_rollback() -> None:
     log = cluster(a=("1",))
     log.submit(new(1))
     log.done(rollout(100))
@@ -112,7 +112,7 @@ def test_without_a_peer_that_has_the_new_its_tasks_wait_and_say_so_until_it_is_r
     assert claim_version(log, 1, "a") == "1"
 
 
-def test_one_command_settles_it_for_all_that_wait_and_what_runs_goes_on_as_it_began() -> None:
+def test_promotion_and_rollback_affect_only_new_attempts() -> None:
     log = cluster(a=("1", "2"))
     log.submit(*[new(number) for number in range(1, 41)])
     log.done(rollout(50))
@@ -120,18 +120,18 @@ def test_one_command_settles_it_for_all_that_wait_and_what_runs_goes_on_as_it_be
     assert set(before.values()) == {"1", "2"}
     log.done(FinishRollout("h", "rolled_back", "it looks wrong", "ann"))
     assert {claim_version(log, number, "a") for number in range(21, 31)} == {"1"}
-    assert all((course := log.task(number).runtime) and course.version == got for number, got in before.items())
+    assert all((runtime := log.task(number).runtime) and runtime.version == got for number, got in before.items())
     log.done(FinishRollout("h", "promoted", "", "ann"))
     assert {claim_version(log, number, "a") for number in range(31, 41)} == {"2"}
-    trail = log.machine.rollouts["h"].history
-    assert [(step.action, step.principal, step.detail) for step in trail] == [
+    history = log.machine.rollouts["h"].history
+    assert [(step.action, step.principal, step.detail) for step in history] == [
         ("started", "", "2 for 50 %"),
         ("rolled_back", "ann", "it looks wrong"),
         ("promoted", "ann", ""),
     ]
 
 
-def test_only_the_namespaces_and_peers_it_names_get_the_new() -> None:
+def test_rollout_is_limited_to_listed_namespaces_and_peers() -> None:
     log = cluster(a=("1", "2"), b=("1", "2"))
     log.done(rollout(100, namespaces=("shop",), peers=("b",)))
     log.submit(*[new(number, namespace=("default", "shop")[number % 2]) for number in range(1, 5)])
@@ -143,11 +143,8 @@ def test_only_the_namespaces_and_peers_it_names_get_the_new() -> None:
     ]
 
 
-# --- how they compare ------------------------------------------------------------------------------------------------
-
-
 def run(log: LogHarness, count: int, fails: dict[str, int]) -> Counter[tuple[str, bool]]:
-    """So many tasks, one after the other; of each version every n-th fails. What ended how, by version."""
+    """Run tasks sequentially, failing every `fails[version]`-th one. Return counts by (version, success)."""
     ended: Counter[tuple[str, bool]] = Counter()
     last = log.machine.last_seq
     for number in range(last + 1, last + count + 1):
@@ -161,18 +158,18 @@ def run(log: LogHarness, count: int, fails: dict[str, int]) -> Counter[tuple[str
     return ended
 
 
-def test_both_are_counted_as_they_ended_and_took() -> None:
+def test_outcomes_and_run_times_are_counted_per_version() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(40))
     ended = run(log, 60, {"1": 5, "2": 3})
     compared = log.machine.rollouts["h"]
-    for version, arm in (("1", compared.old_stats), ("2", compared.new_stats)):
-        assert (arm.succeeded, arm.failed, arm.lost) == (ended[version, True], ended[version, False], 0)
-        assert arm.run_ms == 11 * arm.succeeded
+    for version, stats in (("1", compared.old_stats), ("2", compared.new_stats)):
+        assert (stats.succeeded, stats.failed, stats.lost) == (ended[version, True], ended[version, False], 0)
+        assert stats.run_ms == 11 * stats.succeeded
     check_invariants(log.machine)
 
 
-def test_it_rolls_back_by_itself_when_the_new_fails_as_often_as_declared() -> None:
+def test_failing_new_version_is_rolled_back_automatically() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(50, rule=RULE))
     run(log, 30, {"2": 1})
@@ -185,7 +182,7 @@ def test_it_rolls_back_by_itself_when_the_new_fails_as_often_as_declared() -> No
     assert not run(log, 10, {})["2", True]
 
 
-def test_what_fails_everywhere_is_not_the_fault_of_the_new() -> None:
+def test_no_rollback_when_both_versions_fail() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(50, rule=RULE))
     run(log, 10, {"1": 1})
@@ -193,14 +190,14 @@ def test_what_fails_everywhere_is_not_the_fault_of_the_new() -> None:
     assert log.machine.rollouts["h"].state == "under_way"
 
 
-def test_fewer_failures_than_declared_are_borne() -> None:
+def test_no_rollback_below_failure_threshold() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(50, rule=RULE))
     run(log, 60, {"2": 3})
     assert log.machine.rollouts["h"].state == "under_way"
 
 
-def test_an_attempt_lost_with_its_peer_counts_against_its_version_and_one_handed_back_does_not() -> None:
+def test_lost_attempts_count_against_version_but_requeued_ones_do_not() -> None:
     log = cluster(a=("1", "2"), b=("1", "2"))
     log.done(rollout(100, rule=RULE))
     log.submit(*[new(number) for number in range(1, 7)])
@@ -213,7 +210,7 @@ def test_an_attempt_lost_with_its_peer_counts_against_its_version_and_one_handed
     assert (rolled.new_stats.lost, rolled.state) == (3, "rolled_back")
 
 
-def test_another_share_goes_on_counting_and_another_new_begins_anew() -> None:
+def test_statistics_survive_share_change_and_reset_on_version_change() -> None:
     log = cluster(a=("1", "2", "3"))
     log.done(rollout(100))
     run(log, 5, {})
@@ -239,7 +236,7 @@ def test_another_share_goes_on_counting_and_another_new_begins_anew() -> None:
         (DeleteRollout("g"), "not_found", "name"),
     ],
 )
-def test_a_refusal_changes_nothing(command: Command, reason: str, field: str) -> None:
+def test_invalid_rollout_command_changes_nothing(command: Command, reason: str, field: str) -> None:
     log = cluster(a=("1",))
     log.done(rollout(5))
     log.done(SetRollout("cheap", "strategy", "", "cost", 5))

@@ -1,4 +1,4 @@
-"""Where tasks may run: peers are given what they have and no more, and tasks stay where they may be."""
+"""Tests for placement constraints and resource accounting."""
 
 from random import Random
 from typing import Any
@@ -17,16 +17,16 @@ PEERS = ("a", "b", "c")
 IN_THE_EU = ("a", "b")
 
 
-def info(**more: Any) -> PeerDescriptor:
-    return PeerDescriptor("", more.pop("slots", 10), ("h",), **more)
+def info(**overrides: Any) -> PeerDescriptor:
+    return PeerDescriptor("", overrides.pop("slots", 10), ("h",), **overrides)
 
 
-def open_peer(log: LogHarness, peer: str, **more: Any) -> None:
-    log.done(OpenSession(peer, 1, TTL_MS, info(**more)), peer)
+def open_peer(log: LogHarness, peer: str, **overrides: Any) -> None:
+    log.done(OpenSession(peer, 1, TTL_MS, info(**overrides)), peer)
 
 
 def claim(log: LogHarness, number: int, peer: str) -> bool:
-    """Whether it was granted. A claim that was not has changed nothing."""
+    """Try to claim a task and return whether it was granted. Assert that a denied claim changes nothing."""
     before = content(log.machine)
     (fence,) = log.done(Claim(peer, 1, ((id_of(number), log.task(number).attempt),)), peer)
     if not fence:
@@ -38,7 +38,7 @@ def reason(log: LogHarness, number: int) -> str:
     return log.machine.blocking_reason(log.task(number))
 
 
-def test_a_peer_is_never_given_more_than_it_has() -> None:
+def test_claim_respects_free_resources() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000, "gpu": 1_000})
     log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_500})) for n in (1, 2, 3)])
@@ -50,7 +50,7 @@ def test_a_peer_is_never_given_more_than_it_has() -> None:
     assert claim(log, 3, "a")
 
 
-def test_a_task_never_runs_where_it_may_not() -> None:
+def test_claim_respects_constraints() -> None:
     log = LogHarness()
     open_peer(log, "a", region="us")
     log.submit(new(1, terms=TaskOptions(where=IN_EU)))
@@ -62,14 +62,14 @@ def test_a_task_never_runs_where_it_may_not() -> None:
     assert claim(log, 1, "b")
 
 
-def test_a_task_that_asks_for_more_than_any_peer_has_in_all_finds_no_suitable_one() -> None:
+def test_oversized_task_has_no_suitable_peer() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"gpu": 1_000})
     log.submit(new(1, terms=TaskOptions(requires={"gpu": 2_000})), new(2, handler="unknown"))
     assert (reason(log, 1), reason(log, 2)) == ("no_suitable_peer", "no_suitable_peer")
 
 
-def test_a_peer_that_lowers_what_it_offers_keeps_what_it_runs() -> None:
+def test_reducing_capacity_keeps_running_attempts() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000})
     log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 2_000})) for n in (1, 2, 3)])
@@ -83,7 +83,7 @@ def test_a_peer_that_lowers_what_it_offers_keeps_what_it_runs() -> None:
     assert claim(log, 3, "a")
 
 
-def test_what_a_peer_held_is_free_when_it_leaves() -> None:
+def test_closing_session_frees_resources() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 1_000})
     log.submit(new(1, terms=TaskOptions(requires={"cpu": 1_000})))
@@ -94,7 +94,7 @@ def test_what_a_peer_held_is_free_when_it_leaves() -> None:
     assert claim(log, 1, "a")
 
 
-def test_how_a_peer_does_travels_with_its_renewals() -> None:
+def test_renewal_updates_peer_load() -> None:
     log = LogHarness()
     open_peer(log, "a")
     load = PeerLoad(cpu=300, memory=500, per_minute=60, failed=10, mean_ms=12)
@@ -103,7 +103,7 @@ def test_how_a_peer_does_travels_with_its_renewals() -> None:
 
 
 class Traffic:
-    """Tasks with demands; peers that come, change, renew, leave and die."""
+    """Generates tasks with requirements, and peers that join, change, renew, leave and crash."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -136,7 +136,7 @@ class Traffic:
     def finish(self, _peer: str) -> None:
         running = sorted(task.seq for peer in PEERS for task in self.log.machine.running_on(peer))
         if running:
-            self.log.succeed(self.rng.choice(running))  # ids are numbered as they are accepted
+            self.log.succeed(self.rng.choice(running))  # Task numbers equal sequence numbers here.
 
     def leave(self, peer: str) -> None:
         self.log.do(CloseSession(peer, self.incarnations[peer]), peer, self.incarnations[peer])
@@ -150,13 +150,12 @@ class Traffic:
 
     def describe(self, peer: str) -> None:
         self.totals[peer] = {name: self.rng.choice((1_000, 4_000)) for name in self.rng.sample("xyz", 2)}
-        told = info(resources=self.totals[peer], region="eu" if peer in IN_THE_EU else "us")
-        self.log.done(OpenSession(peer, self.incarnations[peer], TTL_MS, told), peer, self.incarnations[peer])
+        descriptor = info(resources=self.totals[peer], region="eu" if peer in IN_THE_EU else "us")
+        self.log.done(OpenSession(peer, self.incarnations[peer], TTL_MS, descriptor), peer, self.incarnations[peer])
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_under_any_traffic_with_leavings_and_restores_nobody_holds_more_than_it_has(seed: int) -> None:
-    """Beside a naive model: what is held is counted anew from the running tasks."""
+def test_resource_usage_matches_recount_under_random_traffic(seed: int) -> None:
     traffic, other = Traffic(seed), StateMachine()
     log = traffic.log
     for step in range(400):

@@ -1,4 +1,4 @@
-"""How deep msgpack is nested."""
+"""Tests for the msgpack nesting depth check."""
 
 import msgspec
 from hypothesis import given
@@ -22,18 +22,18 @@ def depth_of(value: object) -> int:
 
 
 @given(VALUES)
-def test_every_value_up_to_the_depth_passes(value: object) -> None:
+def test_values_within_max_depth_are_accepted(value: object) -> None:
     assert is_shallow(msgspec.msgpack.encode(value)) == (depth_of(value) <= MAX_DEPTH)
 
 
 @given(VALUES, st.data())
-def test_what_is_cut_off_or_followed_by_more_does_not(value: object, data: st.DataObject) -> None:
+def test_truncated_or_trailing_data_is_rejected(value: object, data: st.DataObject) -> None:
     whole = msgspec.msgpack.encode(value)
     assert not is_shallow(whole[: data.draw(st.integers(0, len(whole) - 1))])
     assert not is_shallow(whole + b"\x00")
 
 
-def test_sizes_of_every_width_are_understood() -> None:
+def test_all_length_prefix_sizes_are_supported() -> None:
     for size in (0, 31, 32, 255, 256, 65_535, 65_536):
         for value in (
             "x" * size,
@@ -46,7 +46,7 @@ def test_sizes_of_every_width_are_understood() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_whatever_the_bytes_the_answer_agrees_with_the_decoder(data: bytes) -> None:
+def test_depth_check_agrees_with_decoder_on_arbitrary_bytes(data: bytes) -> None:
     try:
         value = msgspec.msgpack.decode(data, strict=False)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError, OverflowError):

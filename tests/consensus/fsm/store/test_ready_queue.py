@@ -1,4 +1,4 @@
-"""The ready order beside dumb models of it: a list sorted each time, and turns counted one by one."""
+"""Tests for the order of the ready queue: fair sharing, priorities and deadlines."""
 
 from collections import Counter, defaultdict
 from time import process_time
@@ -22,12 +22,12 @@ SPACES = "abc"
 QUEUES = "pq"
 
 
-def paths(space: str, queue: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    return (space,), (space, queue)
+def paths(namespace: str, queue: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    return (namespace,), (namespace, queue)
 
 
 class FairShareModel:
-    """A brute-force fair scheduler: whoever has had least, for its weight, since it became active."""
+    """A brute-force fair scheduler that picks the member with the least weighted service since it became active."""
 
     def __init__(self, weights: dict[str, int]) -> None:
         self.weights = weights
@@ -40,11 +40,11 @@ class FairShareModel:
             return [(name,) for name in SPACES if any(self.ready[name].values())]
         return [(*level, queue) for queue in QUEUES if self.ready[level[0]][queue]]
 
-    def add(self, space: str, queue: str, key: tuple[int, int]) -> None:
-        for path in paths(space, queue):
+    def add(self, namespace: str, queue: str, key: tuple[int, int]) -> None:
+        for path in paths(namespace, queue):
             if path not in self.active(path[:-1]):
                 self.passed[path] = max(self.passed[path], self.clock[path[:-1]])
-        self.ready[space][queue].append(key)
+        self.ready[namespace][queue].append(key)
 
     def first(self) -> tuple[str, str, tuple[int, int]] | None:
         level: tuple[str, ...] = ()
@@ -55,13 +55,13 @@ class FairShareModel:
             level = min(active, key=lambda path: (self.passed[path], path))
         return level[0], level[1], min(self.ready[level[0]][level[1]])
 
-    def take(self, space: str, queue: str, key: tuple[int, int]) -> None:
-        for path in paths(space, queue):
+    def take(self, namespace: str, queue: str, key: tuple[int, int]) -> None:
+        for path in paths(namespace, queue):
             if len(self.active(path[:-1])) > 1:
                 self.clock[path[:-1]] = max(self.clock[path[:-1]], self.passed[path])
                 self.passed[path] += 1_000_000 // self.weights.get("/".join(path), 1)
-        self.ready[space][queue].remove(key)
-        for level in ((space,), ()):
+        self.ready[namespace][queue].remove(key)
+        for level in ((namespace,), ()):
             if not self.active(level):
                 for path in [*self.passed]:
                     if path[:-1] == level:
@@ -85,44 +85,41 @@ STEPS = st.lists(st.one_of(ADD, ADD, ADD, TAKE, TAKE, RESTORE), min_size=10, max
 
 @of_hypothesis(deadline=None, max_examples=300)
 @given(STEPS, st.dictionaries(st.sampled_from(["a", "b", "a/p", "c/q"]), st.integers(1, 5)))
-def test_turns_are_those_of_a_brute_force_fair_scheduler(steps: list[Any], weights: dict[str, int]) -> None:
-    """Whatever comes and goes, and across restores from snapshots: the same heads, drawn one by one or all at once."""
+def test_fair_share_matches_reference_model(steps: list[Any], weights: dict[str, int]) -> None:
     log = LogHarness()
     open_peer(log)
-    for space in SPACES:
-        queues = {queue: weights[f"{space}/{queue}"] for queue in QUEUES if f"{space}/{queue}" in weights}
-        log.done(SetNamespace(space, weights.get(space, 1), queues=queues))
+    for namespace in SPACES:
+        queues = {queue: weights[f"{namespace}/{queue}"] for queue in QUEUES if f"{namespace}/{queue}" in weights}
+        log.done(SetNamespace(namespace, weights.get(namespace, 1), queues=queues))
     model = FairShareModel(weights)
     number = 0
     for step in steps:
         if step[0] == "add":
             number += 1
-            _, space, queue, priority = step
-            log.submit(new(number, namespace=space, queue=queue, priority=priority))
-            model.add(space, queue, (log.wall_ms - priority * 10_000, number))
+            _, namespace, queue, priority = step
+            log.submit(new(number, namespace=namespace, queue=queue, priority=priority))
+            model.add(namespace, queue, (log.wall_ms - priority * 10_000, number))
         elif step[0] == "restore":
             log.machine = copy_of(log.machine)
         else:
-            drawn = head(log.machine, step[1])
+            selected = head(log.machine, step[1])
             for nth in range(step[1]):
                 first = model.first()
                 if first is None:
-                    assert len(drawn) == nth
+                    assert len(selected) == nth
                     break
-                assert drawn[nth] == id_of(first[2][1])
+                assert selected[nth] == id_of(first[2][1])
                 log.claim(first[2][1])
                 model.take(*first)
     check_invariants(log.machine)
 
 
 @given(st.lists(st.tuples(st.integers(-100, 100), st.integers(0, 400_000)), max_size=30), st.data())
-def test_within_a_queue_the_order_is_that_of_a_list_sorted_each_time(
-    asked: list[tuple[int, int]], data: st.DataObject
-) -> None:
+def test_queue_is_ordered_by_ready_time_and_priority(requests: list[tuple[int, int]], data: st.DataObject) -> None:
     log = LogHarness()
     open_peer(log)
     rows = {}
-    for number, (priority, gap_ms) in enumerate(asked, start=1):
+    for number, (priority, gap_ms) in enumerate(requests, start=1):
         log.wall_ms += gap_ms
         log.submit(new(number, priority=priority))
         rows[number] = [log.wall_ms, priority]
@@ -134,7 +131,7 @@ def test_within_a_queue_the_order_is_that_of_a_list_sorted_each_time(
     assert head(log.machine) == [id_of(number) for number in expected]
 
 
-def test_with_one_namespace_and_one_queue_no_virtual_time_is_kept() -> None:
+def test_single_queue_stores_no_virtual_time() -> None:
     log = LogHarness()
     open_peer(log)
     for number in range(1, 40):
@@ -144,8 +141,7 @@ def test_with_one_namespace_and_one_queue_no_virtual_time_is_kept() -> None:
     assert not log.machine._store.shares.records
 
 
-def test_a_tenant_with_one_task_waits_for_one_grant_of_each_other_tenant_at_most() -> None:
-    """However much the others have waiting, and however long they have been served."""
+def test_new_tenant_waits_at_most_one_grant_per_other_tenant() -> None:
     log = LogHarness()
     open_peer(log)
     for first in range(1, 3_001, 1_000):
@@ -159,7 +155,7 @@ def test_a_tenant_with_one_task_waits_for_one_grant_of_each_other_tenant_at_most
 
 
 @pytest.mark.parametrize(("weights", "shares"), [((1, 1), (50, 50)), ((3, 1), (75, 25)), ((9, 1), (90, 10))])
-def test_tenants_get_shares_by_their_weights(weights: tuple[int, int], shares: tuple[int, int]) -> None:
+def test_tenant_shares_follow_weights(weights: tuple[int, int], shares: tuple[int, int]) -> None:
     log = LogHarness()
     open_peer(log)
     for name, weight in zip("xy", weights, strict=True):
@@ -173,7 +169,7 @@ def test_tenants_get_shares_by_their_weights(weights: tuple[int, int], shares: t
     assert all(abs(granted[name] - share) <= 1 for name, share in zip("xy", shares, strict=True))
 
 
-def test_who_was_idle_has_saved_nothing_up() -> None:
+def test_idle_tenant_accumulates_no_credit() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(number, namespace=("busy", "third")[number % 2]) for number in range(1, 101)])
@@ -184,10 +180,7 @@ def test_who_was_idle_has_saved_nothing_up() -> None:
     assert 9 <= names.count("late") <= 11
 
 
-# --- what waits behind, deadlines, failures
-
-
-def test_a_blocked_urgent_task_lifts_all_that_it_waits_for() -> None:
+def test_dependencies_inherit_priority_of_blocked_task() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1), new(2), new(3, after=(2,)), new(4))
@@ -198,7 +191,7 @@ def test_a_blocked_urgent_task_lifts_all_that_it_waits_for() -> None:
     check_invariants(log.machine)
 
 
-def test_the_nearer_latest_start_goes_first_whether_its_own_or_of_what_waits_behind() -> None:
+def test_earliest_own_or_inherited_deadline_goes_first() -> None:
     log = LogHarness()
     open_peer(log)
     soon, later = log.wall_ms + 60_000, log.wall_ms + 300_000
@@ -208,8 +201,7 @@ def test_the_nearer_latest_start_goes_first_whether_its_own_or_of_what_waits_beh
     check_invariants(log.machine)
 
 
-def test_a_clock_set_forward_by_decades_while_something_runs_leaves_a_run_time_that_a_snapshot_can_hold() -> None:
-    """As when peers start with the clock of 1970 and then hear the time."""
+def test_run_time_is_capped_after_clock_jump() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -220,7 +212,7 @@ def test_a_clock_set_forward_by_decades_while_something_runs_leaves_a_run_time_t
     check_invariants(log.machine)
 
 
-def test_a_longer_chain_behind_goes_first_once_run_times_are_known() -> None:
+def test_task_with_longer_dependent_chain_goes_first() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1))
@@ -234,7 +226,7 @@ def test_a_longer_chain_behind_goes_first_once_run_times_are_known() -> None:
     check_invariants(log.machine)
 
 
-def test_a_failed_attempt_goes_a_little_behind_others() -> None:
+def test_failed_attempt_lowers_queue_position() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, retry=Retry(max=3)))
@@ -247,9 +239,7 @@ def test_a_failed_attempt_goes_a_little_behind_others() -> None:
 
 
 @given(st.lists(st.integers(-100, 100), min_size=2, max_size=8), st.integers(0, 1 << 32))
-def test_no_task_is_overtaken_by_one_that_becomes_ready_later_than_the_bound(
-    priorities: list[int], later_ms: int
-) -> None:
+def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[int], later_ms: int) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, priority=-100))
@@ -259,7 +249,7 @@ def test_no_task_is_overtaken_by_one_that_becomes_ready_later_than_the_bound(
     assert head(log.machine)[0] == id_of(1)
 
 
-def test_what_a_policy_decided_counts_instead_of_the_priority() -> None:
+def test_policy_offset_overrides_priority() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, priority=100), new(2, terms=TaskOptions(head_start_ms=2_000_000)), new(3))
@@ -269,7 +259,7 @@ def test_what_a_policy_decided_counts_instead_of_the_priority() -> None:
     check_invariants(log.machine)
 
 
-def test_a_priority_of_what_has_ended_or_never_was_is_refused() -> None:
+def test_set_priority_rejects_ended_or_unknown_task() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1))
@@ -278,11 +268,8 @@ def test_a_priority_of_what_has_ended_or_never_was_is_refused() -> None:
     log.rejected(SetPriority(id_of(7), 5), "not_found")
 
 
-# --- what it costs, counted
-
-
 class Counted(int):
-    """A key that counts its comparisons."""
+    """An integer that counts how often it is compared."""
 
     compared = 0
 
@@ -291,8 +278,7 @@ class Counted(int):
         return int.__lt__(self, other)
 
 
-def test_a_head_is_drawn_without_looking_at_the_tasks_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The cost of a draw grows with what is drawn, not with what waits."""
+def test_selection_cost_is_independent_of_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def counted(task: Task) -> Counted:
         return Counted(order_key(task))
@@ -311,7 +297,7 @@ def test_a_head_is_drawn_without_looking_at_the_tasks_behind_it(monkeypatch: pyt
     assert costs[1] <= costs[0] + 20
 
 
-def test_a_chain_submitted_task_by_task_presses_on_a_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_priority_propagation_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     from quorate.consensus.fsm.resources import priority
 
     calls = Counter[str]()
@@ -332,11 +318,9 @@ def test_a_chain_submitted_task_by_task_presses_on_a_bounded_number(monkeypatch:
     assert calls["yields"] <= priority.MAX_VISITS + 1
 
 
-def test_what_a_request_presses_does_not_depend_on_the_order_in_which_it_names_its_tasks() -> None:
-    """A chain whose first task waits for the last costs what the same chain costs the other way round: each task is
-    pressed on by all that wait for it before it presses itself."""
+def test_priority_propagation_is_independent_of_request_order() -> None:
     heads = []
-    for turned in (False, True):
+    for reverse in (False, True):
         log = LogHarness()
         open_peer(log)
         count = 4_000
@@ -350,7 +334,7 @@ def test_what_a_request_presses_does_not_depend_on_the_order_in_which_it_names_i
             for n in range(1, count + 1)
         ]
         began = process_time()
-        log.submit(*(reversed(tasks) if turned else tasks))
+        log.submit(*(reversed(tasks) if reverse else tasks))
         assert process_time() - began < 5, "what grows with the square of the chain takes half a minute"
         heads.append([priority_offset_of(log.task(n)) for n in range(1, count + 1)])
     assert heads[0] == heads[1]

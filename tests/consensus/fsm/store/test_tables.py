@@ -1,4 +1,4 @@
-"""Every change of a stored record is announced before it is made; otherwise a snapshot walked meanwhile is damaged."""
+"""Checks that `touch` precedes every change to a record. Otherwise a concurrent snapshot would be corrupt."""
 
 from collections.abc import Hashable
 
@@ -9,19 +9,18 @@ from tests.consensus.fsm.harness import hash_of, hash_of_all
 from tests.consensus.fsm.traffic.generator import Traffic
 
 ALWAYS_TOUCHED = "counters"
-"""Announced at the beginning of every entry."""
+"""This table is touched at the start of every entry."""
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_no_record_has_changed_before_its_change_is_announced(seed: int) -> None:
-    """At the first `touch` after the hash was reckoned a record still has the content that was hashed."""
+def test_records_are_touched_before_they_change(seed: int) -> None:
     traffic = Traffic(seed)
     changed_before: list[tuple[str, Hashable]] = []
     for table in traffic.log.machine._store.all():
         if table.name != ALWAYS_TOUCHED:
             watch_touches(table, changed_before)
     for _ in range(300):
-        assert traffic.log.machine.state_hash  # reckoned now: nothing is touched when the next entry begins
+        assert traffic.log.machine.state_hash  # Rehashing clears the set of touched records.
         traffic.step()
     assert not changed_before
     machine = traffic.log.machine
@@ -29,13 +28,13 @@ def test_no_record_has_changed_before_its_change_is_announced(seed: int) -> None
 
 
 def watch_touches(table: AnyTable, changed_before: list[tuple[str, Hashable]]) -> None:
-    announce = table.touch
+    original_touch = table.touch
 
     def touch(key: Hashable) -> None:
         record = table.records.get(key)
         is_first = key not in table.touched
         if is_first and record is not None and hash_of(table, record) != table.hashes.get(key):
             changed_before.append((table.name, key))
-        announce(key)
+        original_touch(key)
 
     table.touch = touch

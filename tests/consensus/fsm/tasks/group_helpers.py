@@ -1,4 +1,4 @@
-"""What the tests of groups share: groups made and run, and what must hold after every entry."""
+"""Helpers and invariant checks for group tests."""
 
 from collections import Counter
 from typing import Any
@@ -21,21 +21,23 @@ def gid(number: int = 1) -> TaskId:
     return ulid.make(START_MS, (1 << 40) + number)
 
 
-def member(number: int, group: int = 1, undo: Compensation | None = None, stage: str = "task", **more: Any) -> NewTask:
-    after_any = tuple(id_of(one) for one in more.pop("after_any", ()))
-    task = new(number, **more)
-    terms = TaskOptions(group=gid(group), stage=stage, ref=f"r{number}", compensate=undo, after_any=after_any)
-    return msgspec.structs.replace(task, options=terms)
+def member(
+    number: int, group: int = 1, undo: Compensation | None = None, stage: str = "task", **overrides: Any
+) -> NewTask:
+    after_any = tuple(id_of(other) for other in overrides.pop("after_any", ()))
+    task = new(number, **overrides)
+    options = TaskOptions(group=gid(group), stage=stage, ref=f"r{number}", compensate=undo, after_any=after_any)
+    return msgspec.structs.replace(task, options=options)
 
 
-def submit(log: LogHarness, tasks: list[NewTask], mode: Any = "parallel", **more: Any) -> GroupRecord:
-    group = NewGroup(more.pop("id", gid()), mode, **more)
+def submit(log: LogHarness, tasks: list[NewTask], mode: Any = "parallel", **overrides: Any) -> GroupRecord:
+    group = NewGroup(overrides.pop("id", gid()), mode, **overrides)
     log.done(SubmitGroup(group, attach_group_key(group, tasks), log.machine.index))
     return log.machine.groups.get(group.id) or pytest.fail("the group is not there")
 
 
 def saga(log: LogHarness, steps: int, retries: int = 0) -> GroupRecord:
-    """Steps 1 to n in turn, each with a compensation that is handed its own result."""
+    """Submit a saga of sequential steps, each with a compensation that receives the step's result."""
     tasks = []
     for n in range(1, steps + 1):
         undo = Compensation("h", b'{"undo":%d}' % n, (id_of(n),), retries)
@@ -67,20 +69,24 @@ def kinds(log: LogHarness) -> list[str]:
 
 
 def check_groups(machine: StateMachine) -> None:
-    """Stored counts equal a recount; derived tables equal those of a restored machine; no saga stands half-way."""
+    """Assert that group counters and indexes are consistent and that no saga is stuck."""
     store = machine._store
     for group in store.groups.records.values():
-        members = [one for one in store.members.records.values() if one.group == group.id]
-        counted = Counter(one.outcome for one in members if one.stage != "compensation")
+        members = [other for other in store.members.records.values() if other.group == group.id]
+        counted = Counter(other.outcome for other in members if other.stage != "compensation")
         assert (group.members, group.succeeded, group.failed, group.cancelled) == (
             counted.total(),
             counted["succeeded"],
             counted["failed"],
             counted["cancelled"],
         )
-        live = [one for one in members if not one.outcome]
-        assert {one.task for one in live} == {task.id for task in machine.tasks.values() if _is_of(task.options, group)}
-        assert Counter(machine.groups.live_counts(group.id)) == Counter(machine.tasks[one.task].state for one in live)
+        live = [other for other in members if not other.outcome]
+        assert {other.task for other in live} == {
+            task.id for task in machine.tasks.values() if _is_of(task.options, group)
+        }
+        assert Counter(machine.groups.live_counts(group.id)) == Counter(
+            machine.tasks[other.task].state for other in live
+        )
         if group.phase == "ended":
             assert not live
             assert group.outcome != "undone" or group.id not in store.group_index.uncompensated
@@ -90,18 +96,18 @@ def check_groups(machine: StateMachine) -> None:
             assert live or group.open or store.group_index.next_action(group)
         if group.phase == "undoing":
             assert live or store.group_index.next_action(group), "a saga stands half-way"
-    again = copy_of(machine)._store.group_index
+    restored = copy_of(machine)._store.group_index
     for derived in ("keys", "members", "states", "by_end", "ended_members", "taken"):
-        assert getattr(again, derived) == getattr(store.group_index, derived), derived
+        assert getattr(restored, derived) == getattr(store.group_index, derived), derived
     for ordered in ("seqs", "due", "ended", "ended_with_items"):
-        assert list(getattr(again, ordered)) == list(getattr(store.group_index, ordered)), ordered
+        assert list(getattr(restored, ordered)) == list(getattr(store.group_index, ordered)), ordered
     for by_group in ("live", "uncompensated", "waiting", "results"):
-        assert _listed(getattr(again, by_group)) == _listed(getattr(store.group_index, by_group)), by_group
+        assert _listed(getattr(restored, by_group)) == _listed(getattr(store.group_index, by_group)), by_group
     check_invariants(machine)
 
 
-def _is_of(terms: TaskOptions | None, group: GroupRecord) -> bool:
-    return terms is not None and terms.group == group.id
+def _is_of(options: TaskOptions | None, group: GroupRecord) -> bool:
+    return options is not None and options.group == group.id
 
 
 def _was_reopened(group: GroupRecord) -> bool:

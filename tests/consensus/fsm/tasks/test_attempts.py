@@ -1,4 +1,4 @@
-"""Attempts under fences."""
+"""Tests for claiming, finishing, cancelling and releasing tasks."""
 
 from typing import Any
 
@@ -26,16 +26,16 @@ from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, 
 BROKEN = SetError(TaskError("Broken", "it broke"), 1_000)
 
 
-def running(**more: object) -> LogHarness:
-    """A log with task 1 running on peer a."""
+def running(**overrides: object) -> LogHarness:
+    """Return a harness with task 1 running on peer a."""
     log = LogHarness()
     log.open()
-    log.submit(new(1, **more))
+    log.submit(new(1, **overrides))
     log.claim(1)
     return log
 
 
-def test_of_two_claims_for_the_same_attempt_one_is_granted() -> None:
+def test_only_one_of_two_competing_claims_is_granted() -> None:
     log = LogHarness()
     log.open("a")
     log.open("b")
@@ -45,14 +45,14 @@ def test_of_two_claims_for_the_same_attempt_one_is_granted() -> None:
     assert log.task(1).peer == "b"
 
 
-def test_a_claim_that_saw_fewer_attempts_is_not_granted() -> None:
+def test_claim_rejects_stale_attempt() -> None:
     log = running()
     log.done(Finish(id_of(1), 1, (Requeue("full"),)))
     assert log.done(Claim("a", 1, ((id_of(1), 0),))) == [""]
     assert log.done(Claim("a", 1, ((id_of(1), 1),))) == ["2"]
 
 
-def test_each_wanted_task_is_decided_alone() -> None:
+def test_claim_decides_each_task_independently() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, held=True), new(3))
@@ -60,7 +60,7 @@ def test_each_wanted_task_is_decided_alone() -> None:
     assert log.done(Claim("a", 1, wanted)) == ["1", "", "", "2", ""]
 
 
-def test_a_peer_holds_no_more_than_its_slots() -> None:
+def test_claim_respects_peer_slots() -> None:
     log = LogHarness()
     log.open(slots=2)
     log.submit(new(1), new(2), new(3))
@@ -71,7 +71,7 @@ def test_a_peer_holds_no_more_than_its_slots() -> None:
     check_invariants(log.machine)
 
 
-def test_without_a_living_session_nothing_is_granted() -> None:
+def test_claim_requires_live_session() -> None:
     log = LogHarness()
     log.submit(new(1))
     log.rejected(Claim("a", 1, ((id_of(1), 0),)), "no_session")
@@ -79,7 +79,7 @@ def test_without_a_living_session_nothing_is_granted() -> None:
     log.rejected(Claim("a", 1, ((id_of(1), 0),)), "no_session")
 
 
-def test_fences_strictly_rise_over_all_tasks() -> None:
+def test_fencing_tokens_increase_across_tasks() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -90,7 +90,7 @@ def test_fences_strictly_rise_over_all_tasks() -> None:
     assert fences == [1, 2, 3, 4, 5]
 
 
-def test_a_result_ends_the_task_and_goes_to_history_complete() -> None:
+def test_result_ends_task_and_produces_history_row() -> None:
     log = running(labels={"b": "1", "a": "2"})
     log.succeed(1, b"42")
     (row,) = log.changes[-1].ended
@@ -100,7 +100,7 @@ def test_a_result_ends_the_task_and_goes_to_history_complete() -> None:
     check_invariants(log.machine)
 
 
-def test_a_finish_that_comes_twice_changes_nothing_the_second_time() -> None:
+def test_duplicate_finish_is_rejected() -> None:
     log = running()
     log.succeed(1)
     log.rejected(Finish(id_of(1), 1, (SetResult(b"2"),)), "stale_fence", "fence")
@@ -108,7 +108,7 @@ def test_a_finish_that_comes_twice_changes_nothing_the_second_time() -> None:
 
 
 @pytest.mark.parametrize("fence", [0, 2])
-def test_only_the_current_fence_ends_an_attempt(fence: int) -> None:
+def test_finish_requires_current_fence(fence: int) -> None:
     running().rejected(Finish(id_of(1), fence, (SetResult(b"2"),)), "stale_fence", "fence")
 
 
@@ -122,11 +122,11 @@ def test_only_the_current_fence_ends_an_attempt(fence: int) -> None:
         (StageTasks(()), Requeue("full")),
     ],
 )
-def test_an_attempt_has_exactly_one_ending_and_stages_only_with_a_result(ops: tuple[FinishOp, ...]) -> None:
+def test_finish_rejects_invalid_operation_combinations(ops: tuple[FinishOp, ...]) -> None:
     running().rejected(Finish(id_of(1), 1, ops), "malformed", "ops")
 
 
-def test_what_is_given_back_is_ready_again_and_counts_as_nothing() -> None:
+def test_requeued_attempt_does_not_count_as_failure() -> None:
     log = running(priority=5)
     log.done(Finish(id_of(1), 1, (Requeue("draining"),)))
     task = log.task(1)
@@ -134,7 +134,7 @@ def test_what_is_given_back_is_ready_again_and_counts_as_nothing() -> None:
     check_invariants(log.machine)
 
 
-def test_a_failed_attempt_is_tried_again_after_the_given_delay_as_often_as_max_says() -> None:
+def test_failed_attempt_is_retried_after_delay_up_to_max() -> None:
     log = running(retry=Retry(max=2))
     for _ in range(2):
         log.fail(1, retry_ms=1_000)
@@ -150,19 +150,19 @@ def test_a_failed_attempt_is_tried_again_after_the_given_delay_as_often_as_max_s
     check_invariants(log.machine)
 
 
-def test_an_error_that_is_not_retried_fails_the_task_although_retries_are_left() -> None:
+def test_non_retryable_error_fails_task_immediately() -> None:
     log = running(retry=Retry(max=2))
     log.fail(1, retry_ms=None)
     assert log.state(1) == "failed"
 
 
-def test_a_retry_without_delay_is_ready_in_the_same_entry() -> None:
+def test_retry_without_delay_is_ready_in_same_entry() -> None:
     log = running(retry=Retry(max=1))
     log.fail(1, retry_ms=0)
     assert log.kinds() == ["retrying", "ready"]
 
 
-def test_an_attempt_over_its_timeout_and_grace_is_taken_away_and_counts_as_a_failure() -> None:
+def test_attempt_fails_after_timeout_and_grace_period() -> None:
     log = running(timeout_ms=2_000, retry=Retry(max=1, schedule=(3,)))
     log.wait(4_000)
     log.open("a")
@@ -178,7 +178,7 @@ def test_an_attempt_over_its_timeout_and_grace_is_taken_away_and_counts_as_a_fai
     check_invariants(log.machine)
 
 
-def test_an_attempt_without_timeout_runs_as_long_as_its_session() -> None:
+def test_attempt_without_timeout_runs_while_session_lives() -> None:
     log = running(timeout_ms=0)
     for _ in range(1_000):
         log.wait(4_000)
@@ -187,15 +187,15 @@ def test_an_attempt_without_timeout_runs_as_long_as_its_session() -> None:
 
 
 @pytest.mark.parametrize("state", ["held", "scheduled", "blocked", "ready", "running"])
-def test_a_task_is_cancelled_at_once_in_every_live_state(state: str) -> None:
+def test_cancel_works_in_every_live_state(state: str) -> None:
     log = LogHarness()
     log.open()
-    asked: dict[str, dict[str, Any]] = {
+    options: dict[str, dict[str, Any]] = {
         "held": {"held": True},
         "scheduled": {"not_before_ms": START_MS * 2},
         "blocked": {"after": (2,)},
     }
-    log.submit(new(2), new(1, **asked.get(state, {})))
+    log.submit(new(2), new(1, **options.get(state, {})))
     if state == "running":
         log.claim(1)
     assert log.state(1) == state
@@ -208,7 +208,7 @@ def test_a_task_is_cancelled_at_once_in_every_live_state(state: str) -> None:
     check_invariants(log.machine)
 
 
-def test_cancelled_again_is_done_and_otherwise_ended_is_refused() -> None:
+def test_cancel_is_idempotent_but_rejects_other_ended_tasks() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -219,13 +219,13 @@ def test_cancelled_again_is_done_and_otherwise_ended_is_refused() -> None:
     log.rejected(Cancel(id_of(3)), "not_found")
 
 
-def test_the_completion_of_a_cancelled_task_is_refused() -> None:
+def test_finish_is_rejected_after_cancel() -> None:
     log = running()
     log.cancel(1)
     log.rejected(Finish(id_of(1), 1, (SetResult(b"2"),)), "stale_fence", "fence")
 
 
-def test_a_held_task_runs_only_after_it_is_set_ready_perhaps_later() -> None:
+def test_released_task_respects_start_time_and_dependencies() -> None:
     log = LogHarness()
     log.submit(new(1, held=True), new(2, held=True), new(3, held=True, after=(1,)))
     log.done(MakeReady(id_of(1)))
@@ -237,7 +237,7 @@ def test_a_held_task_runs_only_after_it_is_set_ready_perhaps_later() -> None:
     check_invariants(log.machine)
 
 
-def test_what_is_not_held_cannot_be_set_ready() -> None:
+def test_release_rejects_task_that_is_not_held() -> None:
     log = LogHarness()
     log.submit(new(1), new(2))
     log.cancel(2)
@@ -246,27 +246,27 @@ def test_what_is_not_held_cannot_be_set_ready() -> None:
     log.rejected(MakeReady(id_of(3)), "not_found")
 
 
-def test_the_timeline_keeps_the_last_64_moments_and_counts_them_all() -> None:
+def test_timeline_keeps_last_64_events_and_total_count() -> None:
     log = running()
     for _ in range(100):
         log.done(Finish(id_of(1), log.task(1).fence, (Requeue("full"),)))
         log.claim(1)
     task = log.task(1)
-    moments = msgspec.msgpack.decode(b"\xdc\x00\x40" + task.timeline, type=list[TimelineEvent])
+    events = msgspec.msgpack.decode(b"\xdc\x00\x40" + task.timeline, type=list[TimelineEvent])
     assert task.event_count == 202
-    assert [moment.kind for moment in moments[-2:]] == ["handed_back", "running"]
-    assert [moment.attempt for moment in moments[-2:]] == [100, 101]
+    assert [event.kind for event in events[-2:]] == ["handed_back", "running"]
+    assert [event.attempt for event in events[-2:]] == [100, 101]
     check_invariants(log.machine)
 
 
-def test_limits_are_data_in_the_log() -> None:
+def test_limits_are_set_through_the_log() -> None:
     log = LogHarness()
     log.done(SetLimits(Limits(live_tasks=7)))
     assert log.machine.limits.live_tasks == 7
     check_invariants(log.machine)
 
 
-def test_the_history_floor_follows_count_and_age() -> None:
+def test_history_floor_follows_row_and_age_limits() -> None:
     log = running()
     log.succeed(1)
     log.submit(new(2), new(3))

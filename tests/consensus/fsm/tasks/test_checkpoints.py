@@ -1,4 +1,4 @@
-"""Checkpoints: saved under the fence, handed out newest first, kept as long as another attempt may come."""
+"""Tests for saving, selecting and retaining checkpoints."""
 
 import pytest
 from hypothesis import given, settings
@@ -24,17 +24,17 @@ def checkpoint(n: int, size: int = 0) -> Checkpoint:
     return Checkpoint(state, checksum_of(state))
 
 
-def running(**more: object) -> LogHarness:
+def running(**overrides: object) -> LogHarness:
     log = LogHarness()
     log.open()
-    log.submit(new(1, retry=Retry(max=9), **more))
+    log.submit(new(1, retry=Retry(max=9), **overrides))
     log.claim(1)
     return log
 
 
 def save(log: LogHarness, n: int, number: int = 1) -> int:
-    (made,) = log.done(SaveCheckpoint(id_of(number), log.task(number).fence, checkpoint(n)))
-    return int(made)
+    (saved_number,) = log.done(SaveCheckpoint(id_of(number), log.task(number).fence, checkpoint(n)))
+    return int(saved_number)
 
 
 def resume_candidates(log: LogHarness, number: int = 1) -> list[int]:
@@ -47,7 +47,7 @@ def next_attempt(log: LogHarness) -> None:
     log.claim(1)
 
 
-def test_the_last_few_are_kept_and_handed_out_newest_first() -> None:
+def test_recent_checkpoints_are_offered_newest_first() -> None:
     log = running()
     assert [save(log, n) for n in range(5)] == [1, 2, 3, 4, 5]
     assert resume_candidates(log) == [5, 4, 3]
@@ -56,7 +56,7 @@ def test_the_last_few_are_kept_and_handed_out_newest_first() -> None:
     check_invariants(log.machine)
 
 
-def test_a_stale_fence_saves_and_rejects_nothing() -> None:
+def test_checkpoint_commands_reject_stale_fence() -> None:
     log = running()
     save(log, 1)
     old = log.task(1).fence
@@ -65,7 +65,7 @@ def test_a_stale_fence_saves_and_rejects_nothing() -> None:
     log.rejected(RejectCheckpoint(id_of(1), old, 1, "checksum"), "stale_fence", "fence")
 
 
-def test_a_rejected_one_is_passed_over_from_then_on_and_the_timeline_says_why() -> None:
+def test_rejected_checkpoint_is_skipped() -> None:
     log = running()
     save(log, 1)
     save(log, 2)
@@ -76,7 +76,7 @@ def test_a_rejected_one_is_passed_over_from_then_on_and_the_timeline_says_why() 
     assert resume_candidates(log) == [1]
 
 
-def test_the_running_moment_says_where_the_attempt_begins() -> None:
+def test_running_event_names_resume_checkpoint() -> None:
     log = running()
     save(log, 1)
     log.fail(1, retry_ms=0)
@@ -86,7 +86,7 @@ def test_the_running_moment_says_where_the_attempt_begins() -> None:
     assert details == ["from checkpoint 1"]
 
 
-def test_restoring_chooses_for_the_next_attempt_whatever_the_running_one_still_saves() -> None:
+def test_restored_checkpoint_overrides_later_saves_of_running_attempt() -> None:
     log = running()
     for n in range(3):
         save(log, n)
@@ -100,17 +100,17 @@ def test_restoring_chooses_for_the_next_attempt_whatever_the_running_one_still_s
     check_invariants(log.machine)
 
 
-def test_an_unknown_checkpoint_is_refused_naming_those_there_are() -> None:
+def test_unknown_checkpoint_rejection_lists_available_ones() -> None:
     log = running()
-    refused = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
-    assert "it has none" in refused.detail
+    rejection = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
+    assert "it has none" in rejection.detail
     save(log, 1)
     save(log, 2)
-    refused = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
-    assert "there are 1, 2" in refused.detail
+    rejection = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
+    assert "there are 1, 2" in rejection.detail
 
 
-def test_a_fresh_round_of_a_failed_task_goes_on_from_the_last_one() -> None:
+def test_manual_retry_resumes_from_last_checkpoint() -> None:
     log = running()
     save(log, 1)
     log.fail(1)
@@ -121,7 +121,7 @@ def test_a_fresh_round_of_a_failed_task_goes_on_from_the_last_one() -> None:
     check_invariants(log.machine)
 
 
-def test_in_a_fresh_round_they_stay_however_long_it_takes() -> None:
+def test_manual_retry_cancels_checkpoint_expiry() -> None:
     log = running(timeout_ms=0)
     log.done(SetLimits(Limits(history_ms=60_000)))
     save(log, 1)
@@ -132,7 +132,7 @@ def test_in_a_fresh_round_they_stay_however_long_it_takes() -> None:
     check_invariants(log.machine)
 
 
-def test_after_a_failure_they_go_when_history_forgets_the_task() -> None:
+def test_checkpoints_of_failed_task_expire_with_history() -> None:
     log = running()
     log.done(SetLimits(Limits(history_ms=60_000)))
     save(log, 1)
@@ -145,19 +145,19 @@ def test_after_a_failure_they_go_when_history_forgets_the_task() -> None:
     check_invariants(log.machine)
 
 
-def test_of_a_success_only_what_was_committed_with_it_stays() -> None:
+def test_successful_task_keeps_only_final_checkpoint() -> None:
     log = running()
     save(log, 1)
     log.done(Finish(id_of(1), log.task(1).fence, (checkpoint(2), SetResult(b"1"))))
-    kept = log.machine.kv.checkpoints(id_of(1))
-    assert kept is not None
-    assert [saved.number for saved in kept.saved] == [2]
+    record = log.machine.kv.checkpoints(id_of(1))
+    assert record is not None
+    assert [saved.number for saved in record.saved] == [2]
     log.rejected(RestoreCheckpoint(id_of(1), 2), "already_ended")
     check_invariants(log.machine)
 
 
 @pytest.mark.parametrize("how", ["succeed", "cancel"])
-def test_nothing_stays_of_a_task_that_no_attempt_can_follow(how: str) -> None:
+def test_success_and_cancellation_delete_interim_checkpoints(how: str) -> None:
     log = running()
     save(log, 1)
     getattr(log, how)(1)
@@ -165,7 +165,7 @@ def test_nothing_stays_of_a_task_that_no_attempt_can_follow(how: str) -> None:
     check_invariants(log.machine)
 
 
-def test_those_of_ended_tasks_make_room_the_oldest_first() -> None:
+def test_checkpoints_of_oldest_ended_task_are_evicted_first() -> None:
     log = LogHarness()
     log.done(SetLimits(Limits(checkpoints_bytes=30)))
     log.open()
@@ -180,14 +180,14 @@ def test_those_of_ended_tasks_make_room_the_oldest_first() -> None:
     log.rejected(SaveCheckpoint(id_of(3), log.task(3).fence, checkpoint(4, 29)), "too_many_bytes", "state")
 
 
-def test_what_was_damaged_on_its_way_is_refused() -> None:
+def test_save_rejects_checksum_mismatch() -> None:
     log = running()
     damaged = Checkpoint(b"[1]", checksum_of(b"[2]"))
     log.rejected(SaveCheckpoint(id_of(1), log.task(1).fence, damaged), "checksum", "state")
 
 
 class Model:
-    """A list of numbers, and what was chosen."""
+    """A reference model of one task's checkpoints."""
 
     def __init__(self) -> None:
         self.saved: list[int] = []
@@ -216,7 +216,7 @@ class Model:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.sampled_from(["save", "save", "next", "choose", "reject", "copy"]), max_size=25), st.data())
-def test_attempts_begin_where_a_naive_model_says(steps: list[str], data: st.DataObject) -> None:
+def test_checkpoints_match_reference_model(steps: list[str], data: st.DataObject) -> None:
     log, model = running(), Model()
     for step in steps:
         if step == "save":

@@ -1,4 +1,4 @@
-"""Deadlines by the wall and total timeouts by elapsed time."""
+"""Tests for task deadlines and total timeouts."""
 
 from typing import Any
 
@@ -13,12 +13,12 @@ from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, 
 SOON_MS = 5_000
 
 
-def due(number: int, at_deadline: str, **more: Any) -> NewTask:
-    return new(number, deadline_ms=START_MS + SOON_MS, terms=TaskOptions(at_deadline=at_deadline), **more)  # type: ignore[arg-type]  # drawn
+def due(number: int, at_deadline: str, **overrides: Any) -> NewTask:
+    return new(number, deadline_ms=START_MS + SOON_MS, terms=TaskOptions(at_deadline=at_deadline), **overrides)  # type: ignore[arg-type]
 
 
-def total(number: int, total_ms: int, **more: Any) -> NewTask:
-    return new(number, terms=TaskOptions(total_timeout_ms=total_ms), **more)
+def total(number: int, total_ms: int, **overrides: Any) -> NewTask:
+    return new(number, terms=TaskOptions(total_timeout_ms=total_ms), **overrides)
 
 
 def ended(log: LogHarness, number: int) -> Task:
@@ -28,7 +28,7 @@ def ended(log: LogHarness, number: int) -> Task:
 
 
 def in_every_state() -> LogHarness:
-    """Tasks 1 to 5: held, scheduled, blocked, ready, running, all to be cancelled at their deadline."""
+    """Return a harness with one task in each live state, all of which are cancelled at their deadline."""
     log = LogHarness()
     log.open()
     log.submit(
@@ -42,7 +42,7 @@ def in_every_state() -> LogHarness:
     return log
 
 
-def test_a_deadline_that_cancels_ends_a_task_in_whatever_state_it_is() -> None:
+def test_deadline_cancels_task_in_any_state() -> None:
     log = in_every_state()
     log.wait(SOON_MS - 100)
     assert [log.state(number) for number in range(1, 6)] == ["held", "scheduled", "blocked", "ready", "running"]
@@ -58,7 +58,7 @@ def plans(task: Task) -> list[tuple[str, str, str]]:
     return [(plan.failure, plan.action, plan.outcome) for plan in task.runtime.plans]
 
 
-def test_what_the_end_of_its_time_brings_a_task_stands_among_its_recovery_plans() -> None:
+def test_deadline_and_total_timeout_record_recovery_plans() -> None:
     log = in_every_state()
     handled = TaskOptions(total_timeout_ms=SOON_MS, on_failure=HandlerCall("h", b"{}"))
     log.submit(total(6, SOON_MS, held=True), new(7, terms=handled), due(8, "cancel", retry=Retry(1)))
@@ -73,7 +73,7 @@ def test_what_the_end_of_its_time_brings_a_task_stands_among_its_recovery_plans(
     check_invariants(log.machine)
 
 
-def test_the_leader_is_called_when_a_deadline_comes() -> None:
+def test_housekeeping_is_due_at_deadline() -> None:
     log = in_every_state()
     _, by_wall = log.machine.next_due()
     assert by_wall == START_MS + SOON_MS
@@ -81,7 +81,7 @@ def test_the_leader_is_called_when_a_deadline_comes() -> None:
     assert log.machine.due(log.elapsed, START_MS + SOON_MS)
 
 
-def test_a_deadline_that_raises_puts_a_ready_task_before_all_others_and_stops_none_that_runs() -> None:
+def test_deadline_escalates_priority_without_stopping_attempt() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, priority=50), due(2, "raise"), due(3, "raise"), due(4, "raise", held=True))
@@ -96,14 +96,14 @@ def test_a_deadline_that_raises_puts_a_ready_task_before_all_others_and_stops_no
     check_invariants(log.machine)
 
 
-def test_a_deadline_that_does_nothing_does_nothing() -> None:
+def test_deadline_without_action_leaves_task_unchanged() -> None:
     log = LogHarness()
     log.submit(due(1, "nothing"), new(2, deadline_ms=START_MS + SOON_MS))
     log.wait(SOON_MS * 2)
     assert (log.state(1), log.state(2)) == ("ready", "ready")
 
 
-def test_a_total_timeout_counts_attempts_and_pauses_together() -> None:
+def test_total_timeout_includes_retry_delays() -> None:
     log = LogHarness()
     log.open()
     log.submit(total(1, SOON_MS, retry=Retry(max=100, schedule=(2.0,))))
@@ -115,10 +115,10 @@ def test_a_total_timeout_counts_attempts_and_pauses_together() -> None:
     log.wait(1_000)
     assert log.state(1) == "failed"
     assert ended(log, 1).error is not None
-    assert ended(log, 1).error.type == "TotalTimeout"  # type: ignore[union-attr]  # the line above
+    assert ended(log, 1).error.type == "TotalTimeout"  # type: ignore[union-attr]
 
 
-def test_a_fresh_round_has_its_total_timeout_anew() -> None:
+def test_manual_retry_restarts_total_timeout() -> None:
     from quorate.consensus.protocol.commands import RetryTask
 
     log = LogHarness()
@@ -132,7 +132,7 @@ def test_a_fresh_round_has_its_total_timeout_anew() -> None:
     assert log.state(1) == "failed"
 
 
-def test_a_wall_clock_that_jumps_meets_deadlines_and_touches_no_total_timeout() -> None:
+def test_wall_clock_jump_affects_deadlines_but_not_total_timeouts() -> None:
     log = LogHarness()
     log.submit(due(1, "cancel"), total(2, SOON_MS))
     log.wall_ms += 10 * SOON_MS
@@ -157,16 +157,17 @@ STEPS = st.lists(st.tuples(st.integers(0, 900), st.integers(0, 900)), max_size=8
 
 
 @given(TASKS, STEPS)
-def test_what_becomes_of_tasks_is_what_a_list_of_their_times_says(
+def test_deadlines_match_reference_model(
     tasks: list[tuple[str, int, int, bool, int]], steps: list[tuple[int, int]]
 ) -> None:
-    """The model: after every step look at all of them. Total timeouts are looked at first."""
     log = LogHarness()
     log.wait(0)
     accepted = log.elapsed + 1
     for number, (at_deadline, deadline, total_ms, held, priority) in enumerate(tasks, 1):
-        terms = TaskOptions(at_deadline=at_deadline, total_timeout_ms=total_ms)  # type: ignore[arg-type]  # drawn
-        log.submit(new(number, deadline_ms=deadline and START_MS + deadline, terms=terms, held=held, priority=priority))
+        options = TaskOptions(at_deadline=at_deadline, total_timeout_ms=total_ms)  # type: ignore[arg-type]
+        log.submit(
+            new(number, deadline_ms=deadline and START_MS + deadline, terms=options, held=held, priority=priority)
+        )
     ends: dict[int, str] = {}
     raised: set[int] = set()
     for elapsed_ms, wall_ms in [(0, 0), *steps]:
@@ -189,8 +190,7 @@ def test_what_becomes_of_tasks_is_what_a_list_of_their_times_says(
 
 
 @pytest.mark.parametrize("at_deadline", ["cancel", "raise"])
-def test_ten_thousand_deadlines_at_once_are_met_a_thousand_an_entry(at_deadline: str) -> None:
-    """One entry's derived work is bounded; the next entry goes on."""
+def test_simultaneous_deadlines_are_processed_in_batches(at_deadline: str) -> None:
     log = LogHarness()
     log.submit(*[due(number, at_deadline) for number in range(1, 2_501)])
     log.wait(SOON_MS)

@@ -1,4 +1,4 @@
-"""Those that wait for a task."""
+"""Tests for task dependencies."""
 
 from quorate.consensus.protocol.commands import RetryTask, Submit
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, new
@@ -6,7 +6,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, content, c
 BUDGET = 1_000
 
 
-def test_a_task_runs_only_when_all_it_waits_for_has_ended() -> None:
+def test_task_is_blocked_until_all_dependencies_end() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2)))
@@ -17,7 +17,7 @@ def test_a_task_runs_only_when_all_it_waits_for_has_ended() -> None:
     assert log.machine.results_for(log.task(3)) == {id_of(1): b"1", id_of(2): b"1"}
 
 
-def test_a_failed_dependency_fails_what_waits_and_is_named_down_the_whole_chain() -> None:
+def test_failure_propagates_along_dependency_chain() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), *[new(number, after=(number - 1,)) for number in range(2, 50)])
@@ -32,14 +32,14 @@ def test_a_failed_dependency_fails_what_waits_and_is_named_down_the_whole_chain(
     check_invariants(log.machine)
 
 
-def test_a_cancelled_dependency_does_as_a_failed_one() -> None:
+def test_cancelled_dependency_counts_as_failed() -> None:
     log = LogHarness()
     log.submit(new(1), new(2, after=(1,)), new(3, after=(1,), held=True), new(4, after=(1,), run_after_failure=True))
     log.cancel(1)
     assert [log.state(number) for number in (2, 3, 4)] == ["failed", "failed", "ready"]
 
 
-def test_a_task_that_runs_after_failure_sees_only_the_results_there_are() -> None:
+def test_run_after_failure_receives_only_successful_results() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2), run_after_failure=True))
@@ -48,7 +48,7 @@ def test_a_task_that_runs_after_failure_sees_only_the_results_there_are() -> Non
     assert log.machine.results_for(log.task(3)) == {id_of(2): b"1"}
 
 
-def test_a_released_task_with_an_earliest_time_ahead_is_scheduled() -> None:
+def test_unblocked_task_with_future_start_is_scheduled() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, after=(1,), not_before_ms=log.wall_ms + 60_000))
@@ -58,7 +58,7 @@ def test_a_released_task_with_an_earliest_time_ahead_is_scheduled() -> None:
     assert log.state(2) == "ready"
 
 
-def test_a_result_is_kept_until_the_last_dependant_has_ended() -> None:
+def test_result_is_retained_until_last_dependent_ends() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, after=(1,)), new(3, after=(1,)))
@@ -74,7 +74,7 @@ def test_a_result_is_kept_until_the_last_dependant_has_ended() -> None:
 
 
 def wide(count: int) -> LogHarness:
-    """Task 1 runs, `count` others wait for it."""
+    """Return a harness in which task 1 is running and has `count` dependents."""
     log = LogHarness()
     log.open()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, count + 2)])
@@ -82,7 +82,7 @@ def wide(count: int) -> LogHarness:
     return log
 
 
-def test_a_crowd_of_dependants_is_released_a_thousand_per_entry_in_order() -> None:
+def test_many_dependents_are_unblocked_in_ordered_batches() -> None:
     log = wide(2_500)
     log.succeed(1)
     assert log.machine.ready_count == BUDGET
@@ -96,7 +96,7 @@ def test_a_crowd_of_dependants_is_released_a_thousand_per_entry_in_order() -> No
     check_invariants(log.machine)
 
 
-def test_a_state_restored_in_the_middle_of_a_crowd_goes_on_where_the_other_was() -> None:
+def test_restored_state_resumes_notifying_dependents() -> None:
     log = wide(2_500)
     log.succeed(1)
     log.submit(new(9_000, after=(1,)))
@@ -108,7 +108,7 @@ def test_a_state_restored_in_the_middle_of_a_crowd_goes_on_where_the_other_was()
     assert log.machine.ready_count == 2_501
 
 
-def test_a_task_submitted_while_the_crowd_is_told_hears_of_it_too() -> None:
+def test_dependent_submitted_during_notification_is_unblocked() -> None:
     log = wide(1_500)
     log.succeed(1)
     log.submit(new(9_000, after=(1,)))
@@ -117,7 +117,7 @@ def test_a_task_submitted_while_the_crowd_is_told_hears_of_it_too() -> None:
     check_invariants(log.machine)
 
 
-def test_a_fresh_round_in_the_middle_of_a_failing_crowd_leaves_the_rest_waiting() -> None:
+def test_retry_during_failure_propagation_keeps_remaining_dependents_blocked() -> None:
     log = wide(1_500)
     log.fail(1)
     log.done(RetryTask(id_of(1)))
@@ -129,8 +129,8 @@ def test_a_fresh_round_in_the_middle_of_a_failing_crowd_leaves_the_rest_waiting(
     check_invariants(log.machine)
 
 
-def test_a_restored_state_spends_its_budget_as_the_other_does() -> None:
-    """Also where places in line have become void: tasks that live again, stubs that are kept."""
+def test_restored_state_uses_housekeeping_budget_identically() -> None:
+    """The original queues contain stale entries that the restored queues do not have."""
     log = LogHarness()
     log.open()
     log.submit(*[new(number) for number in range(1, 1_201)])
@@ -150,7 +150,7 @@ def test_a_restored_state_spends_its_budget_as_the_other_does() -> None:
         assert other.dump() == log.machine.dump()
 
 
-def test_a_refused_submission_with_dependencies_leaves_no_trace_among_them() -> None:
+def test_rejected_submission_registers_no_dependents() -> None:
     log = LogHarness()
     log.submit(new(1))
     before = content(log.machine)
@@ -159,8 +159,8 @@ def test_a_refused_submission_with_dependencies_leaves_no_trace_among_them() -> 
     assert list(log.machine.dependants_of(id_of(1))) == []
 
 
-def test_a_task_retried_while_others_are_still_told_does_not_wait_for_word_it_has_had() -> None:
-    """Word goes round in the order of acceptance, and its place is passed: it would stay blocked for ever."""
+def test_dependent_retried_during_notification_is_not_blocked() -> None:
+    """Notification has already passed this task, so waiting for it would block the task forever."""
     log = LogHarness()
     log.open()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, 8 * BUDGET)])
@@ -176,7 +176,7 @@ def test_a_task_retried_while_others_are_still_told_does_not_wait_for_word_it_ha
     check_invariants(log.machine)
 
 
-def test_a_task_retried_behind_an_obstacle_it_has_heard_of_fails_again() -> None:
+def test_retried_dependent_of_cancelled_task_fails_again() -> None:
     log = LogHarness()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, 8 * BUDGET)])
     log.cancel(1)

@@ -1,4 +1,4 @@
-"""What an attempt staged is committed with its result, all of it, or nothing is changed but that the attempt failed."""
+"""Checks that staged effects commit atomically with the attempt's result."""
 
 from random import Random
 
@@ -57,7 +57,7 @@ WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submis
 
 
 def started() -> LogHarness:
-    """Task 1 runs; there are values, and limits within reach."""
+    """Return a harness with task 1 running, some key-value entries and low limits."""
     log = LogHarness()
     log.done(SetLimits(Limits(value_bytes=200, value_keys=5, checkpoint_bytes=200, live_tasks=50)))
     log.open()
@@ -76,7 +76,7 @@ def finish(log: LogHarness, *staged: FinishOp) -> Finish:
 
 
 def untouched(log: LogHarness) -> object:
-    """Everything but the task itself, which has failed, and what counts its end."""
+    """Return the tables that effects can change, excluding task 1 itself."""
     _, tables = content(log.machine)
     return {
         name: [row for row in rows if row[0] != id_of(1)]
@@ -85,32 +85,32 @@ def untouched(log: LogHarness) -> object:
     }
 
 
-def test_all_of_it_comes_about_with_the_result() -> None:
+def test_all_effects_commit_with_result() -> None:
     log = started()
     assert log.done(finish(log, *GOOD)) == []
-    kept = log.machine.kv
+    kv = log.machine.kv
     assert log.state(1) == "succeeded"
     assert (log.state(50), log.state(51)) == ("ready", "blocked")
-    assert kept.value("default", "there") is None
-    fresh, anywhere = kept.value("default", "fresh"), kept.value("shop", "any")
+    assert kv.value("default", "there") is None
+    fresh, anywhere = kv.value("default", "fresh"), kv.value("shop", "any")
     assert fresh is not None
     assert anywhere is not None
     assert (fresh.value, anywhere.value, anywhere.task) == (b"1", b"2", id_of(1))
-    saved = kept.checkpoints(id_of(1))
+    saved = kv.checkpoints(id_of(1))
     assert saved is not None
-    assert [one.state for one in saved.saved] == [b"[1]"]
+    assert [entry.state for entry in saved.saved] == [b"[1]"]
     events = [event for event in log.changes[-1].events if event.kind == "event"]
     assert [getattr(event, "detail", "") for event in events] == ['paid {"cents":5}']
     check_invariants(log.machine)
 
 
 @pytest.mark.parametrize("reason", BAD)
-def test_one_bad_operation_is_named_and_no_other_comes_about(reason: str) -> None:
+def test_invalid_effect_fails_attempt_and_applies_nothing(reason: str) -> None:
     log = started()
     before = untouched(log)
     assert log.done(finish(log, *GOOD, BAD[reason])) == ["staged_refused", reason]
     assert untouched(log) == before
-    error = log.machine.tombstones[id_of(1)].record.error  # type: ignore[union-attr]  # it has just ended here
+    error = log.machine.tombstones[id_of(1)].record.error  # type: ignore[union-attr]
     assert error is not None
     assert (error.type, error.code) == ("StagedRefused", reason)
     assert f"a staged {WORDS.get(reason, '')}" in error.message
@@ -124,7 +124,7 @@ def test_one_bad_operation_is_named_and_no_other_comes_about(reason: str) -> Non
     st.sampled_from(sorted(BAD)),
     st.integers(0, 100),
 )
-def test_for_any_mix_with_one_bad_among_them_nothing_is_changed(good: list[FinishOp], bad: str, seed: int) -> None:
+def test_invalid_effect_at_any_position_applies_nothing(good: list[FinishOp], bad: str, seed: int) -> None:
     log = started()
     staged = list(good)
     staged.insert(Random(seed).randrange(len(staged) + 1), BAD[bad])
@@ -133,8 +133,7 @@ def test_for_any_mix_with_one_bad_among_them_nothing_is_changed(good: list[Finis
     assert untouched(log) == before
 
 
-def test_a_stale_lookup_refuses_the_end_itself_and_changes_nothing() -> None:
-    """The attempt is still its own: the peer looks again."""
+def test_stale_lookup_rejects_finish_command() -> None:
     log = started()
     log.run(2)
     log.wait(60_000)
@@ -147,22 +146,21 @@ def test_a_stale_lookup_refuses_the_end_itself_and_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("ending", [SetError(TaskError("Broken", "it broke"), None), Requeue("full")])
-def test_nothing_is_staged_beside_anything_but_a_result(ending: FinishOp) -> None:
+def test_effects_require_successful_outcome(ending: FinishOp) -> None:
     log = started()
     log.rejected(Finish(id_of(1), log.task(1).fence, (GOOD[1], ending)), "malformed", "ops")
 
 
-def test_a_stale_fence_commits_nothing_of_what_it_brings() -> None:
+def test_stale_fence_commits_no_effects() -> None:
     log = started()
     log.rejected(Finish(id_of(1), log.task(1).fence - 1, (*GOOD, SetResult(b"1"))), "stale_fence", "fence")
 
 
-def test_what_is_expected_is_compared_with_how_it_stood_before_the_attempt_ended() -> None:
-    """Two changes of one value in one attempt: both see the version the attempt saw, and the last one counts."""
+def test_expected_versions_refer_to_state_before_commit() -> None:
     log = started()
-    there = log.machine.kv.value("default", "there")
-    assert there is not None
-    version = there.version
+    existing = log.machine.kv.value("default", "there")
+    assert existing is not None
+    version = existing.version
     twice = (PutValue("default", "there", b"1", version), PutValue("default", "there", b"2", version))
     assert log.done(finish(log, *twice)) == []
     after = log.machine.kv.value("default", "there")
@@ -170,8 +168,7 @@ def test_what_is_expected_is_compared_with_how_it_stood_before_the_attempt_ended
     assert (after.value, after.version > version) == (b"2", True)
 
 
-def test_an_interim_checkpoint_stays_though_what_was_staged_is_refused() -> None:
-    """It was saved by a command of its own: the next attempt begins from it."""
+def test_interim_checkpoint_survives_rejected_effects() -> None:
     log = started()
     assert log.done(SaveCheckpoint(id_of(1), log.task(1).fence, checkpoint())) == ["1"]
     log.done(finish(log, *GOOD, BAD["version_mismatch"]))

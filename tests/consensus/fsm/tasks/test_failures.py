@@ -1,4 +1,4 @@
-"""The exception path in the state: retries, the failure handler's phase, snoozes, plans."""
+"""Tests for retries, failure handlers, snoozes and recovery plans."""
 
 import pytest
 from hypothesis import given
@@ -28,7 +28,7 @@ HANDLED = TaskOptions(on_failure=HandlerCall("g", b'{"x":1}'))
 
 
 def plan(action: str, delay_ms: int = 0) -> PlannedRecovery:
-    return PlannedRecovery("handler_error", action, "own", delay_ms)  # type: ignore[arg-type]  # of a test's parameter
+    return PlannedRecovery("handler_error", action, "own", delay_ms)  # type: ignore[arg-type]
 
 
 def finish(log: LogHarness, number: int, ending: OutcomeOp) -> None:
@@ -36,7 +36,7 @@ def finish(log: LogHarness, number: int, ending: OutcomeOp) -> None:
 
 
 def record(log: LogHarness, number: int) -> Task:
-    """Live or ended."""
+    """Return the record of a live or ended task."""
     task = log.machine.tasks.get(id_of(number))
     if task is not None:
         return task
@@ -45,10 +45,10 @@ def record(log: LogHarness, number: int) -> Task:
     return ended
 
 
-def begun(**more: object) -> LogHarness:
+def begun(**overrides: object) -> LogHarness:
     log = LogHarness()
     log.open()
-    log.submit(new(1, **more))
+    log.submit(new(1, **overrides))
     return log
 
 
@@ -56,12 +56,11 @@ ENDINGS = st.sampled_from(("succeed", "fail", "retry", "hold", "failure_handler"
 
 
 @given(endings=st.lists(ENDINGS, max_size=12), has_handler=st.booleans())
-def test_a_task_goes_through_its_two_phases_as_a_naive_one_would(endings: list[str], *, has_handler: bool) -> None:
-    """Naive: a phase, and what each ending of an attempt leads to, as the guide says it."""
+def test_failure_handling_matches_reference_model(endings: list[str], *, has_handler: bool) -> None:
     log = begun(terms=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
     phase, failures, fences = "main", 0, [0]
-    for drawn in endings:
-        ending = drawn
+    for generated in endings:
+        ending = generated
         task = log.task(1)
         assert task.current_handler == ("g" if phase == "failure" else "h")
         fences.append(log.claim(1))
@@ -101,7 +100,7 @@ def test_a_task_goes_through_its_two_phases_as_a_naive_one_would(endings: list[s
     check_invariants(log.machine)
 
 
-def test_a_snooze_counts_neither_as_a_failure_nor_towards_anything_but_its_own_bound(
+def test_snooze_counts_only_towards_snooze_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(failures, "SNOOZES_MAX", 2)
@@ -118,7 +117,7 @@ def test_a_snooze_counts_neither_as_a_failure_nor_towards_anything_but_its_own_b
     assert error == TaskError("TooManySnoozes", "it has snoozed 2 times")
 
 
-def test_cancelled_in_its_failure_phase_it_is_cancelled() -> None:
+def test_task_can_be_cancelled_during_failure_handler() -> None:
     log = begun(terms=HANDLED)
     log.claim(1)
     log.fail(1)
@@ -127,7 +126,7 @@ def test_cancelled_in_its_failure_phase_it_is_cancelled() -> None:
     assert log.state(1) == "cancelled"
 
 
-def test_a_fresh_round_begins_in_the_main_phase() -> None:
+def test_manual_retry_runs_main_handler() -> None:
     log = begun(terms=HANDLED)
     log.claim(1)
     log.fail(1)
@@ -138,7 +137,7 @@ def test_a_fresh_round_begins_in_the_main_phase() -> None:
     assert (log.task(1).current_handler, log.task(1).failures) == ("h", 0)
 
 
-def test_a_task_whose_dependency_failed_has_its_failure_handler_run_and_waits_for_nothing_more() -> None:
+def test_failed_dependency_starts_failure_handler_immediately() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2), terms=HANDLED))
@@ -153,7 +152,7 @@ def test_a_task_whose_dependency_failed_has_its_failure_handler_run_and_waits_fo
     check_invariants(log.machine)
 
 
-def test_an_attempt_that_is_never_ended_fails_by_rule_and_its_plan_says_timeout() -> None:
+def test_unfinished_attempt_records_timeout_plan() -> None:
     log = begun(timeout_ms=100, terms=HANDLED)
     log.claim(1)
     log.machine.sessions["a"].expires_elapsed = 1 << 40
@@ -161,10 +160,10 @@ def test_an_attempt_that_is_never_ended_fails_by_rule_and_its_plan_says_timeout(
     task = log.task(1)
     assert task.current_handler == "g"
     assert task.runtime is not None
-    assert [(one.failure, one.action) for one in task.runtime.plans] == [("timeout", "failure_handler")]
+    assert [(entry.failure, entry.action) for entry in task.runtime.plans] == [("timeout", "failure_handler")]
 
 
-def test_plans_say_what_became_of_them_and_only_the_last_few_are_kept() -> None:
+def test_recent_recovery_plans_record_outcomes() -> None:
     log = begun(retry=Retry(max=9, schedule=(0,)))
     log.submit(new(2, after=(1,)))
     for _ in range(5):
@@ -172,9 +171,9 @@ def test_plans_say_what_became_of_them_and_only_the_last_few_are_kept() -> None:
         log.fail(1, 0)
         log.wait(0)
     log.run(1)
-    course = record(log, 1).runtime
-    assert course is not None
-    assert [(one.attempt, one.outcome, one.dependents) for one in course.plans] == [
+    runtime = record(log, 1).runtime
+    assert runtime is not None
+    assert [(entry.attempt, entry.outcome, entry.dependents) for entry in runtime.plans] == [
         (2, "failed again", 1),
         (3, "failed again", 1),
         (4, "failed again", 1),
@@ -182,18 +181,17 @@ def test_plans_say_what_became_of_them_and_only_the_last_few_are_kept() -> None:
     ]
 
 
-def test_an_attempt_lost_with_its_peer_leaves_a_plan_and_costs_no_retry() -> None:
+def test_lost_attempt_records_plan_without_using_a_retry() -> None:
     log = begun()
     log.claim(1)
     log.wait(10_000)
     task = log.task(1)
     assert (task.state, task.failures) == ("ready", 0)
     assert task.runtime is not None
-    assert [(one.failure, one.action) for one in task.runtime.plans] == [("peer_lost", "retry")]
+    assert [(entry.failure, entry.action) for entry in task.runtime.plans] == [("peer_lost", "retry")]
 
 
-def test_of_peers_that_declare_one_handler_differently_the_last_one_is_heard() -> None:
-    """As in a rolling upgrade; a peer that says nothing of it changes nothing."""
+def test_latest_handler_declaration_wins() -> None:
     log = LogHarness()
     for peer, timeout_ms in (("a", 1_000), ("b", 2_000)):
         info = PeerDescriptor("", 1, ("h",), declared=(Declaration("h", timeout_ms=timeout_ms),))

@@ -1,4 +1,4 @@
-"""Groups after any traffic: counts equal a recount, no saga stands half-way, a restored state is the same."""
+"""Checks group invariants under random commands."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ from tests.consensus.fsm.tasks.group_helpers import check_groups, gid, member, r
 
 @settings(max_examples=60, deadline=None)
 @given(st.data())
-def test_after_any_traffic_counts_equal_a_recount_and_every_saga_ends_done_undone_or_parked(
+def test_group_counts_stay_consistent_and_sagas_finish(
     data: st.DataObject,
 ) -> None:
     log = ready_log()
@@ -44,11 +44,13 @@ def test_after_any_traffic_counts_equal_a_recount_and_every_saga_ends_done_undon
             size = data.draw(st.integers(1, 4))
             numbers = range(last + 1, last + 1 + size)
             last += size
-            undos = [Compensation("h", b"{}", (id_of(n),), 0) if data.draw(st.booleans()) else None for n in numbers]
+            compensations = [
+                Compensation("h", b"{}", (id_of(n),), 0) if data.draw(st.booleans()) else None for n in numbers
+            ]
             chained = act == "S" or data.draw(st.booleans())
             tasks = [
-                member(n, groups, undo, after=(n - 1,) if chained and n > numbers[0] else (), retry=Retry(1))
-                for n, undo in zip(numbers, undos, strict=True)
+                member(n, groups, compensation, after=(n - 1,) if chained and n > numbers[0] else (), retry=Retry(1))
+                for n, compensation in zip(numbers, compensations, strict=True)
             ]
             group = NewGroup(
                 gid(groups),
@@ -70,8 +72,8 @@ def test_after_any_traffic_counts_equal_a_recount_and_every_saga_ends_done_undon
         elif act == "p":
             log.do(ResumeSaga(chosen, data.draw(st.booleans())))
         elif act in "ra":
-            again = tuple(RetryTask(task) for task in log.machine.groups.unsuccessful(chosen, 9))
-            log.do(RetryGroup(chosen, again) if act == "r" or not again else again[0])
+            retries = tuple(RetryTask(task) for task in log.machine.groups.unsuccessful(chosen, 9))
+            log.do(RetryGroup(chosen, retries) if act == "r" or not retries else retries[0])
         elif act == "w":
             log.wait(data.draw(st.sampled_from((1, 1_000, 20_000, 100_000))))
             log.open(slots=100)
@@ -103,7 +105,7 @@ def _one_attempt(log: LogHarness, data: st.DataObject) -> None:
 
 
 def _finish_everything(log: LogHarness) -> None:
-    """Everything is closed and runs well from here on: then every group ends, and no saga is left half-way."""
+    """Close all groups, let every task succeed, and assert that all groups and sagas finish."""
     store = log.machine._store
     for group in list(store.groups.records):
         log.do(CloseGroup(group))
@@ -120,9 +122,9 @@ def _finish_everything(log: LogHarness) -> None:
     for group_record in store.groups.records.values():
         assert group_record.phase == "ended", (group_record.phase, group_record.mode)
         if group_record.mode == "saga":
-            steps = [one for one in store.members.records.values() if one.group == group_record.id]
+            steps = [step for step in store.members.records.values() if step.group == group_record.id]
             if group_record.outcome == "done":
-                assert all(one.outcome == "succeeded" for one in steps if one.stage != "compensation")
+                assert all(step.outcome == "succeeded" for step in steps if step.stage != "compensation")
             else:
-                assert all(one.compensation_state != "owed" for one in steps)
+                assert all(step.compensation_state != "owed" for step in steps)
     check_groups(log.machine)

@@ -1,5 +1,4 @@
-"""Groups: taken in whole, counted at every end, cancelled, tried again, undone; and after any traffic the counts equal
-a recount."""
+"""Tests for task groups and sagas."""
 
 import pytest
 from msgspec import structs
@@ -36,10 +35,8 @@ from tests.consensus.fsm.tasks.group_helpers import (
     submit,
 )
 
-# --- taking in ------------------------------------------------------------------------------------
 
-
-def test_a_group_is_taken_in_with_its_tasks_and_ends_with_the_last_of_them() -> None:
+def test_group_ends_with_its_last_member() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2)])
     assert (group.members, group.phase) == (2, "running")
@@ -51,15 +48,14 @@ def test_a_group_is_taken_in_with_its_tasks_and_ends_with_the_last_of_them() -> 
     check_groups(log.machine)
 
 
-def test_a_group_one_of_whose_tasks_is_refused_is_refused_whole() -> None:
+def test_invalid_member_rejects_whole_group() -> None:
     log = ready_log()
     bad = SubmitGroup(NewGroup(gid(), "parallel"), (member(1), member(2, after=(77,))), log.machine.index)
     log.rejected(bad, "unknown_dependency", "after")
     assert log.machine.groups.get(gid()) is None
 
 
-def test_groups_that_never_end_are_bounded_though_nothing_in_them_lives(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An open group with no live task counts towards no other limit."""
+def test_open_groups_without_live_tasks_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_LIVE_GROUPS", 2)
     monkeypatch.setattr(groups, "MAX_LIVE_MEMBERS", 3)
     log = ready_log()
@@ -75,18 +71,17 @@ def test_groups_that_never_end_are_bounded_though_nothing_in_them_lives(monkeypa
     check_groups(copy_of(log.machine))
 
 
-def test_the_same_key_again_is_the_first_group_and_with_other_contents_refused() -> None:
+def test_group_submission_is_idempotent_by_key() -> None:
     log = ready_log()
     submit(log, [member(1)], key="k", digest=b"1")
     group = NewGroup(gid(2), "parallel", key="k", digest=b"1")
-    again = SubmitGroup(group, attach_group_key(group, [member(2, 2)]))
-    assert log.done(again) == [gid(1)]
+    duplicate = SubmitGroup(group, attach_group_key(group, [member(2, 2)]))
+    assert log.done(duplicate) == [gid(1)]
     other = SubmitGroup(NewGroup(gid(2), "parallel", key="k", digest=b"2"), (member(2, 2),))
     log.rejected(other, "key_reused", "key")
 
 
-def test_the_key_of_a_group_that_is_forgotten_makes_no_second_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While its first task is known, of which the state here still has the stub."""
+def test_key_of_purged_group_does_not_create_duplicate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)
     log = ready_log()
     submit(log, [member(1), member(2)], key="k", digest=b"1")
@@ -94,14 +89,14 @@ def test_the_key_of_a_group_that_is_forgotten_makes_no_second_one(monkeypatch: p
     run(log, id_of(2))
     assert log.machine.groups.get(gid()) is None
     for digest, reason in ((b"1", "group_forgotten"), (b"2", "key_reused")):
-        again = NewGroup(gid(2), "parallel", key="k", digest=digest)
-        command = SubmitGroup(again, attach_group_key(again, [member(3, 2)]), log.machine.index)
+        duplicate = NewGroup(gid(2), "parallel", key="k", digest=digest)
+        command = SubmitGroup(duplicate, attach_group_key(duplicate, [member(3, 2)]), log.machine.index)
         outcome = log.rejected(command, reason, "key")
         assert id_of(1) in outcome.detail
     log.submit(new(7, key="k"))
 
 
-def test_what_cannot_be_a_group_is_refused() -> None:
+def test_invalid_group_commands_are_rejected() -> None:
     log = ready_log()
     log.rejected(SubmitGroup(NewGroup(TaskId("x"), "parallel"), (member(1),)), "malformed", "id")
     log.rejected(SubmitGroup(NewGroup(gid(), "parallel"), ()), "malformed", "tasks")
@@ -115,7 +110,7 @@ def test_what_cannot_be_a_group_is_refused() -> None:
         log.rejected(command, "not_found")
 
 
-def test_tasks_join_an_open_group_only_until_it_is_closed() -> None:
+def test_open_group_accepts_tasks_until_closed() -> None:
     log = ready_log()
     group = submit(log, [member(1)], open=True)
     run(log, id_of(1))
@@ -128,7 +123,7 @@ def test_tasks_join_an_open_group_only_until_it_is_closed() -> None:
     assert (group.members, group.outcome) == (2, "done")
 
 
-def test_what_a_member_submits_joins_its_group() -> None:
+def test_child_task_joins_parent_group() -> None:
     log = ready_log()
     group = submit(log, [member(1)])
     fence = log.claim(1)
@@ -140,10 +135,7 @@ def test_what_a_member_submits_joins_its_group() -> None:
     check_groups(log.machine)
 
 
-# --- failing, cancelling, retrying ----------------------------------------------------------------
-
-
-def test_beyond_its_tolerance_the_rest_of_a_group_is_cancelled() -> None:
+def test_exceeding_failure_tolerance_cancels_remaining_members() -> None:
     log = ready_log()
     group = submit(log, [member(n) for n in range(1, 5)], tolerance_percent=25)
     run(log, id_of(1), "Broken")
@@ -154,7 +146,7 @@ def test_beyond_its_tolerance_the_rest_of_a_group_is_cancelled() -> None:
     assert kinds(log) == ["submitted", "cancelling", "ended"]
 
 
-def test_failures_within_the_tolerance_leave_a_group_done() -> None:
+def test_group_succeeds_within_failure_tolerance() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2)], tolerance_percent=50)
     run(log, id_of(1), "Broken")
@@ -162,7 +154,7 @@ def test_failures_within_the_tolerance_leave_a_group_done() -> None:
     assert (group.outcome, group.failed) == ("done", 1)
 
 
-def test_a_cancelled_group_cancels_what_lives_and_again_is_the_same() -> None:
+def test_cancel_group_cancels_members_and_is_idempotent() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2, after=(1,)), member(3)])
     log.claim(1)
@@ -174,7 +166,7 @@ def test_a_cancelled_group_cancels_what_lives_and_again_is_the_same() -> None:
     log.rejected(CancelGroup(group.id), "already_ended")
 
 
-def test_ten_thousand_members_are_cancelled_within_the_budget_of_an_entry() -> None:
+def test_large_group_is_cancelled_in_batches() -> None:
     log = ready_log()
     group = submit(log, [member(n) for n in range(1, 2_501)])
     log.done(CancelGroup(group.id))
@@ -188,16 +180,16 @@ def test_ten_thousand_members_are_cancelled_within_the_budget_of_an_entry() -> N
     assert (group.phase, group.cancelled) == ("ended", 2_500)
 
 
-def test_a_retried_group_runs_its_failed_and_cancelled_members_again() -> None:
+def test_retry_group_reruns_failed_and_cancelled_members() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2), member(3)])
     run(log, id_of(1))
     run(log, id_of(2), "Broken")
     assert group.outcome == "failed"
-    told = log.done(
+    result = log.done(
         RetryGroup(group.id, (RetryTask(id_of(2)), RetryTask(id_of(3)), RetryTask(id_of(1)), RetryTask(id_of(9))))
     )
-    assert told == ["", "", "not_failed", "not_found"]
+    assert result == ["", "", "not_failed", "not_found"]
     assert (group.phase, group.outcome, group.failed, group.cancelled) == ("running", "", 0, 0)
     check_groups(log.machine)
     run(log, id_of(2))
@@ -206,7 +198,7 @@ def test_a_retried_group_runs_its_failed_and_cancelled_members_again() -> None:
     assert "reopened" in kinds(log)
 
 
-def test_a_dependency_of_which_only_the_end_matters_does_not_fail_a_task() -> None:
+def test_failed_after_any_dependency_does_not_fail_task() -> None:
     log = ready_log()
     submit(log, [member(1), member(2), member(3, after=(1, 2), after_any=(1,))], tolerance_percent=100)
     run(log, id_of(1), "Broken")
@@ -214,7 +206,7 @@ def test_a_dependency_of_which_only_the_end_matters_does_not_fail_a_task() -> No
     assert log.state(3) == "ready"
 
 
-def test_an_attempt_lost_with_its_peer_is_a_failover_of_the_group() -> None:
+def test_lost_attempt_counts_as_group_failover() -> None:
     log = ready_log()
     group = submit(log, [member(1)])
     log.claim(1)
@@ -222,10 +214,7 @@ def test_an_attempt_lost_with_its_peer_is_a_failover_of_the_group() -> None:
     assert group.failovers == 1
 
 
-# --- sagas ----------------------------------------------------------------------------------------
-
-
-def test_a_saga_whose_steps_succeed_is_done_and_nothing_is_undone() -> None:
+def test_successful_saga_runs_no_compensations() -> None:
     log = ready_log()
     group = saga(log, 3)
     for n in (1, 2, 3):
@@ -233,28 +222,28 @@ def test_a_saga_whose_steps_succeed_is_done_and_nothing_is_undone() -> None:
     assert (group.phase, group.outcome, group.compensated) == ("ended", "done", 0)
 
 
-def test_a_failed_step_undoes_those_before_it_in_reverse_each_handed_its_result() -> None:
+def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
     log = ready_log()
     group = saga(log, 4)
     run(log, id_of(1))
     run(log, id_of(2))
     run(log, id_of(3), "Broken")
-    undone = []
+    compensated = []
     while group.phase == "undoing":
         compensation = running_compensation(log, group)
-        undone.append(compensation.compensates)
+        compensated.append(compensation.compensates)
         record = log.machine.tasks[compensation.task]
         assert log.machine.results_for(record) == {
             compensation.compensates: b'{"of":"%s"}' % compensation.compensates.encode()
         }
         run(log, compensation.task)
-    assert undone == [id_of(2), id_of(1)]
-    assert (group.outcome, group.compensated, group.failed) == ("undone", 2, 2)  # step 4 has failed with step 3
+    assert compensated == [id_of(2), id_of(1)]
+    assert (group.outcome, group.compensated, group.failed) == ("undone", 2, 2)  # Step 4 fails too.
     assert group.cause == "step r3 has failed: Broken: no"
     check_groups(log.machine)
 
 
-def test_a_compensation_is_handed_its_result_long_after_the_state_has_forgotten_the_step() -> None:
+def test_compensation_receives_result_after_tombstone_expires() -> None:
     log = ready_log()
     group = saga(log, 2)
     run(log, id_of(1))
@@ -270,7 +259,7 @@ def test_a_compensation_is_handed_its_result_long_after_the_state_has_forgotten_
     check_groups(log.machine)
 
 
-def test_a_cancelled_saga_undoes_also_the_step_that_was_running() -> None:
+def test_cancelled_saga_compensates_running_step() -> None:
     log = ready_log()
     group = saga(log, 3)
     run(log, id_of(1))
@@ -283,7 +272,7 @@ def test_a_cancelled_saga_undoes_also_the_step_that_was_running() -> None:
     assert (group.outcome, group.compensated, group.cancelled) == ("undone", 2, 2)
 
 
-def test_a_step_that_is_cancelled_between_two_attempts_left_nothing_behind() -> None:
+def test_step_cancelled_between_retries_is_not_compensated() -> None:
     log = ready_log()
     tasks = [member(1, undo=Compensation("h", b"{}", (id_of(1),), 0), stage="step", retry=Retry(max=3))]
     group = submit(log, tasks, "saga")
@@ -293,7 +282,7 @@ def test_a_step_that_is_cancelled_between_two_attempts_left_nothing_behind() -> 
     assert (group.phase, group.outcome, group.compensated) == ("ended", "undone", 0)
 
 
-def test_a_step_whose_first_attempt_was_lost_is_undone_whatever_a_later_one_says() -> None:
+def test_step_with_lost_attempt_is_compensated() -> None:
     log = ready_log()
     group = saga(log, 1)
     log.claim(1)
@@ -303,17 +292,17 @@ def test_a_step_whose_first_attempt_was_lost_is_undone_whatever_a_later_one_says
     assert running_compensation(log, group).compensates == id_of(1)
 
 
-def test_a_step_that_raised_an_error_of_its_own_left_nothing_behind_one_that_timed_out_may_have() -> None:
-    for error, undone in (("Broken", 0), ("TimeoutError", 1)):
+def test_step_is_compensated_after_timeout_but_not_after_handler_error() -> None:
+    for error, compensated in (("Broken", 0), ("TimeoutError", 1)):
         log = ready_log()
         group = saga(log, 1)
         run(log, id_of(1), error)
         while group.compensation_task:
             run(log, group.compensation_task)
-        assert (group.outcome, group.compensated) == ("undone", undone)
+        assert (group.outcome, group.compensated) == ("undone", compensated)
 
 
-def test_a_compensation_is_retried_before_its_saga_is_parked() -> None:
+def test_failed_compensation_is_retried() -> None:
     log = ready_log()
     group = saga(log, 2, retries=1)
     run(log, id_of(1))
@@ -330,7 +319,7 @@ def test_a_compensation_is_retried_before_its_saga_is_parked() -> None:
 
 
 @pytest.mark.parametrize("resolved", [True, False])
-def test_a_compensation_that_fails_for_good_parks_the_saga_until_a_person_decides(resolved: bool) -> None:
+def test_permanently_failed_compensation_waits_for_operator(resolved: bool) -> None:
     log = ready_log()
     group = saga(log, 3)
     run(log, id_of(1))
@@ -352,7 +341,7 @@ def test_a_compensation_that_fails_for_good_parks_the_saga_until_a_person_decide
     assert (group.outcome, group.compensated, group.resolved) == ("undone", 1 if resolved else 2, int(resolved))
 
 
-def test_a_saga_is_not_retried() -> None:
+def test_saga_cannot_be_retried() -> None:
     log = ready_log()
     group = saga(log, 1)
     run(log, id_of(1), "Broken")
@@ -360,10 +349,7 @@ def test_a_saga_is_not_retried() -> None:
     log.rejected(RetryTask(id_of(1)), "in_saga")
 
 
-# --- forgetting -----------------------------------------------------------------------------------
-
-
-def test_what_has_ended_longer_ago_than_history_is_kept_is_forgotten_and_its_key_free() -> None:
+def test_expired_group_is_purged_and_frees_its_key() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2)], key="k")
     run(log, id_of(1))
@@ -377,13 +363,12 @@ def test_what_has_ended_longer_ago_than_history_is_kept_is_forgotten_and_its_key
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_saga_that_has_ended_keeps_no_results(fails: bool) -> None:
-    """They would count as live bytes until it is forgotten."""
+def test_ended_saga_drops_step_results(fails: bool) -> None:
     log = ready_log()
     group = saga(log, 3)
     run(log, id_of(1))
     run(log, id_of(2))
-    assert log.machine.groups.member(id_of(1)).result  # type: ignore[union-attr]  # it is there
+    assert log.machine.groups.member(id_of(1)).result  # type: ignore[union-attr]
     run(log, id_of(3), "Broken" if fails else "")
     check_groups(log.machine)
     while group.compensation_task:
@@ -396,7 +381,7 @@ def test_a_saga_that_has_ended_keeps_no_results(fails: bool) -> None:
     assert log.machine.live_bytes == 0
 
 
-def test_an_ended_record_in_history_says_to_which_group_it_belonged() -> None:
+def test_history_row_records_group() -> None:
     log = ready_log()
     submit(log, [member(1)])
     run(log, id_of(1))
@@ -406,7 +391,7 @@ def test_an_ended_record_in_history_says_to_which_group_it_belonged() -> None:
     assert row.options.group == gid()
 
 
-def test_a_throttle_of_its_own_does_not_lead_a_member_past_max_parallel() -> None:
+def test_member_throttle_is_rejected_with_max_parallel() -> None:
     log = ready_log()
     own = member(2)
     assert own.options is not None
@@ -417,7 +402,7 @@ def test_a_throttle_of_its_own_does_not_lead_a_member_past_max_parallel() -> Non
     log.rejected(Submit((own,), log.machine.index), "malformed", "throttle")
 
 
-def test_at_most_so_many_members_run_at_once() -> None:
+def test_max_parallel_limits_running_members() -> None:
     log = ready_log()
     submit(log, [member(n) for n in range(1, 6)], max_parallel=2)
     wanted = tuple((id_of(n), 0) for n in range(1, 6))

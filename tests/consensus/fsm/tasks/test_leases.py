@@ -1,4 +1,4 @@
-"""Sessions, and what hangs on them."""
+"""Tests for peer sessions, lease expiry and poison task detection."""
 
 import pytest
 
@@ -20,7 +20,7 @@ PEERS = ("a", "b", "c")
 
 
 def three(tasks: int = 3) -> LogHarness:
-    """Three peers; task 1 runs on a, 2 on b, 3 on c."""
+    """Return a harness with tasks 1, 2 and 3 running on peers a, b and c."""
     log = LogHarness()
     for peer in PEERS:
         log.open(peer)
@@ -37,7 +37,7 @@ def renew(log: LogHarness, *peers: str) -> None:
 
 
 def lose(log: LogHarness, *peers: str) -> None:
-    """Only these are silent until their sessions expire."""
+    """Let the sessions of `peers` expire while renewing all others."""
     others = [peer for peer in log.machine.sessions if peer not in peers]
     log.wait(TTL_MS - 1_000)
     renew(log, *others)
@@ -45,7 +45,7 @@ def lose(log: LogHarness, *peers: str) -> None:
     renew(log, *others)
 
 
-def test_a_session_lives_as_long_as_it_is_renewed() -> None:
+def test_session_expires_unless_renewed() -> None:
     log = three()
     for _ in range(10):
         log.wait(TTL_MS - 10)
@@ -56,18 +56,18 @@ def test_a_session_lives_as_long_as_it_is_renewed() -> None:
     assert not log.machine.sessions
 
 
-def test_when_a_session_expires_what_it_held_is_ready_again_at_its_old_place() -> None:
+def test_expired_session_requeues_tasks_at_original_position() -> None:
     log = three(4)
-    place = [task.id for task in log.machine.ready_head(("h",), 9)]
+    order = [task.id for task in log.machine.ready_head(("h",), 9)]
     lose(log, "a")
     assert log.state(1) == "ready"
-    assert [task.id for task in log.machine.ready_head(("h",), 9)] == [id_of(1), *place]
+    assert [task.id for task in log.machine.ready_head(("h",), 9)] == [id_of(1), *order]
     assert [log.task(2).state, log.task(3).state] == ["running", "running"]
     log.rejected(Finish(id_of(1), 1, (SetResult(b"1"),)), "stale_fence", "fence")
     check_invariants(log.machine)
 
 
-def test_a_new_leaders_first_entry_renews_every_session_in_full() -> None:
+def test_new_leader_renews_all_peer_sessions() -> None:
     log = three()
     log.elapsed += TTL_MS * 3
     log.entry([], fresh=True)
@@ -78,7 +78,7 @@ def test_a_new_leaders_first_entry_renews_every_session_in_full() -> None:
     assert not log.machine.sessions
 
 
-def test_a_newer_incarnation_replaces_the_older_and_puts_back_what_it_held() -> None:
+def test_new_incarnation_replaces_session_and_requeues_tasks() -> None:
     log = three()
     log.open("a", 2)
     assert log.kinds() == ["requeued", "replaced", "opened", "assessed", "returned"]
@@ -88,7 +88,7 @@ def test_a_newer_incarnation_replaces_the_older_and_puts_back_what_it_held() -> 
     check_invariants(log.machine)
 
 
-def test_opening_the_same_incarnation_again_updates_it_and_says_so_if_it_differs() -> None:
+def test_reopening_session_updates_peer_descriptor() -> None:
     log = three()
     log.open("a")
     assert log.kinds() == []
@@ -100,7 +100,7 @@ def test_opening_the_same_incarnation_again_updates_it_and_says_so_if_it_differs
     check_invariants(log.machine)
 
 
-def test_who_leaves_in_peace_puts_back_without_a_death() -> None:
+def test_graceful_close_requeues_without_counting_failure() -> None:
     log = three()
     log.done(CloseSession("a", 1))
     assert log.kinds() == ["requeued", "closed"]
@@ -110,7 +110,7 @@ def test_who_leaves_in_peace_puts_back_without_a_death() -> None:
     check_invariants(log.machine)
 
 
-def test_what_is_put_back_follows_the_order_of_acceptance() -> None:
+def test_tasks_are_requeued_in_submission_order() -> None:
     log = LogHarness()
     log.open()
     log.submit(*[new(number) for number in range(1, 6)])
@@ -120,8 +120,7 @@ def test_what_is_put_back_follows_the_order_of_acceptance() -> None:
     assert log.tasks_of("requeued") == [id_of(number) for number in range(1, 6)]
 
 
-# --- deaths ---------------------------------------------------------------------------------------------------------
-def test_the_death_of_a_single_peer_counts_once_for_what_it_ran() -> None:
+def test_isolated_peer_failure_counts_against_its_tasks() -> None:
     log = three()
     lose(log, "a")
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [1, 0, 0]
@@ -129,7 +128,7 @@ def test_the_death_of_a_single_peer_counts_once_for_what_it_ran() -> None:
     check_invariants(log.machine)
 
 
-def test_peers_that_die_together_count_for_nothing() -> None:
+def test_simultaneous_peer_failures_are_not_counted() -> None:
     log = three()
     log.wait(TTL_MS)
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [0, 0, 0]
@@ -137,7 +136,7 @@ def test_peers_that_die_together_count_for_nothing() -> None:
     check_invariants(log.machine)
 
 
-def test_peers_that_die_together_and_are_noticed_one_after_the_other_count_for_nothing() -> None:
+def test_correlated_failures_detected_separately_are_not_counted() -> None:
     log = three()
     log.wait(1_000)
     renew(log, "b")
@@ -153,7 +152,7 @@ def test_peers_that_die_together_and_are_noticed_one_after_the_other_count_for_n
     assert log.task(3).peer_failures == 1, "c lived on: its later death is its own"
 
 
-def test_all_peers_restarting_at_once_count_for_nothing() -> None:
+def test_full_cluster_restart_is_not_counted() -> None:
     log = three()
     for incarnation in range(2, 20):
         log.entry([], fresh=True)
@@ -166,14 +165,14 @@ def test_all_peers_restarting_at_once_count_for_nothing() -> None:
             log.claim(number, peer, incarnation)
 
 
-def test_a_task_that_kills_peer_after_peer_is_quarantined_at_the_limit() -> None:
+def test_poison_task_is_quarantined_at_limit() -> None:
     log = three()
     log.done(SetLimits(Limits(poison_limit=3)))
-    for round_, peer in enumerate(("a", "b", "c"), start=1):
-        log.open(peer, round_ + 1)
-        assert log.task(1).peer_failures == round_
-        if round_ < 3:
-            following = PEERS[round_]
+    for failures, peer in enumerate(("a", "b", "c"), start=1):
+        log.open(peer, failures + 1)
+        assert log.task(1).peer_failures == failures
+        if failures < 3:
+            following = PEERS[failures]
             log.claim(1, following, 1)
             renew(log, *[other for other in PEERS if other != peer])
     assert (log.state(1), log.task(1).reason) == ("held", "quarantined")
@@ -183,7 +182,7 @@ def test_a_task_that_kills_peer_after_peer_is_quarantined_at_the_limit() -> None
     assert (log.state(1), log.task(1).peer_failures, log.task(1).reason) == ("ready", 0, "")
 
 
-def test_a_task_quarantined_for_a_death_that_was_not_single_is_ready_again() -> None:
+def test_quarantine_is_lifted_when_failure_proves_correlated() -> None:
     log = three()
     log.done(SetLimits(Limits(poison_limit=1)))
     log.open("a", 2)
@@ -194,7 +193,7 @@ def test_a_task_quarantined_for_a_death_that_was_not_single_is_ready_again() -> 
     check_invariants(log.machine)
 
 
-def test_a_claim_is_a_sign_of_life() -> None:
+def test_claim_between_failures_makes_them_independent() -> None:
     log = three(4)
     log.open("a", 2)
     log.claim(4, "b")
@@ -203,7 +202,7 @@ def test_a_claim_is_a_sign_of_life() -> None:
 
 
 @pytest.mark.parametrize("slots", [1, 999])
-def test_the_end_of_a_session_fits_one_entry(slots: int) -> None:
+def test_session_expiry_fits_in_one_entry(slots: int) -> None:
     log = LogHarness()
     log.open("a", slots=slots)
     log.open("b", slots=slots)

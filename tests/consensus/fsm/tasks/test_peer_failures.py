@@ -1,4 +1,4 @@
-"""A peer fails: what that meant, what is done about it, and what became of it, on the record."""
+"""Tests for peer failure reports."""
 
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.tasks.peer_failures import MAX_RECORDS, REASSIGN_MS
@@ -16,7 +16,7 @@ def failure_events(log: LogHarness) -> list[str]:
 
 
 def after_losing_peer_a() -> LogHarness:
-    """Two attempts, on a peer beside which there is another; something waits for the first."""
+    """Return a harness in which peer a was lost with two attempts, one of which has a dependent. Peer b is alive."""
     log = LogHarness()
     log.open("a")
     log.open("b")
@@ -29,7 +29,7 @@ def after_losing_peer_a() -> LogHarness:
     return log
 
 
-def test_a_peer_that_falls_silent_is_assessed_and_its_work_planned_in_the_entry_that_finds_it() -> None:
+def test_session_expiry_records_impact_and_failover_plan() -> None:
     log = after_losing_peer_a()
     assert failure_events(log) == ["assessed"]
     failure = last(log)
@@ -39,7 +39,7 @@ def test_a_peer_that_falls_silent_is_assessed_and_its_work_planned_in_the_entry_
     check_invariants(log.machine)
 
 
-def test_it_is_recovered_when_all_it_was_running_runs_again_or_has_ended() -> None:
+def test_failure_is_recovered_when_all_lost_tasks_restart_or_end() -> None:
     log = after_losing_peer_a()
     log.claim(1, "b")
     assert failure_events(log) == []
@@ -53,7 +53,7 @@ def test_it_is_recovered_when_all_it_was_running_runs_again_or_has_ended() -> No
     check_invariants(log.machine)
 
 
-def test_what_only_the_lost_peer_could_run_awaits_one_that_can() -> None:
+def test_report_lists_handlers_without_remaining_peer() -> None:
     log = LogHarness()
     log.open("a")
     log.submit(new(1))
@@ -65,7 +65,7 @@ def test_what_only_the_lost_peer_could_run_awaits_one_that_can() -> None:
     assert (last(log).plan, last(log).unserved, last(log).expected_ms) == ("await", ["h"], 0)
 
 
-def test_a_peer_back_before_its_session_ended_has_failed_as_well_and_is_there_again() -> None:
+def test_restart_before_session_expiry_counts_as_failure() -> None:
     log = LogHarness()
     log.open("a")
     log.submit(new(1))
@@ -77,7 +77,7 @@ def test_a_peer_back_before_its_session_ended_has_failed_as_well_and_is_there_ag
     assert failure_events(log) == ["recovered"]
 
 
-def test_whoever_leaves_in_peace_has_not_failed() -> None:
+def test_graceful_shutdown_is_not_a_failure() -> None:
     log = LogHarness()
     log.open("a")
     log.submit(new(1))
@@ -86,24 +86,24 @@ def test_whoever_leaves_in_peace_has_not_failed() -> None:
     assert not log.machine.failures
 
 
-def test_peers_lost_together_are_told_as_such() -> None:
+def test_simultaneous_failures_are_marked_correlated() -> None:
     log = LogHarness()
     log.open("a")
     log.open("b")
     log.wait(TTL_MS)
-    assert [(one.peer, one.correlated, one.plan) for one in log.machine.failures.values()] == [
+    assert [(failure.peer, failure.correlated, failure.plan) for failure in log.machine.failures.values()] == [
         ("a", False, "none"),
         ("b", True, "none"),
     ]
 
 
-def test_the_last_so_many_are_kept_whatever_became_of_them() -> None:
+def test_only_recent_failures_are_retained() -> None:
     log = LogHarness()
     log.submit(new(1))
     log.open("a")
     log.claim(1)
-    for life in range(2, MAX_RECORDS + 3):
-        log.open("a", life)
+    for incarnation in range(2, MAX_RECORDS + 3):
+        log.open("a", incarnation)
     assert sorted(log.machine.failures) == list(range(2, MAX_RECORDS + 2))
     assert copy_of(log.machine)._store.recovering == log.machine._store.recovering == {}
     log.claim(1, "a", MAX_RECORDS + 2)

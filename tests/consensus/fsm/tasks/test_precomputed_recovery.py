@@ -1,4 +1,4 @@
-"""What was decided beforehand is done when the state finds a failure by itself."""
+"""Tests for precomputed recovery decisions, which apply to failures that the state machine detects."""
 
 from collections.abc import Callable
 
@@ -37,27 +37,27 @@ CASES = [(failure, action) for failure, actions in PRECOMPUTED_ACTIONS.items() f
 
 
 def after_failure(failure: str, action: str, *, delay_ms: int = 0) -> LogHarness:
-    """A log in which this has just happened to task 1."""
+    """Return a harness in which task 1 has just had the given failure."""
     log = LogHarness()
     log.done(SetLimits(Limits(poison_limit=1 if failure == "poison" else 5)))
     log.open("a")
     log.open("b")
     if failure == "dependency":
         log.submit(new(2))
-    terms = TaskOptions(
+    options = TaskOptions(
         total_timeout_ms=TOTAL_MS if failure == "deadline" else 0,
         on_failure=HandlerCall("g", b"{}"),
-        foreseen=(PrecomputedRecovery(failure, action, "own", delay_ms),),  # type: ignore[arg-type]  # of a test's parameter
+        foreseen=(PrecomputedRecovery(failure, action, "own", delay_ms),),  # type: ignore[arg-type]
     )
-    log.submit(new(1, after=(2,) if failure == "dependency" else (), terms=terms))
+    log.submit(new(1, after=(2,) if failure == "dependency" else (), terms=options))
     INJECT[failure](log)
     check_invariants(log.machine)
     return log
 
 
 def task_record(log: LogHarness) -> Task:
-    stub = log.machine.tombstones.get(id_of(1))
-    task = log.machine.tasks.get(id_of(1)) or (None if stub is None else stub.record)
+    tombstone = log.machine.tombstones.get(id_of(1))
+    task = log.machine.tasks.get(id_of(1)) or (None if tombstone is None else tombstone.record)
     assert task is not None
     return task
 
@@ -66,7 +66,7 @@ LEADS_TO = {"retry": ("ready", "h"), "fail": ("failed", "h"), "hold": ("held", "
 
 
 @pytest.mark.parametrize(("failure", "action"), CASES)
-def test_each_decision_is_carried_out_for_each_failure(failure: str, action: str) -> None:
+def test_precomputed_action_is_applied_for_each_failure_type(failure: str, action: str) -> None:
     task = task_record(after_failure(failure, action))
     assert (str(task.state), task.current_handler) == LEADS_TO[action]
     assert task.runtime is not None
@@ -75,8 +75,7 @@ def test_each_decision_is_carried_out_for_each_failure(failure: str, action: str
 
 
 @pytest.mark.parametrize("failure", list(PRECOMPUTED_ACTIONS))
-def test_what_was_held_runs_when_a_person_lets_it(failure: str) -> None:
-    """Without what has failed, and with all its time anew."""
+def test_held_task_runs_after_release(failure: str) -> None:
     log = after_failure(failure, "hold")
     log.wait(2 * TOTAL_MS)
     assert log.state(1) == "held"
@@ -91,7 +90,7 @@ def test_what_was_held_runs_when_a_person_lets_it(failure: str) -> None:
     check_invariants(log.machine)
 
 
-def test_a_task_whose_dependency_had_failed_before_is_held_and_then_runs_too() -> None:
+def test_task_submitted_after_failed_dependency_can_be_held_and_released() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(2))
@@ -103,15 +102,14 @@ def test_a_task_whose_dependency_had_failed_before_is_held_and_then_runs_too() -
     check_invariants(log.machine)
 
 
-def test_after_a_delay_another_peer_is_given_what_was_lost() -> None:
+def test_lost_attempt_is_retried_after_precomputed_delay() -> None:
     log = after_failure("peer_lost", "retry", delay_ms=500)
     assert (log.state(1), log.task(1).failures) == ("scheduled", 0)
     log.wait(500)
     assert log.state(1) == "ready"
 
 
-def test_a_failure_handler_follows_the_built_in_rule() -> None:
-    """It was decided for the task, not for what cleans up after it."""
+def test_failure_handler_ignores_precomputed_decisions() -> None:
     log = after_failure("peer_lost", "failure_handler")
     log.claim(1)
     log.wait(TTL_MS)

@@ -1,4 +1,4 @@
-"""Ended tasks that were forgotten before their time: the same on every peer, for ever, and their keys free."""
+"""Tests for purging ended tasks."""
 
 import itertools
 
@@ -15,7 +15,7 @@ TOMBSTONE_GONE_MS = 20_000
 
 
 def ended(log: LogHarness, *numbers: int, key: str = "") -> dict[int, int]:
-    """Tasks that have come and succeeded: number -> `end_seq`."""
+    """Run tasks to success, and return the `end_seq` of each by task number."""
     for number in numbers:
         log.submit(new(number, key=key))
         log.run(number)
@@ -32,7 +32,7 @@ def purge(log: LogHarness, *named: tuple[int, int]) -> list[str]:
     return log.done(PurgeTasks(tuple((id_of(number), end) for number, end in named), log.machine.index))
 
 
-def test_a_forgotten_task_is_gone_at_once_and_every_history_is_told() -> None:
+def test_purge_deletes_tombstone_and_history_row() -> None:
     log = started()
     ends = ended(log, 1, 2)
     assert purge(log, (1, ends[1])) == [""]
@@ -42,8 +42,7 @@ def test_a_forgotten_task_is_gone_at_once_and_every_history_is_told() -> None:
     check_invariants(log.machine)
 
 
-def test_its_key_is_free_again() -> None:
-    """Promise 6 ends with the memory of the first answer."""
+def test_purge_frees_idempotency_key() -> None:
     log = started()
     ends = ended(log, 1, key="k")
     assert log.submit(new(2, key="k")) == [id_of(1)], "until then it is the first answer"
@@ -51,14 +50,14 @@ def test_its_key_is_free_again() -> None:
     assert log.submit(new(3, key="k")) == [id_of(3)]
 
 
-def test_forgetting_twice_is_forgetting_once() -> None:
+def test_purge_is_idempotent() -> None:
     log = started()
     ends = ended(log, 1)
     assert purge(log, (1, ends[1])) == purge(log, (1, ends[1])) == [""]
     assert log.changes[-1].purged == []
 
 
-def test_what_lives_is_needed_changed_or_unknown_is_not_forgotten_and_each_is_decided_alone() -> None:
+def test_purge_skips_live_needed_changed_and_unknown_tasks() -> None:
     log = started()
     ends = ended(log, 1, 2, 5)
     log.submit(new(3), new(4, after=(2,), held=True), new(6))
@@ -67,24 +66,23 @@ def test_what_lives_is_needed_changed_or_unknown_is_not_forgotten_and_each_is_de
     first_end = log.machine.tombstones[id_of(6)].end_seq
     log.done(RetryTask(id_of(6)))
     log.run(6)
-    told = purge(log, (3, 1), (2, ends[2]), (6, first_end), (9, 4_000), (5, ends[5]))
-    assert told == ["not_ended", "needed", "changed", "not_found", ""]
+    result = purge(log, (3, 1), (2, ends[2]), (6, first_end), (9, 4_000), (5, ends[5]))
+    assert result == ["not_ended", "needed", "changed", "not_found", ""]
     assert log.changes[-1].purged == [ends[5]]
     check_invariants(log.machine)
 
 
-def test_who_looked_before_history_moved_on_has_to_look_again() -> None:
-    """The state cannot tell any more whether that end is still the last one."""
+def test_purge_rejects_stale_history_lookup() -> None:
     log = started()
     ends = ended(log, 1)
-    looked_at = log.machine.index - 3
+    lookup_index = log.machine.index - 3
     log.wait(TOMBSTONE_GONE_MS)
     log.wait(1)
-    log.rejected(PurgeTasks(((id_of(1), ends[1]),), looked_at), "stale_lookup")
+    log.rejected(PurgeTasks(((id_of(1), ends[1]),), lookup_index), "stale_lookup")
     assert purge(log, (1, ends[1])) == [""]
 
 
-def test_a_forgotten_task_gets_no_further_round_though_somebody_still_has_its_record() -> None:
+def test_purged_task_cannot_be_retried() -> None:
     log = started()
     log.submit(new(1))
     log.claim(1)
@@ -96,8 +94,7 @@ def test_a_forgotten_task_gets_no_further_round_though_somebody_still_has_its_re
     log.rejected(Cancel(id_of(1)), "not_found")
 
 
-def test_history_forgets_an_end_behind_which_the_task_lives_on() -> None:
-    """Whoever never hears of the next end, because that was forgotten, would otherwise tell this one for ever."""
+def test_manual_retry_purges_previous_outcome() -> None:
     log = started()
     log.submit(new(1))
     log.claim(1)
@@ -112,7 +109,7 @@ def test_history_forgets_an_end_behind_which_the_task_lives_on() -> None:
     check_invariants(log.machine)
 
 
-def test_a_restored_machine_has_forgotten_the_same() -> None:
+def test_purged_ranges_survive_snapshot() -> None:
     log = started()
     ends = ended(log, *range(1, 30))
     purge(log, *[(number, ends[number]) for number in (3, 4, 5, 29)])
@@ -122,8 +119,7 @@ def test_a_restored_machine_has_forgotten_the_same() -> None:
     assert other.next_due() == log.machine.next_due()
 
 
-def test_what_retention_has_dropped_takes_no_room() -> None:
-    """One block for the ends that history may still have, and one that is half gone."""
+def test_purge_bitmap_drops_blocks_outside_retention() -> None:
     log = started()
     log.done(SetLimits(Limits(history_rows=10)))
     rows = 2 * PURGED_BLOCK_SIZE
@@ -138,8 +134,7 @@ def test_what_retention_has_dropped_takes_no_room() -> None:
 
 
 @given(st.lists(st.sets(st.integers(1, 60), max_size=12), max_size=6))
-def test_it_agrees_with_a_set_of_numbers(batches: list[set[int]]) -> None:
-    """The naive model: a set of ends."""
+def test_purge_bitmap_matches_set(batches: list[set[int]]) -> None:
     log = started()
     ends = ended(log, *range(1, 61))
     model: set[int] = set()
@@ -155,7 +150,7 @@ def test_it_agrees_with_a_set_of_numbers(batches: list[set[int]]) -> None:
 
 
 @given(st.sets(st.integers(0, 40)))
-def test_numbers_as_spans_are_the_same_numbers(numbers: set[int]) -> None:
+def test_spans_cover_exactly_the_input_numbers(numbers: set[int]) -> None:
     spans = list(spans_of(sorted(numbers)))
     assert [n for first, last in spans for n in range(first, last + 1)] == sorted(numbers)
     assert all(after[0] > before[1] + 1 for before, after in itertools.pairwise(spans))

@@ -1,4 +1,4 @@
-"""Taking in new tasks."""
+"""Tests for task submission and manual retries."""
 
 from time import process_time
 
@@ -20,14 +20,14 @@ from quorate.scheduling.model.task import State, TaskId
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
 
 
-def test_a_task_that_waits_for_nothing_is_ready_at_once() -> None:
+def test_task_without_dependencies_is_ready_immediately() -> None:
     log = LogHarness()
     assert log.submit(new(1)) == [id_of(1)]
     assert log.state(1) == "ready"
     assert log.kinds() == ["submitted"]
 
 
-def test_where_a_task_begins_follows_from_what_was_asked() -> None:
+def test_initial_state_follows_task_options() -> None:
     log = LogHarness()
     log.submit(new(1, held=True), new(2, not_before_ms=START_MS + 60_000), new(3, after=(1,)), new(4))
     assert [log.state(number) for number in (1, 2, 3, 4)] == ["held", "scheduled", "blocked", "ready"]
@@ -35,7 +35,7 @@ def test_where_a_task_begins_follows_from_what_was_asked() -> None:
     check_invariants(log.machine)
 
 
-def test_the_same_key_with_the_same_contents_is_the_first_task_also_after_it_has_ended() -> None:
+def test_repeated_key_returns_original_task_even_after_it_ends() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, key="k", digest=b"x"))
@@ -45,25 +45,25 @@ def test_the_same_key_with_the_same_contents_is_the_first_task_also_after_it_has
     assert log.machine.last_seq == 1
 
 
-def test_the_same_key_with_other_contents_is_refused() -> None:
+def test_key_reused_with_different_body_is_rejected() -> None:
     log = LogHarness()
     log.submit(new(1, key="k", digest=b"x"))
     log.rejected(Submit((new(2, key="k", digest=b"y"),)), "key_reused", "key")
 
 
-def test_a_key_belongs_to_its_namespace() -> None:
+def test_idempotency_keys_are_scoped_by_namespace() -> None:
     log = LogHarness()
     log.submit(new(1, key="k", digest=b"x"))
     assert log.submit(new(2, key="k", digest=b"y", namespace="other")) == [id_of(2)]
 
 
-def test_a_key_twice_in_one_request_is_one_task() -> None:
+def test_duplicate_key_in_one_request_creates_one_task() -> None:
     log = LogHarness()
     assert log.submit(new(1, key="k"), new(2, key="k")) == [id_of(1), id_of(1)]
     assert list(log.machine.tasks) == [id_of(1)]
 
 
-def test_who_depends_on_a_repetition_depends_on_the_first_and_is_handed_its_result() -> None:
+def test_dependency_on_duplicate_resolves_to_original() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, key="k"))
@@ -75,7 +75,7 @@ def test_who_depends_on_a_repetition_depends_on_the_first_and_is_handed_its_resu
     assert log.machine.results_for(log.task(3)) == {id_of(1): b"1"}
 
 
-def test_a_request_is_taken_whole_or_not_at_all() -> None:
+def test_submission_is_atomic() -> None:
     log = LogHarness()
     log.submit(new(1))
     log.rejected(Submit((new(2), new(1))), "duplicate_id", "id")
@@ -83,21 +83,21 @@ def test_a_request_is_taken_whole_or_not_at_all() -> None:
     log.rejected(Submit((new(2), new(2))), "duplicate_id", "id")
 
 
-def test_an_id_that_has_ended_is_not_taken_again() -> None:
+def test_id_of_ended_task_cannot_be_reused() -> None:
     log = LogHarness()
     log.submit(new(1))
     log.cancel(1)
     log.rejected(Submit((new(1),)), "duplicate_id", "id")
 
 
-def test_tasks_that_wait_for_each_other_are_refused_and_the_cycle_is_named() -> None:
+def test_dependency_cycle_is_rejected_and_reported() -> None:
     log = LogHarness()
-    refusal = log.rejected(Submit((new(1, after=(2,)), new(2, after=(3,)), new(3, after=(1,)))), "cycle", "after")
-    assert f"{id_of(1)} -> {id_of(2)} -> {id_of(3)}" in refusal.detail
+    rejection = log.rejected(Submit((new(1, after=(2,)), new(2, after=(3,)), new(3, after=(1,)))), "cycle", "after")
+    assert f"{id_of(1)} -> {id_of(2)} -> {id_of(3)}" in rejection.detail
     log.rejected(Submit((new(1, after=(1,)),)), "cycle", "after")
 
 
-def test_dependencies_may_stand_later_in_the_request() -> None:
+def test_dependency_may_appear_later_in_request() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, after=(2,)), new(2))
@@ -119,18 +119,18 @@ def test_live_tasks_and_bytes_are_limited() -> None:
     check_invariants(log.machine)
 
 
-def ended_long_ago(number: int = 1, **more: object) -> LogHarness:
-    """A log in which a task has ended and its stub is gone."""
+def ended_long_ago(number: int = 1, **overrides: object) -> LogHarness:
+    """Return a harness in which a task has ended and its tombstone has expired."""
     log = LogHarness()
     log.open()
-    log.submit(new(number, **more))
+    log.submit(new(number, **overrides))
     log.run(number)
     log.wait(16_000)
     assert not log.machine.tombstones
     return log
 
 
-def test_who_looked_into_history_before_a_stub_left_has_to_look_again() -> None:
+def test_stale_history_lookup_is_rejected() -> None:
     log = ended_long_ago(key="k")
     floor = log.machine.lookup_floor
     assert 0 < floor < log.machine.index
@@ -139,12 +139,12 @@ def test_who_looked_into_history_before_a_stub_left_has_to_look_again() -> None:
     log.done(Submit((new(2, key="k"),), floor))
 
 
-def test_who_looks_nothing_up_needs_no_history() -> None:
+def test_self_contained_submission_needs_no_history_lookup() -> None:
     log = ended_long_ago()
     log.done(Submit((new(2), new(3, after=(2,))), 0))
 
 
-def test_a_dependency_found_in_history_counts_as_ended_and_its_result_is_kept() -> None:
+def test_dependency_from_history_provides_its_result() -> None:
     log = ended_long_ago()
     found = (FinishedDependency(id_of(1), State.SUCCEEDED, b"41"),)
     log.done(Submit((new(2, after=(1,)),), log.machine.index, found))
@@ -157,7 +157,7 @@ def test_a_dependency_found_in_history_counts_as_ended_and_its_result_is_kept() 
     log.rejected(Submit((new(3, after=(4,)),), log.machine.index, found), "unknown_dependency", "after")
 
 
-def test_a_failed_dependency_found_in_history_fails_its_dependant_at_once() -> None:
+def test_failed_dependency_from_history_fails_task_immediately() -> None:
     log = ended_long_ago()
     found = (FinishedDependency(id_of(1), State.FAILED, None),)
     log.done(Submit((new(2, after=(1,)), new(3, after=(1,), run_after_failure=True)), log.machine.index, found))
@@ -166,7 +166,7 @@ def test_a_failed_dependency_found_in_history_fails_its_dependant_at_once() -> N
     check_invariants(log.machine)
 
 
-def test_a_dependency_that_is_found_but_lives_is_not_found() -> None:
+def test_unfinished_dependency_from_history_is_rejected() -> None:
     log = LogHarness()
     log.rejected(
         Submit((new(2, after=(1,)),), 1, (FinishedDependency(id_of(1), State.RUNNING, None),)),
@@ -175,13 +175,12 @@ def test_a_dependency_that_is_found_but_lives_is_not_found() -> None:
     )
 
 
-def test_an_empty_request_is_done() -> None:
+def test_empty_submission_succeeds() -> None:
     log = LogHarness()
     assert log.done(Submit(())) == []
 
 
-# --- staged ---------------------------------------------------------------------------------------------------------
-def test_what_an_attempt_staged_comes_with_its_result() -> None:
+def test_staged_tasks_commit_with_result() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -194,7 +193,7 @@ def test_what_an_attempt_staged_comes_with_its_result() -> None:
     check_invariants(log.machine)
 
 
-def test_if_something_staged_is_refused_nothing_of_it_happens_and_the_attempt_fails_naming_it() -> None:
+def test_rejected_staged_task_fails_attempt_and_creates_nothing() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -209,7 +208,7 @@ def test_if_something_staged_is_refused_nothing_of_it_happens_and_the_attempt_fa
     assert not log.machine.tasks
 
 
-def test_a_stale_lookup_of_what_was_staged_leaves_the_attempt_running() -> None:
+def test_stale_lookup_for_staged_task_leaves_attempt_running() -> None:
     log = ended_long_ago()
     log.open()
     log.submit(new(2))
@@ -218,7 +217,6 @@ def test_a_stale_lookup_of_what_was_staged_leaves_the_attempt_running() -> None:
     log.done(Finish(id_of(2), fence, (StageTasks((new(3, key="k"),), log.machine.index), SetResult(b"1"))))
 
 
-# --- again ----------------------------------------------------------------------------------------------------------
 def failed_once() -> LogHarness:
     log = LogHarness()
     log.open()
@@ -228,7 +226,7 @@ def failed_once() -> LogHarness:
     return log
 
 
-def test_a_failed_task_gets_a_fresh_round_with_its_id_its_place_and_its_count_of_attempts() -> None:
+def test_manual_retry_keeps_id_seq_and_attempt_count() -> None:
     log = failed_once()
     log.done(RetryTask(id_of(1)))
     task = log.task(1)
@@ -239,7 +237,7 @@ def test_a_failed_task_gets_a_fresh_round_with_its_id_its_place_and_its_count_of
     check_invariants(log.machine)
 
 
-def test_a_fresh_round_is_also_given_from_the_record_in_history() -> None:
+def test_manual_retry_works_from_history_record() -> None:
     log = failed_once()
     record = msgspec.msgpack.encode(log.changes[-1].ended[0])
     log.wait(16_000)
@@ -254,7 +252,7 @@ def test_a_fresh_round_is_also_given_from_the_record_in_history() -> None:
 @pytest.mark.parametrize(
     "change", [{"id": id_of(2)}, {"seq": 99}, {"seq": 0}, {"fence": 99}, {"attempt": 9}, {"moments": 1 << 40}]
 )
-def test_a_record_that_cannot_be_ours_is_refused(change: dict[str, object]) -> None:
+def test_manual_retry_rejects_implausible_record(change: dict[str, object]) -> None:
     log = failed_once()
     record = log.changes[-1].ended[0]
     log.wait(16_000)
@@ -264,7 +262,7 @@ def test_a_record_that_cannot_be_ours_is_refused(change: dict[str, object]) -> N
     log.rejected(RetryTask(id_of(1), b"\x91" * 5_000, log.machine.index), "malformed", "record")
 
 
-def test_only_what_failed_gets_another_round() -> None:
+def test_only_failed_tasks_can_be_retried() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -276,7 +274,7 @@ def test_only_what_failed_gets_another_round() -> None:
     log.rejected(RetryTask(TaskId("nobody")), "not_found")
 
 
-def test_those_that_wait_on_wait_for_the_fresh_round_too() -> None:
+def test_blocked_dependent_waits_for_retried_dependency() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2), run_after_failure=True))
@@ -292,7 +290,7 @@ def test_those_that_wait_on_wait_for_the_fresh_round_too() -> None:
     check_invariants(log.machine)
 
 
-def test_a_task_that_failed_with_its_dependency_waits_for_the_fresh_round_of_both() -> None:
+def test_retried_dependent_waits_for_retried_dependency() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, after=(1,)))
@@ -307,16 +305,15 @@ def test_a_task_that_failed_with_its_dependency_waits_for_the_fresh_round_of_bot
     check_invariants(log.machine)
 
 
-def test_a_request_half_of_which_repeats_keys_costs_what_its_dependencies_cost() -> None:
-    """Not tasks times repetitions: that once stopped a peer for seconds."""
+def test_submission_with_many_duplicates_is_not_quadratic() -> None:
     log = LogHarness()
     count = 2_000
     log.submit(*[new(n, key=f"k{n}", digest=b"d") for n in range(1, count + 1)])
-    again = [new(10_000 + n, key=f"k{n}", digest=b"d") for n in range(1, count + 1)]
+    duplicates = [new(10_000 + n, key=f"k{n}", digest=b"d") for n in range(1, count + 1)]
     args = msgspec.json.encode({"x": {"$result": id_of(10_001)}, "y": "y" * 1_000})
     waiting = [new(20_000 + n, after=(10_001,), args=args) for n in range(1, count + 1)]
     began = process_time()
-    log.submit(*again, *waiting)
+    log.submit(*duplicates, *waiting)
     assert process_time() - began < 3
     assert id_of(1).encode() in log.task(20_001).args
     assert log.task(20_001).after == (id_of(1),)

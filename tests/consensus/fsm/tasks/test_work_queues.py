@@ -1,4 +1,4 @@
-"""The bags of items that worker pools share: nothing is lost, given twice or done twice."""
+"""Tests for the shared work queues of worker pools."""
 
 from typing import Any
 
@@ -26,11 +26,11 @@ from tests.consensus.fsm.harness import LogHarness, id_of, new
 from tests.consensus.fsm.tasks.group_helpers import check_groups, gid, member, ready_log, submit
 
 
-def pool(log: LogHarness, workers: int, items: int, **more: Any) -> GroupRecord:
-    group = NewGroup(gid(), "worker_pool", **more)
-    bag = tuple(b"%d" % n for n in range(1, items + 1))
+def pool(log: LogHarness, workers: int, items: int, **overrides: Any) -> GroupRecord:
+    group = NewGroup(gid(), "worker_pool", **overrides)
+    values = tuple(b"%d" % n for n in range(1, items + 1))
     tasks = tuple(member(n, stage="worker") for n in range(1, workers + 1))
-    log.done(SubmitGroup(group, tasks, log.machine.index, (), bag))
+    log.done(SubmitGroup(group, tasks, log.machine.index, (), values))
     return log.machine.groups.get(gid()) or pytest.fail("the group is not there")
 
 
@@ -38,7 +38,7 @@ def take(log: LogHarness, worker: int, done: int = 0) -> list[str]:
     return log.done(TakeItem(id_of(worker), log.task(worker).fence, done))
 
 
-def test_every_item_is_given_to_one_worker_and_is_done_when_it_asks_for_the_next() -> None:
+def test_item_is_complete_when_worker_takes_the_next() -> None:
     log = ready_log()
     group = pool(log, 2, 3)
     log.claim(1)
@@ -53,7 +53,7 @@ def test_every_item_is_given_to_one_worker_and_is_done_when_it_asks_for_the_next
     check_groups(log.machine)
 
 
-def test_the_item_of_a_worker_that_died_or_failed_goes_back_to_its_place() -> None:
+def test_item_is_requeued_when_worker_is_lost_or_fails() -> None:
     log = ready_log()
     group = pool(log, 2, 2, tolerance_percent=50)
     fence = log.claim(1)
@@ -73,14 +73,14 @@ def test_the_item_of_a_worker_that_died_or_failed_goes_back_to_its_place() -> No
     check_groups(log.machine)
 
 
-def test_items_that_no_worker_is_left_for_fail_the_pool() -> None:
+def test_pool_fails_if_items_remain_without_workers() -> None:
     log = ready_log()
     group = pool(log, 1, 2)
     log.run(1)
     assert (group.outcome, group.cause) == ("failed", "2 items are left, and no worker")
 
 
-def test_items_are_added_as_long_as_the_pool_is_open_and_workers_wait_for_them() -> None:
+def test_open_pool_accepts_items_and_workers_wait() -> None:
     log = ready_log()
     group = pool(log, 1, 0, open=True)
     log.claim(1)
@@ -95,7 +95,7 @@ def test_items_are_added_as_long_as_the_pool_is_open_and_workers_wait_for_them()
     assert take(log, 1) == ["", "closed"]
 
 
-def test_only_a_worker_pool_has_a_bag() -> None:
+def test_only_worker_pools_have_work_queues() -> None:
     log = ready_log()
     submit(log, [member(1)], open=True)
     log.rejected(AddItems(gid(), (b"1",)), "no_bag", "id")
@@ -107,7 +107,7 @@ def test_only_a_worker_pool_has_a_bag() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from("tttfdac"), st.integers(1, 3)), max_size=40))
-def test_beside_a_dumb_model_no_item_is_lost_given_twice_or_done_twice(moves: list[tuple[str, int]]) -> None:
+def test_work_queue_matches_reference_model(moves: list[tuple[str, int]]) -> None:
     log = ready_log()
     group = pool(log, 3, 4, open=True, tolerance_percent=100)
     waiting, held, finished = [1, 2, 3, 4], dict[int, int](), list[int]()
@@ -122,16 +122,16 @@ def test_beside_a_dumb_model_no_item_is_lost_given_twice_or_done_twice(moves: li
         elif move in "td":
             if worker in held and move == "d":
                 finished.append(held[worker])
-                told = take(log, worker, held.pop(worker))
+                result = take(log, worker, held.pop(worker))
             else:
-                told = take(log, worker)
+                result = take(log, worker)
             if worker not in held and waiting:
                 held[worker] = waiting.pop(0)
-            assert told == ([str(held[worker])] * 2 if worker in held else ["", "wait"])
+            assert result == ([str(held[worker])] * 2 if worker in held else ["", "wait"])
         else:
-            given_back = held.pop(worker, None)
-            if given_back is not None:
-                waiting = sorted([*waiting, given_back])
+            requeued = held.pop(worker, None)
+            if requeued is not None:
+                waiting = sorted([*waiting, requeued])
             log.done(Finish(id_of(worker), log.task(worker).fence, (Requeue("full"),)))
             log.claim(worker)
         assert group.items_done == len(finished)
@@ -140,8 +140,7 @@ def test_beside_a_dumb_model_no_item_is_lost_given_twice_or_done_twice(moves: li
     check_groups(log.machine)
 
 
-def test_items_left_in_ended_pools_stand_in_nobodys_way() -> None:
-    """The pool that ended first is forgotten when live bytes are over half their limit; before, it can be retried."""
+def test_ended_pools_are_evicted_when_live_bytes_exceed_half_the_limit() -> None:
     log = ready_log()
     limits = msgspec.structs.replace(log.machine.limits, live_bytes=1_000)
     log.done(SetLimits(limits))
@@ -160,7 +159,7 @@ def test_items_left_in_ended_pools_stand_in_nobodys_way() -> None:
     check_groups(log.machine)
 
 
-def test_a_large_pool_is_forgotten_whole_though_its_first_items_make_room_enough() -> None:
+def test_evicted_pool_is_purged_completely() -> None:
     log = ready_log()
     log.done(SetLimits(msgspec.structs.replace(log.machine.limits, live_bytes=8_000)))
     group = pool(log, 1, 1_500)

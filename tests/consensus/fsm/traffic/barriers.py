@@ -1,4 +1,4 @@
-"""Random parties at barriers and latches, right and wrong ones, for `traffic.py`."""
+"""Generates random valid and invalid commands for barriers, latches and votes."""
 
 from random import Random
 
@@ -20,33 +20,33 @@ PARTIES = ("p1", "p2", "p3")
 STYLES = {"gate": "again", "hall": "double", "dock": "once"}
 
 
-def barrier_command(chance: Random, life: str) -> Command:
-    name, party, key = chance.choice(BARRIERS), chance.choice(PARTIES), chance.choice("klm")
-    patience_ms, kept_ms = chance.choice((50, 500, 60_000)), chance.choice((0, 100, 10_000))
-    kind = chance.choice("aaaaaaaaddddccespvvvvx")
+def barrier_command(rng: Random, lease: str) -> Command:
+    name, party, key = rng.choice(BARRIERS), rng.choice(PARTIES), rng.choice("klm")
+    timeout_ms, retention_ms = rng.choice((50, 500, 60_000)), rng.choice((0, 100, 10_000))
+    kind = rng.choice("aaaaaaaaddddccespvvvvx")
     if kind in "pvx":
-        return _vote_command(chance, kind, party, patience_ms, kept_ms)
+        return _vote_command(rng, kind, party, timeout_ms, retention_ms)
     if kind == "a":
-        on_death = chance.choice(("break", "shrink"))
-        style, who = STYLES[name], chance.choice((life, life, ""))
-        return Arrive("barrier", "default", name, party, key, who, 2, patience_ms, on_death, style, kept_ms)  # type: ignore[arg-type]  # drawn from the literals
+        on_death = rng.choice(("break", "shrink"))
+        style, owner = STYLES[name], rng.choice((lease, lease, ""))
+        return Arrive("barrier", "default", name, party, key, owner, 2, timeout_ms, on_death, style, retention_ms)  # type: ignore[arg-type]
     if kind == "d":
-        return Depart("default", "hall", party, key, patience_ms)
+        return Depart("default", "hall", party, key, timeout_ms)
     if kind == "c":
-        return Arrive("latch", "default", name, party, key, "", 3, patience_ms, "shrink", "once", kept_ms)
+        return Arrive("latch", "default", name, party, key, "", 3, timeout_ms, "shrink", "once", retention_ms)
     if kind == "e":
-        return CreateLatch("default", name, 3, patience_ms, kept_ms)
+        return CreateLatch("default", name, 3, timeout_ms, retention_ms)
     return ResolveBarrier(
-        chance.choice(("barrier", "latch")), "default", name, chance.choice(("passed", "broken")), "", "ann"
+        rng.choice(("barrier", "latch")), "default", name, rng.choice(("passed", "broken")), "", "ann"
     )
 
 
-def _vote_command(chance: Random, kind: str, party: str, patience_ms: int, kept_ms: int) -> Command:
-    name = chance.choice(("plan", "name"))
+def _vote_command(rng: Random, kind: str, party: str, timeout_ms: int, retention_ms: int) -> Command:
+    name = rng.choice(("plan", "name"))
     if kind == "p":
-        voters = tuple([Voter(one, chance.choice((1, 2)), chance.random() < 0.2) for one in PARTIES])
-        rule: VoteRule = chance.choice(("majority", "weighted", "unanimous"))
-        return OpenVote("default", name, b"1", voters, rule, chance.choice((0, 0, 1, 9)), patience_ms, kept_ms)
+        voters = tuple([Voter(voter, rng.choice((1, 2)), rng.random() < 0.2) for voter in PARTIES])
+        rule: VoteRule = rng.choice(("majority", "weighted", "unanimous"))
+        return OpenVote("default", name, b"1", voters, rule, rng.choice((0, 0, 1, 9)), timeout_ms, retention_ms)
     if kind == "v":
-        return CastVote("default", name, party, chance.choice(("yes", "no", "abstain")))
+        return CastVote("default", name, party, rng.choice(("yes", "no", "abstain")))
     return CloseVote("default", name, "ann")

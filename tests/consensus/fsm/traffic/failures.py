@@ -1,4 +1,4 @@
-"""Random failures for a machine: decisions of strategies, snoozes, failure handlers, breakers."""
+"""Generates random failures, recovery decisions, snoozes and breaker settings."""
 
 from random import Random
 
@@ -12,49 +12,48 @@ from quorate.scheduling.policy.recovery import PRECOMPUTED_ACTIONS
 QUICK = BreakerRule(failures=2, percent=50, window_ms=1_000, open_ms=300, probes=1)
 
 
-def failed(chance: Random) -> SetError | SnoozeAttempt:
-    """The end of an attempt that did not succeed."""
-    if chance.random() < 0.2:
-        return SnoozeAttempt(chance.choice((0, 300)), "not yet")
+def failed(rng: Random) -> SetError | SnoozeAttempt:
+    """Return a random unsuccessful attempt outcome."""
+    if rng.random() < 0.2:
+        return SnoozeAttempt(rng.choice((0, 300)), "not yet")
     planned = PlannedRecovery(
-        failure=chance.choice(("handler_error", "timeout", "resources")),
-        action=chance.choice(("retry", "retry", "fail", "hold", "failure_handler")),
-        strategy=chance.choice(("built-in", "own")),
-        delay_ms=chance.choice((0, 200)),
-        counts=chance.random() < 0.9,
+        failure=rng.choice(("handler_error", "timeout", "resources")),
+        action=rng.choice(("retry", "retry", "fail", "hold", "failure_handler")),
+        strategy=rng.choice(("built-in", "own")),
+        delay_ms=rng.choice((0, 200)),
+        counts=rng.random() < 0.9,
     )
-    error = TaskError("Broken", "it broke", chance.choice(("", "7")))
-    return SetError(error, chance.choice((None, 100)), chance.choice((None, planned)))
+    error = TaskError("Broken", "it broke", rng.choice(("", "7")))
+    return SetError(error, rng.choice((None, 100)), rng.choice((None, planned)))
 
 
-def on_failure(chance: Random) -> HandlerCall | None:
-    return HandlerCall(chance.choice("hg"), b'{"failed":true}') if chance.random() < 0.5 else None
+def on_failure(rng: Random) -> HandlerCall | None:
+    return HandlerCall(rng.choice("hg"), b'{"failed":true}') if rng.random() < 0.5 else None
 
 
-def precomputed_recovery(chance: Random) -> tuple[PrecomputedRecovery, ...]:
-    """What strategies may have decided beforehand."""
-    failures = chance.sample(list(PRECOMPUTED_ACTIONS), chance.randrange(len(PRECOMPUTED_ACTIONS)))
+def precomputed_recovery(rng: Random) -> tuple[PrecomputedRecovery, ...]:
+    failures = rng.sample(list(PRECOMPUTED_ACTIONS), rng.randrange(len(PRECOMPUTED_ACTIONS)))
     return tuple(
         [
-            PrecomputedRecovery(one, chance.choice(("", *PRECOMPUTED_ACTIONS[one])), "own", chance.choice((0, 200)))
-            for one in failures
+            PrecomputedRecovery(failure, rng.choice(("", *PRECOMPUTED_ACTIONS[failure])), "own", rng.choice((0, 200)))
+            for failure in failures
         ]
     )
 
 
-def limits(chance: Random) -> Limits:
+def limits(rng: Random) -> Limits:
     return Limits(
-        poison_limit=chance.choice((1, 2, 5)),
-        handler_breaker=chance.choice((None, QUICK)),
-        peer_breaker=chance.choice((None, QUICK)),
+        poison_limit=rng.choice((1, 2, 5)),
+        handler_breaker=rng.choice((None, QUICK)),
+        peer_breaker=rng.choice((None, QUICK)),
     )
 
 
-def declared(chance: Random) -> tuple[Declaration, ...]:
-    """Two peers may say different things of one handler."""
+def declared(rng: Random) -> tuple[Declaration, ...]:
+    """Return random handler declarations, which may differ between peers."""
     signature = Signature(("a",), ("a", "b"), ("a",))
-    return chance.choice(((), (Declaration("h", signature, breaker=chance.choice((None, QUICK))), Declaration("g"))))
+    return rng.choice(((), (Declaration("h", signature, breaker=rng.choice((None, QUICK))), Declaration("g"))))
 
 
-def reset(chance: Random) -> ResetBreaker:
-    return ResetBreaker(chance.choice(("handler", "peer")), chance.choice(("h", "g", "a", "nobody")))
+def reset(rng: Random) -> ResetBreaker:
+    return ResetBreaker(rng.choice(("handler", "peer")), rng.choice(("h", "g", "a", "nobody")))

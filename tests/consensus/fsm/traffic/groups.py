@@ -1,4 +1,4 @@
-"""The part of the random traffic that speaks of groups, bags and configurations."""
+"""Generates random commands for groups, work queues and task configs."""
 
 from collections.abc import Callable
 from random import Random
@@ -31,78 +31,78 @@ MODES: tuple[Mode, ...] = ("parallel", "sequential", "saga", "saga", "worker_poo
 
 
 def group_command(
-    chance: Random, machine: StateMachine, tasks: Callable[[], tuple[NewTask, ...]], running: list[Task]
+    rng: Random, machine: StateMachine, tasks: Callable[[], tuple[NewTask, ...]], running: list[Task]
 ) -> Command:
-    """`tasks`: makes new ones. `running`: those whose attempts could pull from a bag."""
+    """Return a random command. `tasks` creates new tasks, and `running` lists those that may take work items."""
     known = [group.id for group in machine.groups.newest(1 << 60)][:5]
-    group = chance.choice(known) if known and chance.random() < 0.95 else _id(len(machine.groups) + 1)
-    parked = [one.id for one in machine.groups.newest(1 << 60) if one.phase == "parked"]
-    if parked and chance.random() < 0.3:
-        return ResumeSaga(chance.choice(parked), chance.random() < 0.5)
-    match chance.choice("ggggaxlrrpbttttccd"):
+    group = rng.choice(known) if known and rng.random() < 0.95 else _id(len(machine.groups) + 1)
+    parked = [other.id for other in machine.groups.newest(1 << 60) if other.phase == "parked"]
+    if parked and rng.random() < 0.3:
+        return ResumeSaga(rng.choice(parked), rng.random() < 0.5)
+    match rng.choice("ggggaxlrrpbttttccd"):
         case "g":
-            return _submit(chance, machine, tasks())
+            return _submit(rng, machine, tasks())
         case "a":
-            return Submit(_joining(chance, machine, group, tasks()), machine.index)
+            return Submit(_joining(rng, machine, group, tasks()), machine.index)
         case "x" | "l" as act:
             return CancelGroup(group, "enough") if act == "x" else CloseGroup(group)
         case "r":
             return RetryGroup(group, tuple(RetryTask(task) for task in machine.groups.unsuccessful(group, 5)))
         case "p":
-            return ResumeSaga(group, chance.random() < 0.5)
+            return ResumeSaga(group, rng.random() < 0.5)
         case "b":
             return AddItems(group, (b"1", b"2"))
         case "t" if running:
-            return _take(chance, machine, running)
+            return _take(rng, machine, running)
         case "c":
-            says = TaskConfig(retries=chance.randrange(3), active=chance.random() < 0.6)
-            return PutConfig(chance.choice(("c", "d")), says, expect=chance.choice((None, None, 0)))
-    return DeleteConfig(chance.choice("cd"))
+            config = TaskConfig(retries=rng.randrange(3), active=rng.random() < 0.6)
+            return PutConfig(rng.choice(("c", "d")), config, expect=rng.choice((None, None, 0)))
+    return DeleteConfig(rng.choice("cd"))
 
 
 def _id(number: int) -> TaskId:
     return ulid.make(START_MS, (1 << 50) + number)
 
 
-def _submit(chance: Random, machine: StateMachine, tasks: tuple[NewTask, ...]) -> Command:
-    mode = chance.choice(MODES)
+def _submit(rng: Random, machine: StateMachine, tasks: tuple[NewTask, ...]) -> Command:
+    mode = rng.choice(MODES)
     group = NewGroup(
         _id(machine._store.now.groups + 1),
         mode,
-        key=chance.choice(("", f"g{chance.randrange(9)}")),
-        max_parallel=chance.choice((0, 0, 1)),
-        tolerance_percent=chance.choice((0, 50, 100)),
-        open=chance.random() < 0.3,
-        config=_reference(chance, machine),
+        key=rng.choice(("", f"g{rng.randrange(9)}")),
+        max_parallel=rng.choice((0, 0, 1)),
+        tolerance_percent=rng.choice((0, 50, 100)),
+        open=rng.random() < 0.3,
+        config=_reference(rng, machine),
     )
     items = (b"1", b"2", b"3") if mode == "worker_pool" else ()
     return SubmitGroup(
-        group, attach_group_key(group, _joining(chance, machine, group.id, tasks)), machine.index, (), items
+        group, attach_group_key(group, _joining(rng, machine, group.id, tasks)), machine.index, (), items
     )
 
 
-def _joining(chance: Random, machine: StateMachine, group: TaskId, tasks: tuple[NewTask, ...]) -> tuple[NewTask, ...]:
-    return tuple(_member(chance, machine, group, task) for task in tasks)
+def _joining(rng: Random, machine: StateMachine, group: TaskId, tasks: tuple[NewTask, ...]) -> tuple[NewTask, ...]:
+    return tuple(_member(rng, machine, group, task) for task in tasks)
 
 
-def _member(chance: Random, machine: StateMachine, group: TaskId, task: NewTask) -> NewTask:
-    after = tuple(one for one in task.after if one in machine.tasks or one in machine.tombstones)
-    undo = Compensation(chance.choice("hg"), b"{}", (task.id,), 0) if chance.random() < 0.8 else None
-    terms = TaskOptions(
-        group=group, stage="step", compensate=undo, after_any=after[:1], config=_reference(chance, machine)
+def _member(rng: Random, machine: StateMachine, group: TaskId, task: NewTask) -> NewTask:
+    after = tuple(other for other in task.after if other in machine.tasks or other in machine.tombstones)
+    compensation = Compensation(rng.choice("hg"), b"{}", (task.id,), 0) if rng.random() < 0.8 else None
+    options = TaskOptions(
+        group=group, stage="step", compensate=compensation, after_any=after[:1], config=_reference(rng, machine)
     )
-    return msgspec.structs.replace(task, key="", after=after, options=terms)
+    return msgspec.structs.replace(task, key="", after=after, options=options)
 
 
-def _reference(chance: Random, machine: StateMachine) -> str:
+def _reference(rng: Random, machine: StateMachine) -> str:
     known = machine.configs.get("c")
-    if known is None or chance.random() < 0.8:
+    if known is None or rng.random() < 0.8:
         return ""
-    return chance.choice((known.reference, known.reference, "c@1", "nobody@1"))
+    return rng.choice((known.reference, known.reference, "c@1", "nobody@1"))
 
 
-def _take(chance: Random, machine: StateMachine, running: list[Task]) -> Command:
+def _take(rng: Random, machine: StateMachine, running: list[Task]) -> Command:
     workers = [task for task in running if task.options is not None and task.options.group] or running
-    task = chance.choice(sorted(workers, key=lambda task: task.seq))
+    task = rng.choice(sorted(workers, key=lambda task: task.seq))
     held = machine._store.group_index.taken.get(task.id, 0)
-    return TakeItem(task.id, task.fence - (chance.random() < 0.05), chance.choice((held, held, 0)))
+    return TakeItem(task.id, task.fence - (rng.random() < 0.05), rng.choice((held, held, 0)))

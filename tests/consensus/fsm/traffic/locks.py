@@ -1,4 +1,4 @@
-"""Random clients with locks and at barriers, right and wrong ones, for `traffic.py`."""
+"""Generates random valid and invalid commands for client sessions and locks."""
 
 from random import Random
 
@@ -30,84 +30,84 @@ CLIENTS = ("c1", "c2", "c3", "c4")
 NAMES = ("door", "gate", "lid")
 
 
-def coordination_command(chance: Random, machine: StateMachine) -> Command:
-    kind = chance.choice("bbkkeaaaaaaarrrrrwpxgggggvvtt")
-    client = chance.choice(CLIENTS)
+def coordination_command(rng: Random, machine: StateMachine) -> Command:
+    kind = rng.choice("bbkkeaaaaaaarrrrrwpxgggggvvtt")
+    client = rng.choice(CLIENTS)
     if kind == "b":
-        return OpenClientSession(client, chance.choice((1_000, 5_000, 60_000)))
+        return OpenClientSession(client, rng.choice((1_000, 5_000, 60_000)))
     if kind == "k":
-        return RenewClientSessions(tuple(chance.sample(CLIENTS, 3)))
+        return RenewClientSessions(tuple(rng.sample(CLIENTS, 3)))
     if kind == "e":
         return CloseClientSession(client)
     if kind == "t":
-        return _take_token(chance, _lease(chance, machine, client))
+        return _take_token(rng, _lease(rng, machine, client))
     if kind == "g":
-        return barrier_command(chance, _lease(chance, machine, client))
+        return barrier_command(rng, _lease(rng, machine, client))
     if kind == "v":
-        return _value(chance, client)
+        return _value(rng, client)
     if kind == "a":
-        return _acquire(chance, _lease(chance, machine, client))
-    places = sorted(machine._store.tickets.records.items())
-    if not places:
+        return _acquire(rng, _lease(rng, machine, client))
+    tickets = sorted(machine._store.tickets.records.items())
+    if not tickets:
         return OpenClientSession(client, 5_000)
-    place = chance.choice(places)[1]
-    return _ticket_command(chance, kind, place)
+    ticket = rng.choice(tickets)[1]
+    return _ticket_command(rng, kind, ticket)
 
 
-def _lease(chance: Random, machine: StateMachine, client: str) -> str:
+def _lease(rng: Random, machine: StateMachine, client: str) -> str:
     running = sorted(task.id for task in machine.tasks.values() if task.state is State.RUNNING)
-    if running and chance.random() < 0.3:
-        return attempt_lease(machine.tasks[chance.choice(running)])
+    if running and rng.random() < 0.3:
+        return attempt_lease(machine.tasks[rng.choice(running)])
     return client
 
 
-def _acquire(chance: Random, life: str) -> Acquire:
-    is_semaphore = chance.random() < 0.3
-    share = chance.choice((0, 1)) if not is_semaphore else chance.choice((1, 1, 2, 3))
+def _acquire(rng: Random, lease: str) -> Acquire:
+    is_semaphore = rng.random() < 0.3
+    share = rng.choice((0, 1)) if not is_semaphore else rng.choice((1, 1, 2, 3))
     return Acquire(
         "semaphore" if is_semaphore else "lock",
         "default",
-        tuple(sorted(chance.sample(NAMES, chance.choice((1, 1, 1, 2, 3))))),
-        life,
-        chance.choice(("", "thread")),
-        chance.choice("klm"),
+        tuple(sorted(rng.sample(NAMES, rng.choice((1, 1, 1, 2, 3))))),
+        lease,
+        rng.choice(("", "thread")),
+        rng.choice("klm"),
         share,
         3 if is_semaphore else UNLIMITED,
-        chance.choice((0, 0, 5)),
-        chance.choice((0, 300, 60_000, 60_000)),
-        chance.choice((0, 0, 700)),
-        chance.choice((b"", b"{}")),
+        rng.choice((0, 0, 5)),
+        rng.choice((0, 300, 60_000, 60_000)),
+        rng.choice((0, 0, 700)),
+        rng.choice((b"", b"{}")),
     )
 
 
-def _take_token(chance: Random, life: str) -> Acquire:
-    wait_ms, hold_ms = chance.choice((0, 300, 60_000)), chance.choice((200, 5_000))
-    priority = chance.choice((0, 5, -5))
+def _take_token(rng: Random, lease: str) -> Acquire:
+    wait_ms, hold_ms = rng.choice((0, 300, 60_000)), rng.choice((200, 5_000))
+    priority = rng.choice((0, 5, -5))
     return Acquire(
-        "ring", "default", ("round",), life, "", chance.choice("kl"), 0, UNLIMITED, priority, wait_ms, hold_ms=hold_ms
+        "ring", "default", ("round",), lease, "", rng.choice("kl"), 0, UNLIMITED, priority, wait_ms, hold_ms=hold_ms
     )
 
 
-def _value(chance: Random, client: str) -> Command:
-    """One that goes by itself, with its session, or counts."""
-    key = f"e{chance.randrange(4)}"
-    if chance.random() < 0.2:
-        return ReservePermits("default", key, chance.choice((1, 2)), 3, 1_000, 3, chance.choice((0, 900)))
-    if chance.random() < 0.3:
-        command = ChangeValue(IncrementValue("default", key, chance.choice((1, -3))), "ann")
-        return IdempotentCommand(chance.choice("pqrs"), encode(command))
-    ttl_ms, session = chance.choice(((0, client), (400, ""), (5_000, client)))
-    return ChangeValue(PutValue("default", key, b"7", None, ttl_ms, session, chance.choice((0, 2))), "ann")
+def _value(rng: Random, client: str) -> Command:
+    """Return a command for an expiring entry, a session-owned entry, a counter or a rate limiter."""
+    key = f"e{rng.randrange(4)}"
+    if rng.random() < 0.2:
+        return ReservePermits("default", key, rng.choice((1, 2)), 3, 1_000, 3, rng.choice((0, 900)))
+    if rng.random() < 0.3:
+        command = ChangeValue(IncrementValue("default", key, rng.choice((1, -3))), "ann")
+        return IdempotentCommand(rng.choice("pqrs"), encode(command))
+    ttl_ms, session = rng.choice(((0, client), (400, ""), (5_000, client)))
+    return ChangeValue(PutValue("default", key, b"7", None, ttl_ms, session, rng.choice((0, 2))), "ann")
 
 
-def _ticket_command(chance: Random, kind: str, place: LockTicket) -> Command:
-    """One that is there, mostly by whom it belongs to."""
-    fence = place.fence - (chance.random() < 0.1 and place.fence > 0)
-    at = (place.kind, place.namespace, place.name)
+def _ticket_command(rng: Random, kind: str, ticket: LockTicket) -> Command:
+    """Return a command for an existing ticket, usually with the correct fencing token."""
+    fence = ticket.fence - (rng.random() < 0.1 and ticket.fence > 0)
+    address = (ticket.kind, ticket.namespace, ticket.name)
     if kind == "w":
-        return Withdraw(place.kind, place.namespace, (place.name,), place.lease, place.owner, place.keys[0])  # type: ignore[arg-type]  # the kind came from a command
+        return Withdraw(ticket.kind, ticket.namespace, (ticket.name,), ticket.lease, ticket.owner, ticket.keys[0])  # type: ignore[arg-type]
     if kind == "p":
-        return Proclaim(*at, place.lease, place.owner, fence, b'"here"')  # type: ignore[arg-type]
+        return Proclaim(*address, ticket.lease, ticket.owner, fence, b'"here"')  # type: ignore[arg-type]
     if kind == "x":
-        return ForceRelease(*at, fence, "stuck", "ann")  # type: ignore[arg-type]
-    return Release(*at, place.lease, place.owner, fence, chance.choice(("", place.keys[0])))  # type: ignore[arg-type]
+        return ForceRelease(*address, fence, "stuck", "ann")  # type: ignore[arg-type]
+    return Release(*address, ticket.lease, ticket.owner, fence, rng.choice(("", ticket.keys[0])))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""What a sensible operator does to a machine under random traffic: whatever keeps tasks waiting is lifted."""
+"""Operator commands that unblock tasks, so that random traffic keeps making progress."""
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
@@ -13,7 +13,7 @@ from quorate.consensus.protocol.commands import (
 
 
 def unblock_commands(machine: StateMachine) -> list[Command]:
-    """Pauses end, quotas go, breakers close, rollouts are over."""
+    """Return commands that remove all pauses, quotas, breakers and rollouts."""
     commands: list[Command] = [Resume(kind, name) for kind, name in sorted(machine.pauses)]  # type: ignore[arg-type]
     commands += [SetNamespace(name) for name in sorted(machine.namespaces)]
     commands += [ResetBreaker(kind, name) for kind, name in sorted(machine.breakers)]  # type: ignore[arg-type]
@@ -22,7 +22,7 @@ def unblock_commands(machine: StateMachine) -> list[Command]:
 
 
 def open_capable_session(peer: str, incarnation: int) -> OpenSession:
-    """A peer that suits every task whose demands can be met at all."""
+    """Return a command that opens a session for a peer with all the resources that random tasks can request."""
     resources = dict.fromkeys("xyz", 2_000)
     info = PeerDescriptor(
         "", 9, ("g", "h"), region="eu", capabilities=("disk",), labels={"size": "10"}, resources=resources

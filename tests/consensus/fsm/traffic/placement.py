@@ -1,4 +1,4 @@
-"""Random traffic about places: what peers have, how they do, and what tasks demand of them."""
+"""Generates random peer attributes, load reports and task placement requirements."""
 
 from random import Random
 from typing import Any
@@ -9,23 +9,23 @@ from quorate.scheduling.placement.candidate import PeerLoad
 REGIONS = ("", "eu", "us")
 
 
-def peer_attributes(chance: Random) -> dict[str, Any]:
-    """Fields of a `SessionInfo`."""
+def peer_attributes(rng: Random) -> dict[str, Any]:
+    """Return random keyword arguments for `PeerDescriptor`."""
     return {
-        "region": chance.choice(REGIONS),
-        "capabilities": tuple(chance.sample(("disk", "gpu"), chance.randrange(3))),
-        "resources": {name: chance.choice((500, 2_000, 8_000)) for name in chance.sample("xyz", 2)},
-        "labels": {"size": chance.choice(("1", "10", "much"))},
-        "cost": chance.choice((0, 1_500)),
+        "region": rng.choice(REGIONS),
+        "capabilities": tuple(rng.sample(("disk", "gpu"), rng.randrange(3))),
+        "resources": {name: rng.choice((500, 2_000, 8_000)) for name in rng.sample("xyz", 2)},
+        "labels": {"size": rng.choice(("1", "10", "much"))},
+        "cost": rng.choice((0, 1_500)),
     }
 
 
-def load(chance: Random) -> PeerLoad:
-    return PeerLoad(cpu=chance.randrange(1_001), per_minute=chance.randrange(100), mean_ms=chance.randrange(50))
+def load(rng: Random) -> PeerLoad:
+    return PeerLoad(cpu=rng.randrange(1_001), per_minute=rng.randrange(100), mean_ms=rng.randrange(50))
 
 
-def requirements(chance: Random) -> dict[str, Any]:
-    """Fields of `Terms`: of some nothing, of others what some peers have, or nobody."""
+def requirements(rng: Random) -> dict[str, Any]:
+    """Return random resource requests and constraints for `TaskOptions`, some of which no peer satisfies."""
     where = (
         Constraint("region", "=", ("eu",)),
         Constraint("capability", "!=", ("gpu",)),
@@ -33,7 +33,7 @@ def requirements(chance: Random) -> dict[str, Any]:
         Constraint("peer", "not in", ("a", "b")),
     )
     return {
-        "requires": {name: chance.choice((0, 400, 1_500, 2_000)) for name in chance.sample("xyz", chance.randrange(3))},
-        "where": tuple(chance.sample(where, chance.choice((0, 0, 1, 2)))),
-        "strategy": chance.choice(("", "load", "nobody-has-it")),
+        "requires": {name: rng.choice((0, 400, 1_500, 2_000)) for name in rng.sample("xyz", rng.randrange(3))},
+        "where": tuple(rng.sample(where, rng.choice((0, 0, 1, 2)))),
+        "strategy": rng.choice(("", "load", "nobody-has-it")),
     }

@@ -1,4 +1,4 @@
-"""Random traffic about rollouts: begun, changed, settled and deleted, and peers with other versions of a handler."""
+"""Generates random rollout commands and handler versions."""
 
 from random import Random
 
@@ -9,24 +9,24 @@ from quorate.scheduling.model.breaker import BreakerRule
 VERSIONS = (("1",), ("1", "2"), ("1", "2"), ("2",), ("2", "3"))
 
 
-def versions(chance: Random) -> dict[str, tuple[str, ...]]:
-    """Of the handlers of a peer."""
-    return {"h": chance.choice(VERSIONS)} if chance.random() < 0.5 else {}
+def versions(rng: Random) -> dict[str, tuple[str, ...]]:
+    """Return random handler versions for a peer."""
+    return {"h": rng.choice(VERSIONS)} if rng.random() < 0.5 else {}
 
 
-def rollout_command(chance: Random, machine: StateMachine) -> Command:
-    name = chance.choice(("h", "h", "trial", *machine.rollouts))
-    if machine.rollouts and chance.random() < 0.5:
-        settled = FinishRollout(name, chance.choice(("promoted", "rolled_back")), "as I say", "ann")
-        return chance.choice((settled, DeleteRollout(name)))
-    old, new = chance.choice((("1", "2"), ("1", "2"), ("2", "3"), ("2", "2")))
+def rollout_command(rng: Random, machine: StateMachine) -> Command:
+    name = rng.choice(("h", "h", "trial", *machine.rollouts))
+    if machine.rollouts and rng.random() < 0.5:
+        settled = FinishRollout(name, rng.choice(("promoted", "rolled_back")), "as I say", "ann")
+        return rng.choice((settled, DeleteRollout(name)))
+    old, new = rng.choice((("1", "2"), ("1", "2"), ("2", "3"), ("2", "2")))
     return SetRollout(
         name,
-        "handler" if name == "h" else chance.choice(("flag", "strategy", "policy")),
+        "handler" if name == "h" else rng.choice(("flag", "strategy", "policy")),
         old,
         new,
-        chance.choice((0, 500, 5_000, 10_000)),
-        chance.choice(((), (), ("tenant",))),
-        chance.choice(((), (), ("a", "b"))),
-        chance.choice((None, BreakerRule(failures=2, percent=30, window_ms=2_000))),
+        rng.choice((0, 500, 5_000, 10_000)),
+        rng.choice(((), (), ("tenant",))),
+        rng.choice(((), (), ("a", "b"))),
+        rng.choice((None, BreakerRule(failures=2, percent=30, window_ms=2_000))),
     )

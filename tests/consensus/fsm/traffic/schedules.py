@@ -1,4 +1,4 @@
-"""Random commands about recurring tasks, right and wrong ones, for `traffic.py`."""
+"""Generates random valid and invalid schedule commands."""
 
 from random import Random
 
@@ -19,43 +19,43 @@ NAMES = ("nightly", "often")
 OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
 
 
-def schedule_command(chance: Random, machine: StateMachine, wall_ms: int, fresh: TaskId) -> Command:
-    """Of any kind; `fresh`: an id that nobody has yet."""
-    name = chance.choice(NAMES)
+def schedule_command(rng: Random, machine: StateMachine, wall_ms: int, unused_id: TaskId) -> Command:
+    """Return a random schedule command. Any task that it creates gets the ID `unused_id`."""
+    name = rng.choice(NAMES)
     known = machine.schedules.get("default", name)
-    match chance.choice("sffffffttdpr"):
+    match rng.choice("sffffffttdpr"):
         case "s":
-            return SetSchedule("default", name, random_spec(chance), wall_ms + chance.randrange(500))
+            return SetSchedule("default", name, random_spec(rng), wall_ms + rng.randrange(500))
         case "t":
-            key = chance.choice(("", "", f"k{chance.randrange(4)}"))
-            return TriggerSchedule("default", name, fresh, chance.random() < 0.3, key)
+            key = rng.choice(("", "", f"k{rng.randrange(4)}"))
+            return TriggerSchedule("default", name, unused_id, rng.random() < 0.3, key)
         case "d":
-            return DeleteSchedule("default", chance.choice((name, "nobody")))
+            return DeleteSchedule("default", rng.choice((name, "nobody")))
         case "p":
             return PauseSchedule("default", name)
         case "r":
-            generation = 0 if known is None else known.generation - (chance.random() < 0.4)
-            return ResumeSchedule("default", name, generation, wall_ms + chance.randrange(500))
+            generation = 0 if known is None else known.generation - (rng.random() < 0.4)
+            return ResumeSchedule("default", name, generation, wall_ms + rng.randrange(500))
     if known is None:
-        return SetSchedule("default", name, random_spec(chance), wall_ms)
-    due_ms = known.next_ms - (chance.random() < 0.1)
-    fires_ms = chance.choice((due_ms, due_ms, due_ms, 0, due_ms + 200))
-    next_ms = max(due_ms, fires_ms) + chance.choice((0, 100, 700, 700))
-    generation = known.generation - (chance.random() < 0.1)
+        return SetSchedule("default", name, random_spec(rng), wall_ms)
+    due_ms = known.next_ms - (rng.random() < 0.1)
+    fires_ms = rng.choice((due_ms, due_ms, due_ms, 0, due_ms + 200))
+    next_ms = max(due_ms, fires_ms) + rng.choice((0, 100, 700, 700))
+    generation = known.generation - (rng.random() < 0.1)
     return FireSchedule(
-        "default", name, generation, due_ms, fires_ms, next_ms, fresh, chance.choice((0, wall_ms + 300)), 1
+        "default", name, generation, due_ms, fires_ms, next_ms, unused_id, rng.choice((0, wall_ms + 300)), 1
     )
 
 
-def random_spec(chance: Random) -> ScheduleSpec:
-    terms = chance.choice((None, TaskOptions(at_deadline="cancel")))
-    task = NewTask(TaskId(""), chance.choice("hg"), b'{"n":1}', held=chance.random() < 0.1, options=terms)
-    after_ms = chance.choice((0, 900))
+def random_spec(rng: Random) -> ScheduleSpec:
+    options = rng.choice((None, TaskOptions(at_deadline="cancel")))
+    task = NewTask(TaskId(""), rng.choice("hg"), b'{"n":1}', held=rng.random() < 0.1, options=options)
+    after_ms = rng.choice((0, 900))
     return ScheduleSpec(
-        chance.choice(("every 1s", "@daily")),
+        rng.choice(("every 1s", "@daily")),
         "UTC",
         task,
-        overlap=chance.choice(OVERLAPS),
+        overlap=rng.choice(OVERLAPS),
         deadline_after_ms=after_ms,
-        config=chance.choice(("", "", "", "c", "nobody")),
+        config=rng.choice(("", "", "", "c", "nobody")),
     )
