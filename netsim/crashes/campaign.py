@@ -47,9 +47,9 @@ _Corruptor = Callable[[dict[str, bytes], SeededEntropy], CorruptedFiles]
 class CorruptionCounts(msgspec.Struct):
     """Outcome counts for one kind of corruption."""
 
-    refused: int = 0
-    without_effect: int = 0
-    made_good: int = 0
+    rejected: int = 0
+    harmless: int = 0
+    recovered: int = 0
     """Trials in which the peer detected the corruption and recovered from its other files."""
     repaired: int = 0
     """Trials in a running cluster after which the replicas converged."""
@@ -59,8 +59,8 @@ class CrashReport(msgspec.Struct):
     """Outcome counts for a whole campaign."""
 
     states: int = 0
-    of_kills: int = 0
-    with_open_promises: int = 0
+    kills: int = 0
+    with_unflushed_records: int = 0
     """Crash states in which part of the unflushed batch survived."""
     starts: int = 0
     """Verified restarts after a crash in a running cluster."""
@@ -70,16 +70,16 @@ class CrashReport(msgspec.Struct):
     def lines(self) -> list[str]:
         lines = [
             (
-                f"crash states: {self.states} ({self.of_kills} process kills, {self.with_open_promises} with "
+                f"crash states: {self.states} ({self.kills} process kills, {self.with_unflushed_records} with "
                 "unflushed records), no data lost"
             ),
             f"crashes in running clusters: {self.starts}, no data lost, all replicas converged",
         ]
         for name, counts in (("flipped bits", self.flips), ("truncations", self.truncations)):
-            total = counts.refused + counts.without_effect + counts.made_good
+            total = counts.rejected + counts.harmless + counts.recovered
             lines.append(
-                f"{name}: {total} ({counts.refused} rejected at startup, {counts.without_effect} "
-                f"harmless, {counts.made_good} recovered, 0 undetected); {counts.repaired} more in "
+                f"{name}: {total} ({counts.rejected} rejected at startup, {counts.harmless} "
+                f"harmless, {counts.recovered} recovered, 0 undetected); {counts.repaired} more in "
                 "running clusters, all repaired"
             )
         return lines
@@ -147,8 +147,8 @@ class _TrialRunner:
         files, by_kill = _files_after_crash(batch, rng)
         number = self._verify_recovery(peer, batch, files)
         self._report.states += 1
-        self._report.of_kills += by_kill
-        self._report.with_open_promises += number > 0
+        self._report.kills += by_kill
+        self._report.with_unflushed_records += number > 0
 
     def _verify_recovery(self, peer: PeerId, batch: RecordedBatch, files: dict[str, bytes]) -> int:
         settings = self._recording.world.settings_of(peer)
@@ -183,16 +183,16 @@ class _TrialRunner:
             after = recover_state(corrupted.files, settings)
             _, _, recovery = open_peer(corrupted.files, settings)
         except RECOVERY_ERRORS:
-            counts.refused += 1
+            counts.rejected += 1
             return
         if after == before:
-            counts.without_effect += 1
+            counts.harmless += 1
             verify_startup(corrupted.files, settings, after, self._recording.hashes)
         elif after.has_same_log(before):
             if after.snapshot == before.snapshot:
-                counts.without_effect += 1  # Only entries covered by the snapshot were lost, as in compaction.
+                counts.harmless += 1  # Only entries covered by the snapshot were lost, as in compaction.
             elif recovery.warning:
-                counts.made_good += 1
+                counts.recovered += 1
             else:
                 raise Violation(CHECK, f"{corrupted.description}: the peer recovered without a warning")
             verify_startup(corrupted.files, settings, after, self._recording.hashes)
@@ -204,7 +204,7 @@ class _TrialRunner:
     ) -> None:
         """Check a trial in which corruption caused recovery to find fewer records."""
         if count_surviving_wal_records(after, batch.log, batch.unacked_records) is not None:
-            counts.without_effect += 1  # The missing records were never acknowledged.
+            counts.harmless += 1  # The missing records were never acknowledged.
             return
         raise Violation(
             CHECK, f"{corrupted.description}: corruption was not detected; recovery found {_describe(after)}"

@@ -255,5 +255,9 @@ async def _collect_evidence(
     tasks = {peer: await convergence.fetch_tasks(http, peer, prefix, task_filter) for peer in http.peers}
     run_log.record_event("settled", "")
     return Evidence(
-        asked=requests, tasks=tasks, views=monitor.samples, incidents=run_log.incidents, struck=run_log.injected_counts
+        requests=requests,
+        tasks=tasks,
+        samples=monitor.samples,
+        incidents=run_log.incidents,
+        fault_counts=run_log.injected_counts,
     )

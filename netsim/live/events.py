@@ -14,14 +14,17 @@ def build_events(evidence: Evidence, run_log: RunLog) -> list[TraceEvent]:
 
 
 def _client_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]:
-    for number, request in enumerate(evidence.asked):
+    for number, request in enumerate(evidence.requests):
         client_fields: dict[str, str | int | float] = {"n": number, "client": request.process}
         invoked, ended = run_log.to_run_time(request.invoked_ns), run_log.to_run_time(request.ended_ns)
         yield TraceEvent(
-            invoked, "invoke", request.via, {**client_fields, "via": request.via, "do": request.do, "key": request.key}
+            invoked,
+            "invoke",
+            request.via,
+            {**client_fields, "via": request.via, "do": request.action, "key": request.key},
         )
         yield TraceEvent(
-            ended, "response", request.via, {**client_fields, "outcome": request.outcome, "detail": request.words}
+            ended, "response", request.via, {**client_fields, "outcome": request.outcome, "detail": request.error}
         )
 
 
@@ -29,7 +32,7 @@ def _handler_events(evidence: Evidence, run_log: RunLog) -> Iterator[TraceEvent]
     for effect in evidence.effects or ():
         fields: dict[str, str | int | float] = {"task": effect.task, "fence": effect.fence, "run": effect.run}
         yield TraceEvent(run_log.to_run_time(effect.at_ns), "attempt", effect.peer, fields)
-        if effect.over_ns:
+        if effect.ended_ns:
             yield TraceEvent(
-                run_log.to_run_time(effect.over_ns), "attempt_over", effect.peer, {**fields, "how": effect.how}
+                run_log.to_run_time(effect.ended_ns), "attempt_over", effect.peer, {**fields, "how": effect.outcome}
             )

@@ -124,13 +124,13 @@ class LiveHarness:
         reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
         self._run_log.record_event("settled", "")
         return Evidence(
-            asked=requests,
+            requests=requests,
             tasks={peer: tasks for peer, tasks in reported.items() if tasks is not None},
             effects=read_effects(self._cluster.effects),
-            views=self._monitor.samples,
+            samples=self._monitor.samples,
             final=final,
             incidents=self._run_log.incidents,
-            struck=self._run_log.injected_counts,
+            fault_counts=self._run_log.injected_counts,
         )
 
     async def _wait_for_recovery(self, peer: str) -> None:

@@ -33,14 +33,14 @@ class LiveWorkload(Protocol):
 
 class FaultRow(msgspec.Struct, frozen=True):
     kind: str
-    struck: int
-    left_out: int
+    injected: int
+    skipped: int
 
 
 class SummaryRow(msgspec.Struct, frozen=True):
     """One row of the orders summary. `cents` is None if the row has no amount."""
 
-    what: str
+    label: str
     count: int
     cents: int | None = None
 
@@ -51,13 +51,13 @@ class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     seconds: float
     peers: tuple[str, ...]
-    means: str
+    mechanisms: str
     faults: list[FaultRow]
     requests: dict[str, int]
     """Request counts by operation and outcome."""
     tasks: int
     attempts: int | None
-    account: list[SummaryRow] = []
+    summary: list[SummaryRow] = []
     """The summary table of the orders workload. Empty for other workloads."""
     verdicts: list[guarantees.LiveCheckResult]
     events: list[TraceEvent]
@@ -65,7 +65,7 @@ class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def passed(self) -> bool:
-        return not any(verdict.breaches for verdict in self.verdicts)
+        return not any(verdict.violations for verdict in self.verdicts)
 
 
 Reporter = Callable[[str], None]
@@ -120,10 +120,10 @@ def build_result(
     verdicts: list[guarantees.LiveCheckResult],
     run_log: RunLog,
 ) -> LiveRunResult:
-    requests = Counter(f"{request.do} {request.outcome}" for request in evidence.asked)
-    known = {incident.words for incident in evidence.incidents}
+    requests = Counter(f"{request.action} {request.outcome}" for request in evidence.requests)
+    known = {incident.message for incident in evidence.incidents}
     for verdict in verdicts:
-        for violation in verdict.breaches:
+        for violation in verdict.violations:
             if not any(message in violation for message in known):  # Incidents are already in the trace.
                 run_log.record_event("violation", "", check=verdict.check, text=violation)
     rows = [FaultRow(kind, run_log.injected_counts[kind], run_log.skipped_counts[kind]) for kind in kinds]
@@ -131,7 +131,7 @@ def build_result(
         seed=seed,
         seconds=run_log.now(),
         peers=peers,
-        means=mechanisms,
+        mechanisms=mechanisms,
         faults=rows,
         requests=dict(sorted(requests.items())),
         tasks=max((len(tasks) for tasks in evidence.tasks.values()), default=0),

@@ -70,6 +70,6 @@ def _save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSetting
     """Save the history, requests, evidence and fault schedule next to the peers' logs."""
     lines = msgspec.json.Encoder().encode_lines
     (directory / "history.jsonl").write_bytes(lines(history_lines(evidence)))
-    (directory / "requests.jsonl").write_bytes(lines(evidence.asked))
+    (directory / "requests.jsonl").write_bytes(lines(evidence.requests))
     (directory / "evidence.json").write_bytes(msgspec.json.encode(evidence))
     (directory / "schedule.json").write_bytes(msgspec.json.encode({"seed": settings.seed, "faults": schedule}))

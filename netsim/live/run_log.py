@@ -64,5 +64,5 @@ class RunLog:
 
     def record_incident(self, incident: Incident) -> None:
         self.incidents.append(incident)
-        self.record_event("violation", incident.peer, check=incident.check, text=incident.words)
-        self.report(f"{incident.peer}: {incident.words[:MAX_INCIDENT_CHARS]}")
+        self.record_event("violation", incident.peer, check=incident.check, text=incident.message)
+        self.report(f"{incident.peer}: {incident.message[:MAX_INCIDENT_CHARS]}")

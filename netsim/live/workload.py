@@ -109,7 +109,7 @@ class TaskWorkload:
             request = RecordedRequest(
                 process=process,
                 via=via,
-                do=action,
+                action=action,
                 key=key,
                 invoked_ns=invoked_ns,
                 ended_ns=time.monotonic_ns(),
@@ -118,7 +118,7 @@ class TaskWorkload:
                 task=str(data.get("id", task)),
                 state=str(data.get("state", "")),
                 fence=int(data.get("fence", 0)),
-                words="" if response.outcome == DONE else response.error_text,
+                error="" if response.outcome == DONE else response.error_text,
             )
             self.requests.append(request)
         return request

@@ -26,7 +26,7 @@ class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     process: int
     via: str
-    do: str
+    action: str
     key: str
     invoked_ns: int
     ended_ns: int
@@ -35,7 +35,7 @@ class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
     task: str = ""
     state: str = ""
     fence: int = 0
-    words: str = ""
+    error: str = ""
 
 
 class HandlerRun(msgspec.Struct, frozen=True, tag="begun"):
@@ -49,9 +49,9 @@ class HandlerRun(msgspec.Struct, frozen=True, tag="begun"):
     attempt: int
     fence: int
     at_ns: int
-    over_ns: int = 0
+    ended_ns: int = 0
     """The time at which the handler finished, or 0 if no exit was recorded."""
-    how: str = ""
+    outcome: str = ""
     """`succeeded` or `failed`, from the handler's point of view."""
 
 
@@ -59,7 +59,7 @@ class HandlerExit(msgspec.Struct, frozen=True, tag="over"):
     """The record that a handler writes when it finishes."""
 
     run: str
-    how: str
+    outcome: str
     at_ns: int
 
 
@@ -95,7 +95,7 @@ class Incident(msgspec.Struct, frozen=True):
     at: float
     peer: str
     check: str
-    words: str
+    message: str
 
 
 class Evidence(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,14 +104,14 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
     `tasks` is keyed by peer and then by task ID. `effects` is None in drills, whose handlers record nothing.
     """
 
-    asked: list[RecordedRequest]
+    requests: list[RecordedRequest]
     tasks: Mapping[str, Mapping[str, ObservedTask]]
     effects: list[HandlerRun] | None = None
-    views: list[StatusSample] = []
+    samples: list[StatusSample] = []
     final: list[StatusSample] = []
     """The status of each peer after the cluster had time to converge."""
     incidents: list[Incident] = []
-    struck: Mapping[str, int] = {}
+    fault_counts: Mapping[str, int] = {}
     """Number of injected faults of each kind."""
 
 
@@ -129,7 +129,7 @@ def read_effects(directory: Path) -> list[HandlerRun]:
     exits = {line.run: line for line in lines if isinstance(line, HandlerExit)}
     effects = sorted((line for line in lines if isinstance(line, HandlerRun)), key=lambda effect: effect.at_ns)
     return [
-        structs.replace(effect, over_ns=handler_exit.at_ns, how=handler_exit.how)
+        structs.replace(effect, ended_ns=handler_exit.at_ns, outcome=handler_exit.outcome)
         if (handler_exit := exits.get(effect.run))
         else effect
         for effect in effects
@@ -151,11 +151,11 @@ def history_lines(evidence: Evidence) -> Iterator[dict[str, Any]]:
     The history ends with a read of every task on every peer.
     """
     lines: list[tuple[int, int, dict[str, Any]]] = []
-    for request in evidence.asked:
-        base = {"process": request.process, "f": request.do, "key": request.key}
+    for request in evidence.requests:
+        base = {"process": request.process, "f": request.action, "key": request.key}
         lines.append((request.invoked_ns, 0, {**base, "type": "invoke", "value": None, "time": request.invoked_ns}))
         completion = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
-        if request.do == LOOK and request.status == 404:
+        if request.action == LOOK and request.status == 404:
             completion["type"] = "ok"
         lines.append((request.ended_ns, 1, {**base, **completion}))
     yield from (line for _, _, line in sorted(lines, key=lambda item: item[:2]))
@@ -173,6 +173,6 @@ _KINDS = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
 def _value(request: RecordedRequest) -> object:
     if request.outcome != DONE:
         return None
-    if request.do == SUBMIT:
+    if request.action == SUBMIT:
         return request.task
-    return [request.task, request.state, request.fence] if request.do == LOOK else None
+    return [request.task, request.state, request.fence] if request.action == LOOK else None

@@ -30,9 +30,9 @@ class LiveCheckResult(msgspec.Struct, frozen=True):
     """The result of one check. `examined` counts the items checked, and is None if the run has no such evidence."""
 
     check: str
-    promise: str
-    looked_at: int | None
-    breaches: list[str]
+    guarantee: str
+    examined: int | None
+    violations: list[str]
 
 
 EvidenceT = TypeVar("EvidenceT")
@@ -41,8 +41,8 @@ Findings = Iterator[str | None]
 
 
 def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
-    for request in evidence.asked:
-        if request.do == SUBMIT and request.outcome == DONE:
+    for request in evidence.requests:
+        if request.action == SUBMIT and request.outcome == DONE:
             missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
             yield (
                 f"task {request.task} (key {request.key}) was acknowledged but is missing on {missing}"
@@ -53,8 +53,8 @@ def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
 
 def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
     outcomes: dict[str, set[str]] = defaultdict(set)
-    for request in evidence.asked:
-        if request.do == SUBMIT:
+    for request in evidence.requests:
+        if request.action == SUBMIT:
             outcomes[request.key].add(request.outcome)
     present = {task.key: (peer, task.id) for peer, tasks in evidence.tasks.items() for task in tasks.values()}
     for key, seen in outcomes.items():
@@ -65,8 +65,8 @@ def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
 def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
     """Check that each key maps to the same task in every response and on every peer."""
     ids: dict[str, set[str]] = defaultdict(set)
-    for request in evidence.asked:
-        if request.do == SUBMIT and request.outcome == DONE:
+    for request in evidence.requests:
+        if request.action == SUBMIT and request.outcome == DONE:
             ids[request.key].add(request.task)
     for tasks in evidence.tasks.values():
         for task in tasks.values():
@@ -77,7 +77,7 @@ def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
 
 
 def no_phantom_tasks(evidence: Evidence) -> Findings:
-    submitted_keys = {request.key for request in evidence.asked if request.do == SUBMIT}
+    submitted_keys = {request.key for request in evidence.requests if request.action == SUBMIT}
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
             yield (
@@ -146,8 +146,8 @@ def results_belong_to_attempts_that_ran(evidence: Evidence) -> Findings:
 
 
 def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
-    for request in evidence.asked:
-        if request.do == CANCEL and request.outcome == DONE:
+    for request in evidence.requests:
+        if request.action == CANCEL and request.outcome == DONE:
             states = {
                 peer: tasks[request.task].state for peer, tasks in evidence.tasks.items() if request.task in tasks
             }
@@ -158,11 +158,14 @@ def cancelled_stays_cancelled(evidence: Evidence) -> Findings:
 def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
     """Check that a request sent after a task was acknowledged finds that task on any peer."""
     acknowledged_at: dict[str, int] = {}
-    for request in evidence.asked:
-        if request.do == SUBMIT and request.outcome == DONE:
+    for request in evidence.requests:
+        if request.action == SUBMIT and request.outcome == DONE:
             acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
-    for request in evidence.asked:
-        if request.do in (LOOK, CANCEL) and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns:
+    for request in evidence.requests:
+        if (
+            request.action in (LOOK, CANCEL)
+            and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns
+        ):
             gone = request.status == 404
             yield f"{request.via} returned 404 for task {request.task} after it was acknowledged" if gone else None
 
@@ -170,10 +173,10 @@ def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
 def terminal_states_are_final(evidence: Evidence) -> Findings:
     """Check that once a response shows a terminal state, all later responses show the same state."""
     ends: dict[str, tuple[int, str]] = {}
-    reported = [item for item in evidence.asked if item.outcome == DONE and item.state in TERMINAL_STATES]
+    reported = [item for item in evidence.requests if item.outcome == DONE and item.state in TERMINAL_STATES]
     for request in sorted(reported, key=lambda item: item.ended_ns):
         ends.setdefault(request.task, (request.ended_ns, request.state))
-    for request in evidence.asked:
+    for request in evidence.requests:
         ended_ns, state = ends.get(request.task, (0, ""))
         if request.outcome == DONE and request.state and state and request.invoked_ns > ended_ns:
             same = request.state == state
@@ -191,7 +194,7 @@ def terminal_states_are_final(evidence: Evidence) -> Findings:
 
 def one_leader_per_term(evidence: Evidence) -> Findings:
     leaders: dict[int, set[str]] = defaultdict(set)
-    for sample in evidence.views:
+    for sample in evidence.samples:
         if sample.role == "leader":
             leaders[sample.term].add(sample.peer)
     for term, found in leaders.items():
@@ -201,7 +204,7 @@ def one_leader_per_term(evidence: Evidence) -> Findings:
 def replicas_agree(evidence: Evidence) -> Findings:
     """Check that state hashes match at equal indexes, and that all peers finish at the same index."""
     hashes: dict[int, dict[str, str]] = defaultdict(dict)
-    for sample in (*evidence.views, *evidence.final):
+    for sample in (*evidence.samples, *evidence.final):
         hashes[sample.applied_index].setdefault(sample.state_hash, sample.peer)
     for index, found in hashes.items():
         yield f"states differ at index {index}: {found}" if len(found) > 1 else None
@@ -216,12 +219,12 @@ def response_statuses_are_expected(evidence: Evidence) -> Findings:
     """Check that no valid request received a 500 or a validation error."""
     expected = {SUBMIT: {201, 503, 429, 504, 0}, LOOK: {200, 404, 503, 429, 504, 0}}
     expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
-    for request in evidence.asked:
-        is_valid = request.status in expected[request.do]
+    for request in evidence.requests:
+        is_valid = request.status in expected[request.action]
         yield (
             None
             if is_valid
-            else f"{request.via} returned unexpected status {request.status} for {request.do}: {request.words}"
+            else f"{request.via} returned unexpected status {request.status} for {request.action}: {request.error}"
         )
 
 
@@ -233,13 +236,13 @@ def peers_stay_up(evidence: Evidence) -> Findings:
 
 def corruption_prevents_startup(evidence: Evidence) -> Findings:
     yield from _incidents(evidence, corruption_prevents_startup)
-    yield from (None for _ in range(evidence.struck.get("damage", 0)))
+    yield from (None for _ in range(evidence.fault_counts.get("damage", 0)))
 
 
 def _incidents(evidence: Evidence, check: "Check") -> Findings:
     for item in evidence.incidents:
         if item.check == check.__name__:
-            yield f"{item.at:.1f} s, {item.peer}: {item.words}"
+            yield f"{item.at:.1f} s, {item.peer}: {item.message}"
 
 
 Check = Callable[[Evidence], Findings]

@@ -17,7 +17,10 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
     """Check that each order accepted with 202 became a task, unless it reused another order's key."""
     for receipt, entry in orders.outbox_entries:
-        key, where = receipt.order.key, f"order {receipt.order.key} (outbox entry {receipt.letter} of {receipt.peer})"
+        key, where = (
+            receipt.order.key,
+            f"order {receipt.order.key} (outbox entry {receipt.outbox_entry} of {receipt.peer})",
+        )
         if entry is None:
             yield f"{where} is missing from the outbox"
         elif entry.state == "refused" and len(orders.attempted[key]) > 1:
@@ -69,9 +72,9 @@ def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
 def offline_runs_are_reported(orders: OrderIndex) -> Findings:
     """Check that each run without a fencing token is either its order's result or part of a conflict."""
     reported = {run_of(task) for task in orders.tasks.values()}
-    for conflict in orders.observed.told.conflicts:
+    for conflict in orders.observed.partition_state.conflicts:
         reported |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
-    for run in orders.observed.book.runs:
+    for run in orders.observed.ledger.runs:
         if run.fence is None:
             message = f"offline run {run.run} of order {run.order_key} is neither its result nor part of a conflict"
             yield None if run.run in reported else message
@@ -79,8 +82,8 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
 
 def compensations_have_conflicts(orders: OrderIndex) -> Findings:
     """Check that each compensated ledger line belongs to a conflict with that outcome."""
-    undone = {item.island.run for item in orders.observed.told.conflicts if item.outcome == "undone"}
-    for line in orders.observed.book.lines:
+    undone = {item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "undone"}
+    for line in orders.observed.ledger.lines:
         if line.undone:
             yield None if line.run in undone else f"{line} was compensated without a matching conflict"
 
@@ -88,25 +91,25 @@ def compensations_have_conflicts(orders: OrderIndex) -> Findings:
 def partitions_are_reconciled(orders: OrderIndex) -> Findings:
     """Check that all reconciliations and conflicts are settled and that their counts match."""
     observed = orders.observed
-    for peer, pending_uploads in observed.told.untold.items():
+    for peer, pending_uploads in observed.partition_state.pending_uploads.items():
         yield f"{peer} has not uploaded {pending_uploads} offline results" if pending_uploads else None
-    for reconciliation in observed.told.branches:
-        counted = sum(1 for item in observed.told.conflicts if item.reconciliation == reconciliation.id)
+    for reconciliation in observed.partition_state.reconciliations:
+        counted = sum(1 for item in observed.partition_state.conflicts if item.reconciliation == reconciliation.id)
         is_valid = reconciliation.phase == "settled" and counted == reconciliation.conflicts
         yield None if is_valid else f"{reconciliation} is unsettled or does not match its {counted} listed conflicts"
-    for conflict in observed.told.conflicts:
+    for conflict in observed.partition_state.conflicts:
         yield None if conflict.phase == "settled" else f"{conflict} is still open after all partitions were healed"
 
 
 def order_statuses_are_expected(orders: OrderIndex) -> Findings:
     """Check that no order received a 500 or a validation error, except for a reused key."""
-    for request in orders.observed.evidence.asked:
+    for request in orders.observed.evidence.requests:
         is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
         is_valid = request.status in EXPECTED_STATUSES or is_reused
         yield (
             None
             if is_valid
-            else f"{request.via} returned unexpected status {request.status} for {request.do}: {request.words}"
+            else f"{request.via} returned unexpected status {request.status} for {request.action}: {request.error}"
         )
 
 

@@ -75,18 +75,18 @@ class ObservedPartitionState(msgspec.Struct, frozen=True):
     Outbox entries are keyed by peer and then by entry number.
     """
 
-    letters: dict[str, dict[int, ObservedOutboxEntry]]
-    untold: dict[str, int]
-    branches: list[ObservedReconciliation]
+    outboxes: dict[str, dict[int, ObservedOutboxEntry]]
+    pending_uploads: dict[str, int]
+    reconciliations: list[ObservedReconciliation]
     conflicts: list[ObservedConflict]
 
     @property
     def is_settled(self) -> bool:
         """Whether every outbox entry, offline result and conflict has been processed."""
-        entries = [entry for outbox in self.letters.values() for entry in outbox.values()]
-        phases = {item.phase for item in self.branches} | {item.phase for item in self.conflicts}
+        entries = [entry for outbox in self.outboxes.values() for entry in outbox.values()]
+        phases = {item.phase for item in self.reconciliations} | {item.phase for item in self.conflicts}
         is_waiting = any(entry.state == "waiting" for entry in entries)
-        return phases <= {"settled"} and not is_waiting and not any(self.untold.values())
+        return phases <= {"settled"} and not is_waiting and not any(self.pending_uploads.values())
 
 
 class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,8 +95,8 @@ class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
     evidence: Evidence
     tried: frozenset[ShopOrder]
     receipts: list[OrderReceipt]
-    told: ObservedPartitionState
-    book: OrderLedger
+    partition_state: ObservedPartitionState
+    ledger: OrderLedger
 
 
 async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionState:

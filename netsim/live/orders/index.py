@@ -30,23 +30,27 @@ class OrderIndex:
     @cached_property
     def outbox_entries(self) -> list[tuple[OrderReceipt, ObservedOutboxEntry | None]]:
         """Each 202 receipt with its current outbox entry, or None if the entry is missing."""
-        outboxes = self.observed.told.letters
+        outboxes = self.observed.partition_state.outboxes
         return [
-            (receipt, outboxes[receipt.peer].get(receipt.letter))
+            (receipt, outboxes[receipt.peer].get(receipt.outbox_entry))
             for receipt in self.observed.receipts
-            if receipt.letter
+            if receipt.outbox_entry
         ]
 
     @cached_property
     def accepted(self) -> dict[str, set[ShopOrder]]:
         """The orders that have a receipt and were not rejected later."""
         rejected = {
-            (receipt.peer, receipt.letter)
+            (receipt.peer, receipt.outbox_entry)
             for receipt, entry in self.outbox_entries
             if entry and entry.state == "refused"
         }
         return _by_key(
-            {receipt.order for receipt in self.observed.receipts if (receipt.peer, receipt.letter) not in rejected}
+            {
+                receipt.order
+                for receipt in self.observed.receipts
+                if (receipt.peer, receipt.outbox_entry) not in rejected
+            }
         )
 
     @cached_property
@@ -59,7 +63,7 @@ class OrderIndex:
     def active_lines(self) -> dict[str, list[LedgerLine]]:
         """The ledger lines that were not compensated."""
         lines: dict[str, list[LedgerLine]] = defaultdict(list)
-        for line in self.observed.book.lines:
+        for line in self.observed.ledger.lines:
             if not line.undone:
                 lines[line.order_key].append(line)
         return dict(lines)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-FILE = "book.sqlite"
+FILE = "ledger.sqlite"
 BUSY_TIMEOUT_S = 30.0
 """Maximum time to wait for another writer's lock."""
 TABLES = """

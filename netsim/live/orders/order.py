@@ -31,7 +31,7 @@ class ShopOrder(msgspec.Struct, frozen=True):
 
     key: str
     cents: int
-    way: IslandMode
+    mode: IslandMode
     seconds: float
 
     @property
@@ -39,9 +39,9 @@ class ShopOrder(msgspec.Struct, frozen=True):
         """The task request for this order."""
         args = {"order": self.key, "cents": self.cents, "seconds": self.seconds}
         request: dict[str, Any] = {"handler": CHARGE, "args": args, "key": self.key, "retry": RETRY}
-        if self.way == "waits":
+        if self.mode == "waits":
             return request
-        if self.way == "runs":
+        if self.mode == "runs":
             return {**request, "queue": QUEUE}
         compensation = {"handler": UNPACK, "args": {"run": {"$result": "self", "path": "run"}}}
         return {**request, "handler": PACK, "queue": QUEUE, "on_conflict": "compensate", "compensate": compensation}

@@ -55,20 +55,20 @@ async def _run(
         evidence=evidence,
         tried=frozenset(shop.attempted),
         receipts=shop.receipts,
-        told=state,
-        book=ledger.read(cluster.effects / ledger.FILE),
+        partition_state=state,
+        ledger=ledger.read(cluster.effects / ledger.FILE),
     )
     _save_evidence(cluster.directory, observed)
     orders = OrderIndex(observed)
     outcome = build_result(
         settings.seed, cluster.peers, cluster.network.mechanisms, ("partition",), evidence, run_checks(orders), run_log
     )
-    return msgspec.structs.replace(outcome, attempts=len(observed.book.runs), account=summarize(orders))
+    return msgspec.structs.replace(outcome, attempts=len(observed.ledger.runs), summary=summarize(orders))
 
 
 def _describe_reconciliation(state: ObservedPartitionState) -> str:
     """Describe how long reconciliation took after the partitions."""
-    durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.branches)
+    durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.reconciliations)
     if not state.is_settled or not durations_s:
         return "reconciliation has not finished" if durations_s else "there was nothing to reconcile"
     median_s, max_s = durations_s[(len(durations_s) - 1) // 2], durations_s[-1]
@@ -77,4 +77,4 @@ def _describe_reconciliation(state: ObservedPartitionState) -> str:
 
 def _save_evidence(directory: Path, observed: OrderEvidence) -> None:
     """Save the evidence next to the peers' logs and the ledger."""
-    (directory / "accounts.json").write_bytes(msgspec.json.encode(observed))
+    (directory / "evidence.json").write_bytes(msgspec.json.encode(observed))

@@ -9,7 +9,7 @@ from quorate.netsim.live.orders.ledger import LedgerLine
 
 def summarize(orders: OrderIndex) -> list[SummaryRow]:
     """Return the summary rows. An order whose response was lost counts if the cluster has it."""
-    state, order_ledger = orders.observed.told, orders.observed.book
+    state, order_ledger = orders.observed.partition_state, orders.observed.ledger
     outbox_keys = {receipt.order.key for receipt, _ in orders.outbox_entries}
     offline_runs = {run.run for run in order_ledger.runs if run.fence is None}
     undone = [line for line in order_ledger.lines if line.undone]
@@ -19,7 +19,7 @@ def summarize(orders: OrderIndex) -> list[SummaryRow]:
         SummaryRow("orders accepted", len(orders.owed), cents),
         SummaryRow("orders first stored in an outbox", len(outbox_keys)),
         SummaryRow("handler runs in a minority partition", len(offline_runs)),
-        SummaryRow("reconciliations", len(state.branches)),
+        SummaryRow("reconciliations", len(state.reconciliations)),
         SummaryRow("conflicts (order ran on both sides)", len(state.conflicts)),
         _sum("charges compensated", undone),
         SummaryRow("writes rejected for a stale fencing token", sum(1 for run in order_ledger.runs if run.stale)),

@@ -34,7 +34,7 @@ class OrderReceipt(msgspec.Struct, frozen=True):
     order: ShopOrder
     peer: str
     task: str
-    letter: int
+    outbox_entry: int
 
 
 class OrderWorkload:
@@ -94,7 +94,7 @@ class OrderWorkload:
         if not self._recent or rng.random() >= DUPLICATE_PROBABILITY:
             return None
         order = self._recent.pop()
-        return conflicting_order(order) if order.way == "undone" and rng.random() < KEY_REUSE_PROBABILITY else order
+        return conflicting_order(order) if order.mode == "undone" and rng.random() < KEY_REUSE_PROBABILITY else order
 
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -120,13 +120,13 @@ class OrderWorkload:
         request = RecordedRequest(
             process=next(self._processes),
             via=via,
-            do=SUBMIT if task else action,  # A 201 means the same with or without `accept=local`.
+            action=SUBMIT if task else action,  # A 201 means the same with or without `accept=local`.
             key=order.key,
             invoked_ns=invoked_ns,
             ended_ns=time.monotonic_ns(),
             outcome=response.outcome,
             status=response.status,
             task=task,
-            words="" if response.outcome == DONE else response.error_text,
+            error="" if response.outcome == DONE else response.error_text,
         )
         self.requests.append(request)

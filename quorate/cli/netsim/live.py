@@ -243,7 +243,7 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
 def _write_html(file: Path, outcome: LiveRunResult) -> None:
     from quorate.netsim.report.page import render_page
 
-    facts = {"seed": str(outcome.seed), "means": outcome.means, "seconds": f"{outcome.seconds:.1f} of real time"}
+    facts = {"seed": str(outcome.seed), "means": outcome.mechanisms, "seconds": f"{outcome.seconds:.1f} of real time"}
     title = f"live chaos, seed {outcome.seed}"
     file.write_text(
         render_page(title, outcome.peers, outcome.events, facts, "\n".join(outcome.lines)), encoding="utf-8"
@@ -254,16 +254,16 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
 
     faults = [
-        {"fault": row.kind, "struck": row.struck, "left_out": row.left_out, "what": FAULT_DESCRIPTIONS[row.kind]}
+        {"fault": row.kind, "struck": row.injected, "left_out": row.skipped, "what": FAULT_DESCRIPTIONS[row.kind]}
         for row in outcome.faults
     ]
     checks: list[dict[str, Any]] = [
         {
             "check": verdict.check,
-            "promise": verdict.promise,
-            "looked_at": verdict.looked_at,
-            "verdict": _format_verdict(verdict.looked_at, verdict.breaches),
-            "breaches": verdict.breaches,
+            "promise": verdict.guarantee,
+            "looked_at": verdict.examined,
+            "verdict": _format_verdict(verdict.examined, verdict.violations),
+            "breaches": verdict.violations,
         }
         for verdict in outcome.verdicts
     ]
@@ -273,13 +273,13 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
                 "held": outcome.passed,
                 "seed": outcome.seed,
                 "seconds": round(outcome.seconds, 3),
-                "means": outcome.means,
+                "means": outcome.mechanisms,
                 "faults": faults,
                 "checks": checks,
                 "requests": outcome.requests,
                 "tasks": outcome.tasks,
                 "attempts": outcome.attempts,
-                "account": outcome.account,
+                "account": outcome.summary,
             }
         )
         return
@@ -289,20 +289,20 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     for check in checks:
         if check["breaches"]:
             click.echo("\n  ".join([f"\n{check['check']} ({check['promise']}):", *check["breaches"]]))
-    if outcome.account:
+    if outcome.summary:
         click.echo()
-        output.rows(("account", "count", "money"), [_format_account_row(row) for row in outcome.account])
+        output.rows(("account", "count", "money"), [_format_account_row(row) for row in outcome.summary])
     requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
     attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
     click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
-    click.echo(f"Means: {outcome.means}.")
+    click.echo(f"Means: {outcome.mechanisms}.")
     click.echo("Every promise was kept." if outcome.passed else "A PROMISE WAS BROKEN.")
     click.echo(_seed_hint(outcome.seed))
 
 
 def _format_account_row(row: SummaryRow) -> dict[str, str]:
     money = "" if row.cents is None else f"{row.cents / 100:,.2f}"
-    return {"account": row.what, "count": f"{row.count:,}", "money": money}
+    return {"account": row.label, "count": f"{row.count:,}", "money": money}
 
 
 def _format_verdict(checked: int | None, violations: list[str]) -> str:

@@ -62,11 +62,11 @@ def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
     """Run a tenth of the trials of `make soak`."""
     report = campaign(1_000, 1_000, 200, seed=1)
     assert report.states == 1_000
-    assert 0 < report.of_kills < report.states
-    assert report.with_open_promises > 50, "crashes that leave a part of what was not flushed"
+    assert 0 < report.kills < report.states
+    assert report.with_unflushed_records > 50, "crashes that leave a part of what was not flushed"
     for counts, trials in ((report.flips, 1_000), (report.truncations, 200)):
-        assert counts.refused + counts.without_effect + counts.made_good == trials
-        assert counts.refused > trials // 2
+        assert counts.rejected + counts.harmless + counts.recovered == trials
+        assert counts.rejected > trials // 2
         assert counts.repaired == trials // 50
 
 

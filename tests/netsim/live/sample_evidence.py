@@ -15,7 +15,7 @@ def recorded_request(
     base = RecordedRequest(
         process=process,
         via="a",
-        do=action,
+        action=action,
         key=key,
         invoked_ns=at,
         ended_ns=at + 5,
@@ -57,10 +57,10 @@ def valid_evidence() -> Evidence:
     final_tasks = [task(1), task(2, attempt=2, fence=4), task(3, "cancelled", 0, 0)]
     samples = [status_sample(peer, at, "leader" if peer == "a" else "follower") for at in (1.0, 2.0) for peer in PEERS]
     return Evidence(
-        asked=requests,
+        requests=requests,
         tasks={peer: {item.id: item for item in final_tasks} for peer in PEERS},
         effects=[effect(1), effect(2, 1, 2), effect(2, 2, 4)],
-        views=samples,
+        samples=samples,
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
-        struck={"damage": 1},
+        fault_counts={"damage": 1},
     )

@@ -38,7 +38,7 @@ def valid_evidence() -> OrderEvidence:
         f"t-{order.key}": task(order, run) for order, run in ((PLAIN, "a-1"), (DUPLICATED, "a-2"), (ISLAND_ONLY, "c-3"))
     }
     evidence = Evidence(
-        asked=[
+        requests=[
             recorded_request(0, "submit", "o1", 10, task="t-o1"),
             recorded_request(1, "submit", "o2", 20, task="t-o2"),
             recorded_request(2, "put", "o2", 20, status=202),
@@ -47,7 +47,7 @@ def valid_evidence() -> OrderEvidence:
             recorded_request(5, "submit", "o1", 50, "refused", status=422),
         ],
         tasks=dict.fromkeys(PEERS, tasks),
-        views=[status_sample(peer, 1.0, "leader" if peer == "a" else "follower") for peer in PEERS],
+        samples=[status_sample(peer, 1.0, "leader" if peer == "a" else "follower") for peer in PEERS],
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
     )
     entries = {
@@ -73,13 +73,13 @@ def valid_evidence() -> OrderEvidence:
             OrderReceipt(ISLAND_ONLY, "c", "", 2),
             OrderReceipt(REUSED_KEY, "c", "", 3),
         ],
-        told=ObservedPartitionState(
-            letters={"a": {}, "b": {}, "c": entries},
-            untold=dict.fromkeys(PEERS, 0),
-            branches=[ObservedReconciliation("7", "c", "settled", 3, 2, {"total": 1.5})],
+        partition_state=ObservedPartitionState(
+            outboxes={"a": {}, "b": {}, "c": entries},
+            pending_uploads=dict.fromkeys(PEERS, 0),
+            reconciliations=[ObservedReconciliation("7", "c", "settled", 3, 2, {"total": 1.5})],
             conflicts=conflicts,
         ),
-        book=OrderLedger(
+        ledger=OrderLedger(
             lines=[
                 LedgerLine("t-o1", "a-1", "o1", 100, undone=False),
                 LedgerLine("t-o2", "a-2", "o2", 250, undone=False),
@@ -98,21 +98,21 @@ def valid_evidence() -> OrderEvidence:
 
 def with_line(observed: OrderEvidence, name: str, **changed: object) -> OrderEvidence:
     """Change fields of one ledger line."""
-    lines = [structs.replace(line, **changed) if line.name == name else line for line in observed.book.lines]
-    return structs.replace(observed, book=structs.replace(observed.book, lines=lines))
+    lines = [structs.replace(line, **changed) if line.name == name else line for line in observed.ledger.lines]
+    return structs.replace(observed, ledger=structs.replace(observed.ledger, lines=lines))
 
 
 def with_partition_state(observed: OrderEvidence, **changed: object) -> OrderEvidence:
-    return structs.replace(observed, told=structs.replace(observed.told, **changed))
+    return structs.replace(observed, partition_state=structs.replace(observed.partition_state, **changed))
 
 
 def with_outbox_entry(observed: OrderEvidence, number: int, entry: ObservedOutboxEntry | None) -> OrderEvidence:
     """Replace an outbox entry of peer `c`, or remove it if `entry` is None."""
-    entries = {**observed.told.letters["c"]}
+    entries = {**observed.partition_state.outboxes["c"]}
     del entries[number]
     if entry is not None:
         entries[number] = entry
-    return with_partition_state(observed, letters={**observed.told.letters, "c": entries})
+    return with_partition_state(observed, outboxes={**observed.partition_state.outboxes, "c": entries})
 
 
 def with_task(observed: OrderEvidence, name: str, state: str | None) -> OrderEvidence:

@@ -17,7 +17,7 @@ Tamper = Callable[[Evidence], Evidence]
 
 def failed_checks(evidence: Evidence) -> set[str]:
     verdicts = [*guarantees.run_checks(evidence), check_history(history_lines(evidence))]
-    return {verdict.check for verdict in verdicts if verdict.breaches}
+    return {verdict.check for verdict in verdicts if verdict.violations}
 
 
 def with_tasks(
@@ -35,11 +35,11 @@ def with_tasks(
 
 
 def with_requests(evidence: Evidence, *more: RecordedRequest) -> Evidence:
-    return structs.replace(evidence, asked=[*evidence.asked, *more])
+    return structs.replace(evidence, requests=[*evidence.requests, *more])
 
 
 def with_samples(evidence: Evidence, *more: object) -> Evidence:
-    return structs.replace(evidence, views=[*evidence.views, *more])
+    return structs.replace(evidence, samples=[*evidence.samples, *more])
 
 
 def incident(check: str) -> Tamper:
@@ -159,8 +159,8 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 
 def test_valid_evidence_passes_and_exercises_every_check() -> None:
     verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
-    assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
-    assert all(verdict.looked_at for verdict in verdicts)
+    assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
+    assert all(verdict.examined for verdict in verdicts)
 
 
 @pytest.mark.parametrize(
@@ -179,16 +179,16 @@ def test_effect_checks_are_marked_skipped_without_effects() -> None:
     verdicts = {
         verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
     }
-    assert verdicts["fencing_tokens_increase"].looked_at is None
-    assert verdicts["results_belong_to_attempts_that_ran"].looked_at is None
+    assert verdicts["fencing_tokens_increase"].examined is None
+    assert verdicts["results_belong_to_attempts_that_ran"].examined is None
 
 
 def test_long_violation_list_is_truncated_with_count() -> None:
     requests = [recorded_request(n, "submit", f"k{n}", 100 + n, task=f"t{n}") for n in range(10, 60)]
-    (verdict,) = [item for item in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if item.breaches]
+    (verdict,) = [item for item in guarantees.run_checks(with_requests(valid_evidence(), *requests)) if item.violations]
     assert verdict.check == "acknowledged_tasks_are_durable"
-    assert len(verdict.breaches) == guarantees.MAX_REPORTED_VIOLATIONS + 1
-    assert verdict.breaches[-1] == "... and 30 more"
+    assert len(verdict.violations) == guarantees.MAX_REPORTED_VIOLATIONS + 1
+    assert verdict.violations[-1] == "... and 30 more"
 
 
 def test_evidence_round_trips_through_json() -> None:

@@ -28,7 +28,7 @@ def test_handler_exit_is_matched_to_its_run(tmp_path: Path) -> None:
         b"".join(encode(line) + b"\n" for line in (effect(1), effect(2), handler_exit))
     )
     first, second = read_effects(tmp_path)
-    assert (first.over_ns, first.how) == (1_500, "failed")
+    assert (first.ended_ns, first.outcome) == (1_500, "failed")
     assert second == effect(2), "the second run has no exit record"
 
 

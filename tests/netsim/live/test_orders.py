@@ -25,11 +25,11 @@ Tamper = Callable[[OrderEvidence], OrderEvidence]
 
 
 def failed_checks(observed: OrderEvidence) -> set[str]:
-    return {verdict.check for verdict in checks.run_checks(OrderIndex(observed)) if verdict.breaches}
+    return {verdict.check for verdict in checks.run_checks(OrderIndex(observed)) if verdict.violations}
 
 
 def with_runs(observed: OrderEvidence, *more: ledger.LedgerRun) -> OrderEvidence:
-    return structs.replace(observed, book=structs.replace(observed.book, runs=[*observed.book.runs, *more]))
+    return structs.replace(observed, ledger=structs.replace(observed.ledger, runs=[*observed.ledger.runs, *more]))
 
 
 TAMPERED: list[tuple[str, Tamper, set[str]]] = [
@@ -85,23 +85,28 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a conflict is not listed",
-        lambda a: with_partition_state(a, conflicts=a.told.conflicts[1:]),
+        lambda a: with_partition_state(a, conflicts=a.partition_state.conflicts[1:]),
         {"partitions_are_reconciled", "offline_runs_are_reported", "compensations_have_conflicts"},
     ),
     (
         "a conflict stays open",
         lambda a: with_partition_state(
-            a, conflicts=[structs.replace(item, phase="asked") for item in a.told.conflicts]
+            a, conflicts=[structs.replace(item, phase="asked") for item in a.partition_state.conflicts]
         ),
         {"partitions_are_reconciled"},
     ),
-    ("a peer has pending uploads", lambda a: with_partition_state(a, untold={"c": 1}), {"partitions_are_reconciled"}),
+    (
+        "a peer has pending uploads",
+        lambda a: with_partition_state(a, pending_uploads={"c": 1}),
+        {"partitions_are_reconciled"},
+    ),
     (
         "a valid order is rejected for key reuse",
         lambda a: structs.replace(
             a,
             evidence=structs.replace(
-                a.evidence, asked=[*a.evidence.asked, recorded_request(9, "submit", "o3", 90, "refused", status=422)]
+                a.evidence,
+                requests=[*a.evidence.requests, recorded_request(9, "submit", "o3", 90, "refused", status=422)],
             ),
         ),
         {"order_statuses_are_expected"},
@@ -111,8 +116,8 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 
 def test_valid_order_evidence_passes_and_exercises_every_check() -> None:
     verdicts = checks.run_checks(OrderIndex(valid_evidence()))
-    assert {verdict.check: verdict.breaches for verdict in verdicts if verdict.breaches} == {}
-    assert all(verdict.looked_at for verdict in verdicts)
+    assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
+    assert all(verdict.examined for verdict in verdicts)
 
 
 @pytest.mark.parametrize(
@@ -129,7 +134,7 @@ def test_every_order_check_has_a_tampering_case() -> None:
 
 
 def test_summary_totals_orders_and_ledger_lines() -> None:
-    rows = {row.what: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
+    rows = {row.label: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
     assert rows["orders accepted"] == rows["charges in the ledger"] == (3, 820)
     assert rows["charges compensated"] == (2, 351)
 
