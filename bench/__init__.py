@@ -1,1 +1,1 @@
-"""How fast it is, printed beside what the machine itself can do in the same run."""
+"""Benchmarks of a local three-peer cluster, reported together with the host's capacity."""

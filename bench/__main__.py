@@ -1,6 +1,6 @@
-"""Each figure beside its floor and beside the machine's own limits of the same run.
+"""Run the benchmarks and compare each measurement with its target.
 
-python -m bench [CASE ...] [--quick] [-o FILE] [--folder FOLDER]
+Usage: python -m bench [CASE ...] [--quick] [-o FILE] [--directory DIRECTORY]
 """
 
 import os
@@ -67,22 +67,22 @@ CASES: dict[str, Case] = {
     help="Where the peers' data goes meanwhile: on the disk that is to be measured (default: this checkout).",
 )
 def main(cases: tuple[str, ...], quick: bool, output: Path | None, folder: Path) -> None:
-    """Measure CASES (all of them by default)."""
-    before = _describe_host(folder)
-    for name, value in before.items():
+    """Run the benchmark CASES, or all cases by default."""
+    host = _describe_host(folder)
+    for name, value in host.items():
         click.echo(f"{name:28} {value}")
     click.echo("\n" + HEADER)
-    figures: list[Measurement] = []
+    measurements: list[Measurement] = []
     for name in cases or CASES:
-        for figure in CASES[name](BenchOptions(folder, quick)):
-            figures.append(figure)
-            click.echo(format_row(figure))
+        for measurement in CASES[name](BenchOptions(folder, quick)):
+            measurements.append(measurement)
+            click.echo(format_row(measurement))
     if output is not None:
-        written = {"machine": before, "quick": quick, "figures": [to_json(figure) for figure in figures]}
-        output.write_bytes(msgspec.json.format(msgspec.json.encode(written), indent=1))
+        report = {"machine": host, "quick": quick, "figures": [to_json(measurement) for measurement in measurements]}
+        output.write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=1))
 
 
-def _describe_host(folder: Path) -> dict[str, object]:
+def _describe_host(directory: Path) -> dict[str, object]:
     return {
         "at": time.strftime("%Y-%m-%d %H:%M:%S"),
         "python": platform.python_version(),
@@ -90,7 +90,7 @@ def _describe_host(folder: Path) -> dict[str, object]:
         "load average, 1 min": round(os.getloadavg()[0], 2),
         "idle cores (spinning)": round(probes.idle_cores(), 2),
         "a Python call, ns": round(probes.call_ns(), 1),
-        "fdatasync of 4 KiB, p50 ms": round(probes.flush_ms(folder), 3),
+        "fdatasync of 4 KiB, p50 ms": round(probes.flush_ms(directory), 3),
         "loopback round trip, p50 us": round(probes.round_trip_us(), 1),
     }
 

@@ -1,7 +1,4 @@
-"""Three peers as processes of this machine, with a folder each on a real disk.
-
-Law: default settings, flushes on; nothing is started that is not ended again.
-"""
+"""A local three-process cluster for benchmarks, with default settings and fsync enabled."""
 
 import http.client
 import shutil
@@ -27,13 +24,13 @@ POLL_S = 0.01
 LOG_TAIL_CHARS = 2_000
 
 PLAIN = ("quorate.cli", "peer")
-"""As users run them."""
+"""Runs the standard `quorate peer` command."""
 INSTRUMENTED = ("bench.peer",)
-"""... with wishes on standard input."""
+"""Runs a peer that also accepts control commands on standard input."""
 
 
 class BenchCluster:
-    """`with Cluster(parent) as cluster:` gives three ready peers. `module`: of `PLAIN` and `WATCHED`."""
+    """A context manager that starts three peers and waits until they are ready. `module` is PLAIN or INSTRUMENTED."""
 
     def __init__(self, parent: Path, module: Sequence[str] = PLAIN, modules: Sequence[str] = ()) -> None:
         self._parent = parent
@@ -52,8 +49,8 @@ class BenchCluster:
             for name in IDS
         ]
         self.file = self.directory / "cluster.yaml"
-        described = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
-        self.file.write_bytes(msgspec.json.encode(described))  # JSON is YAML
+        config = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
+        self.file.write_bytes(msgspec.json.encode(config))  # JSON is valid YAML.
         try:
             for name in IDS:
                 self.start(name)
@@ -78,35 +75,35 @@ class BenchCluster:
 
     def start(self, name: str) -> None:
         with (self.directory / f"{name}.log").open("ab") as log:
-            watched = self._module is INSTRUMENTED
+            instrumented = self._module is INSTRUMENTED
             self.processes[name] = subprocess.Popen(
                 [sys.executable, "-m", *self._module, str(self.file), name],
-                stdin=subprocess.PIPE if watched else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if watched else log,
+                stdin=subprocess.PIPE if instrumented else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if instrumented else log,
                 stderr=log,
             )
 
-    def join(self, name: str, invitation: NewInvitation) -> None:
-        """As somebody types it on a new machine."""
+    def join(self, name: str, join_token: NewInvitation) -> None:
+        """Start an additional peer with `quorate peer --join`."""
         raft, http = free_ports(2)
         self.ports[name] = http
-        own = ["--folder", str(self.directory / name), "--id", name]
-        at = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
-        command = [sys.executable, "-m", "quorate.cli", "peer", "--join", invitation.join, "--token", invitation.token]
+        identity = ["--folder", str(self.directory / name), "--id", name]
+        addresses = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
+        command = [sys.executable, "-m", "quorate.cli", "peer", "--join", join_token.join, "--token", join_token.token]
         with (self.directory / f"{name}.log").open("ab") as log:
-            self.processes[name] = subprocess.Popen([*command, *own, *at], stdout=log, stderr=log)
+            self.processes[name] = subprocess.Popen([*command, *identity, *addresses], stdout=log, stderr=log)
 
     def is_voter(self, name: str) -> bool:
-        """As it says itself."""
+        """Return whether the peer reports itself as a voter."""
         return any(peer["id"] == name and peer["role"] == "voter" for peer in self.status(name).get("peers", ()))
 
     def kill(self, name: str) -> None:
-        """kill -9."""
+        """Kill a peer with SIGKILL."""
         self.processes[name].kill()
         self.processes[name].wait()
 
     def stop(self, name: str) -> None:
-        """In peace."""
+        """Stop a peer gracefully."""
         process = self.processes[name]
         if process.stdin is not None:
             process.stdin.close()
@@ -114,15 +111,15 @@ class BenchCluster:
             process.send_signal(signal.SIGTERM)
         process.wait(STOP_TIMEOUT_S)
 
-    def control(self, name: str, *words: object) -> dict[str, Any]:
-        """Of a watched peer; its answer."""
-        self.send(name, *words)
+    def control(self, name: str, *arguments: object) -> dict[str, Any]:
+        """Send a control command to an instrumented peer and return its reply."""
+        self.send(name, *arguments)
         return self.read_reply(name)
 
-    def send(self, name: str, *words: object) -> None:
+    def send(self, name: str, *arguments: object) -> None:
         stdin = self.processes[name].stdin
         assert stdin is not None
-        stdin.write((" ".join(map(str, words)) + "\n").encode())
+        stdin.write((" ".join(map(str, arguments)) + "\n").encode())
         stdin.flush()
 
     def read_reply(self, name: str) -> dict[str, Any]:
@@ -142,18 +139,18 @@ class BenchCluster:
     def request(
         self, name: str, method: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
     ) -> tuple[int, bytes]:
-        """One request on a connection of its own. Raises OSError, HTTPException."""
+        """Send a request on a new connection. Raises OSError or HTTPException."""
         connection = http.client.HTTPConnection("127.0.0.1", self.ports[name], timeout=60)
         try:
             data = None if body is None else msgspec.json.encode(body)
             connection.request(method, path, data, {"Content-Type": "application/json", **(headers or {})})
-            answer = connection.getresponse()
-            return answer.status, answer.read()
+            response = connection.getresponse()
+            return response.status, response.read()
         finally:
             connection.close()
 
     def status(self, name: str) -> dict[str, Any]:
-        """`GET /v1/cluster` there; empty while it does not answer."""
+        """Return the peer's `GET /v1/cluster` response, or an empty dict if it is unavailable."""
         try:
             status, body = self.request(name, "GET", "/v1/cluster")
         except (OSError, http.client.HTTPException):
@@ -161,9 +158,9 @@ class BenchCluster:
         return dict(msgspec.json.decode(body)) if status == 200 else {}
 
     def leader(self) -> str:
-        """Of what the peers say, the newest term counts."""
-        seen = [told for name in IDS if (told := self.status(name)) and told.get("leader")]
-        return str(max(seen, key=lambda told: int(told["term"]))["leader"])
+        """Return the leader according to the peer with the highest term."""
+        statuses = [status for name in IDS if (status := self.status(name)) and status.get("leader")]
+        return str(max(statuses, key=lambda status: int(status["term"]))["leader"])
 
     def follower(self) -> str:
         leader = self.leader()
@@ -179,21 +176,21 @@ class BenchCluster:
         for name in IDS:
             try:
                 wait_until(lambda name=name: self.is_ready(name), READY_TIMEOUT_S, f"peer {name} ready")  # type: ignore[misc]  # mypy: default of a lambda
-            except TimeoutError as late:
-                late.add_note(self._diagnostics(name))
+            except TimeoutError as error:
+                error.add_note(self._diagnostics(name))
                 raise
 
     def _diagnostics(self, name: str) -> str:
-        """The end of its log, and what it answers."""
+        """Return the tail of the peer's log and its cluster status."""
         log = (self.directory / f"{name}.log").read_text("utf-8", "replace")[-LOG_TAIL_CHARS:]
         return f"its log ends with:\n{log}\nit sees: {self.status(name)}"
 
 
-def wait_until(fact: Callable[[], object], within_s: float, what: str) -> float:
-    """Seconds until it was so. Raises TimeoutError."""
-    began = time.monotonic()
-    while not fact():
-        if time.monotonic() - began > within_s:
-            raise TimeoutError(f"not within {within_s:g} s: {what}")
+def wait_until(predicate: Callable[[], object], timeout_s: float, description: str) -> float:
+    """Poll until the predicate holds and return the elapsed seconds. Raises TimeoutError."""
+    started = time.monotonic()
+    while not predicate():
+        if time.monotonic() - started > timeout_s:
+            raise TimeoutError(f"not within {timeout_s:g} s: {description}")
         time.sleep(POLL_S)
-    return time.monotonic() - began
+    return time.monotonic() - started

@@ -1,8 +1,8 @@
-"""What it costs to hand an attempt to a worker thread and its result back: no-op handlers, no cluster.
+"""Measure the overhead of dispatching no-op attempts to worker threads, without a cluster.
 
-    python -m bench.dispatch [TASKS]
+Prints throughput and CPU time per task (user and system, all threads) at several concurrency levels.
 
-Told for several numbers of attempts held at once: tasks a second, and CPU time (user and system, all threads) a task.
+Usage: python -m bench.dispatch [TASKS]
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
 IN_FLIGHT = (1, 16, 64, 256)
 
 
-async def measure(tasks: int, held: int) -> tuple[float, float]:
-    """(tasks a second, CPU microseconds a task)."""
+async def measure(tasks: int, in_flight: int) -> tuple[float, float]:
+    """Return tasks per second and CPU microseconds per task."""
     loop = asyncio.get_running_loop()
     all_ended: asyncio.Future[None] = loop.create_future()
     started = ended = 0
@@ -29,7 +29,7 @@ async def measure(tasks: int, held: int) -> tuple[float, float]:
         name = TaskId(f"{started:026d}")
         pool.start(Attempt(name, "noop", b"{}", 1, 1, 300_000, 0, {}, "default", "default", "", {}, ""))
 
-    def on_done(_task: TaskId, _fence: int, _ending: AttemptOutcome) -> None:
+    def on_done(_task: TaskId, _fence: int, _outcome: AttemptOutcome) -> None:
         nonlocal ended
         ended += 1
         if started < tasks:
@@ -39,7 +39,7 @@ async def measure(tasks: int, held: int) -> tuple[float, float]:
 
     pool = WorkerPool(HandlerRegistry([Handler("noop", lambda: None)]), 2, 16, on_done, loop, max_processes=1)
     wall, cpu = time.perf_counter(), time.process_time()
-    for _ in range(min(held, tasks)):
+    for _ in range(min(in_flight, tasks)):
         start()
     await all_ended
     wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
@@ -50,9 +50,9 @@ async def measure(tasks: int, held: int) -> tuple[float, float]:
 def main() -> None:
     tasks = int(sys.argv[1]) if len(sys.argv) > 1 else 20_000
     print("held at once | tasks/s | CPU us a task")
-    for held in IN_FLIGHT:
-        pace, cpu_us = asyncio.run(measure(tasks, held))
-        print(f"{held:12} | {pace:7,.0f} | {cpu_us:13.1f}")
+    for in_flight in IN_FLIGHT:
+        rate, cpu_us = asyncio.run(measure(tasks, in_flight))
+        print(f"{in_flight:12} | {rate:7,.0f} | {cpu_us:13.1f}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Three members of etcd, to stand beside ours in the same run, where Debian's `etcd-server` is installed."""
+"""A local three-member etcd cluster for comparison benchmarks. It requires `etcd` on the PATH."""
 
 import shutil
 import subprocess
@@ -20,8 +20,8 @@ def is_installed() -> bool:
 
 @contextmanager
 def etcd(parent: Path) -> Iterator[int]:
-    """The port of one member, when all are there. Default settings, flushes on."""
-    folder = Path(tempfile.mkdtemp(prefix="etcd-bench-", dir=parent))
+    """Start etcd with default settings and yield one member's client port once it accepts writes."""
+    directory = Path(tempfile.mkdtemp(prefix="etcd-bench-", dir=parent))
     ports = free_ports(6)
     clients, peers = ports[:3], ports[3:]
     cluster = ",".join(f"m{n}=http://127.0.0.1:{port}" for n, port in enumerate(peers))
@@ -30,7 +30,7 @@ def etcd(parent: Path) -> Iterator[int]:
             [
                 "etcd",
                 f"--name=m{n}",
-                f"--data-dir={folder / str(n)}",
+                f"--data-dir={directory / str(n)}",
                 f"--listen-client-urls=http://127.0.0.1:{clients[n]}",
                 f"--advertise-client-urls=http://127.0.0.1:{clients[n]}",
                 f"--listen-peer-urls=http://127.0.0.1:{peers[n]}",
@@ -49,7 +49,7 @@ def etcd(parent: Path) -> Iterator[int]:
         for member in members:
             member.kill()
             member.wait()
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
 def _accepts_writes(port: int) -> bool:

@@ -1,4 +1,4 @@
-"""Events as a peer sends them, read while a figure is taken and looked at when it is over."""
+"""Record a peer's event stream during a measurement."""
 
 import http.client
 import threading
@@ -16,7 +16,7 @@ class _TaskEvent(msgspec.Struct):
 
 
 class EventRecorder:
-    """`GET path` at the first peer, from now on. Lines are kept as they come: decoding them would cost the figure."""
+    """Records an event stream from the first peer. Decoding is deferred so that it does not affect the measurement."""
 
     def __init__(self, cluster: BenchCluster, path: str) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", cluster.ports["a"])
@@ -31,21 +31,21 @@ class EventRecorder:
             self._lines.append(line)
 
     def events(self) -> list[LoggedTaskEvent]:
-        """All so far."""
+        """Return the events received so far."""
         return parse_events(list(self._lines))
 
 
 def parse_events(lines: list[bytes]) -> list[LoggedTaskEvent]:
-    """Of a stream of server-sent events about tasks. Raises RuntimeError if some are missing from it."""
-    seen = []
+    """Parse server-sent task events. Raises RuntimeError on any other event type, which indicates a gap."""
+    events = []
     index, n = 0, 0
     for line in lines:
-        word, _, said = line.decode().rstrip().partition(": ")
-        if word == "event" and said != "task":
-            raise RuntimeError(f"an event of another kind among those of tasks: {said}")
-        if word == "id":
-            index, n = map(int, said.split("."))
-        elif word == "data":
-            told = msgspec.json.decode(said, type=_TaskEvent)
-            seen.append(LoggedTaskEvent(index, n, told.kind, told.task, told.peer or ""))
-    return seen
+        field, _, value = line.decode().rstrip().partition(": ")
+        if field == "event" and value != "task":
+            raise RuntimeError(f"an event of another kind among those of tasks: {value}")
+        if field == "id":
+            index, n = map(int, value.split("."))
+        elif field == "data":
+            event = msgspec.json.decode(value, type=_TaskEvent)
+            events.append(LoggedTaskEvent(index, n, event.kind, event.task, event.peer or ""))
+    return events

@@ -1,4 +1,4 @@
-"""Handlers of the benchmark's own."""
+"""Handlers used by the benchmarks."""
 
 import time
 
@@ -9,15 +9,15 @@ CHECK_EVERY = 10_000
 
 @quorate.task("bench.hog", timeout=600)
 def hog(seconds: float) -> int:
-    """Plain Python that computes and never waits."""
-    until, turns = time.monotonic() + seconds, 0
+    """Run a CPU-bound Python loop for `seconds`."""
+    until, count = time.monotonic() + seconds, 0
     while time.monotonic() < until:
         for n in range(CHECK_EVERY):
-            turns += n & 1
-    return turns
+            count += n & 1
+    return count
 
 
 @quorate.task("bench.first_line")
 def first_line() -> float:
-    """When it began, by the wall clock of the machine that all peers share: seconds since 1970."""
+    """Return the Unix time at which the handler started."""
     return time.time()

@@ -1,4 +1,4 @@
-"""JSON over one kept connection: the least a client can cost."""
+"""A minimal JSON client that uses one keep-alive connection."""
 
 import http.client
 from collections.abc import Mapping
@@ -12,11 +12,11 @@ class JsonClient:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
 
     def request(self, method: str, path: str, body: object, headers: Mapping[str, str] | None = None) -> dict[str, Any]:
-        """Raises OSError, and RuntimeError for a refusal."""
-        sent = {"Content-Type": "application/json", **(headers or {})}
-        self._connection.request(method, path, msgspec.json.encode(body), sent)
-        answer = self._connection.getresponse()
-        told = answer.read()
-        if answer.status >= 300:
-            raise RuntimeError(f"{method} {path}: {answer.status} {told[:300]!r}")
-        return dict(msgspec.json.decode(told)) if told else {}
+        """Send a request and decode the response. Raises OSError, or RuntimeError on an error status."""
+        all_headers = {"Content-Type": "application/json", **(headers or {})}
+        self._connection.request(method, path, msgspec.json.encode(body), all_headers)
+        response = self._connection.getresponse()
+        content = response.read()
+        if response.status >= 300:
+            raise RuntimeError(f"{method} {path}: {response.status} {content[:300]!r}")
+        return dict(msgspec.json.decode(content)) if content else {}

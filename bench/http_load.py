@@ -1,9 +1,9 @@
-"""Requests over many connections, from a process of its own and as cheaply as Python can.
+"""A low-overhead HTTP load generator that runs as a separate process.
 
-    python -m bench.http_load SECONDS CONNECTIONS PORT ...
+Each connection submits the next task when the previous response arrives. The output is one JSON line with status counts
+and latency percentiles.
 
-Each connection sends the next task when the last one is answered. One JSON line on standard output: answers by status,
-seconds, and the latencies' p50 and p99.
+Usage: python -m bench.http_load SECONDS CONNECTIONS PORT ...
 """
 
 import asyncio
@@ -30,19 +30,19 @@ class LoadStats:
         self.statuses: Counter[int] = Counter()
         self.latencies_s: list[float] = []
 
-    def record(self, status: int, began: float) -> bool:
-        """Whether to go on."""
+    def record(self, status: int, started: float) -> bool:
+        """Record a response and return whether the run should continue."""
         now = time.perf_counter()
         if self.from_s <= now < self.until_s:
             self.statuses[status] += 1
-            self.latencies_s.append(now - began)
+            self.latencies_s.append(now - started)
         return now < self.until_s
 
 
 class Connection(asyncio.Protocol):
-    def __init__(self, load: LoadStats, ended: asyncio.Future[None]) -> None:
-        self._load = load
-        self._closed = ended
+    def __init__(self, stats: LoadStats, closed: asyncio.Future[None]) -> None:
+        self._load = stats
+        self._closed = closed
         self._buffer = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -75,19 +75,21 @@ class Connection(asyncio.Protocol):
 
 async def run(seconds: float, connections: int, ports: list[int]) -> dict[str, object]:
     loop = asyncio.get_running_loop()
-    load = LoadStats(seconds)
-    ends: list[asyncio.Future[None]] = []
+    stats = LoadStats(seconds)
+    closures: list[asyncio.Future[None]] = []
     for n in range(connections):
-        ended = loop.create_future()
-        ends.append(ended)
-        await loop.create_connection(lambda ended=ended: Connection(load, ended), "127.0.0.1", ports[n % len(ports)])  # type: ignore[misc]  # mypy: default of a lambda
-    await asyncio.gather(*ends)
-    took = sorted(load.latencies_s) or [0.0]
+        closed = loop.create_future()
+        closures.append(closed)
+        await loop.create_connection(
+            lambda closed=closed: Connection(stats, closed), "127.0.0.1", ports[n % len(ports)]
+        )  # type: ignore[misc]  # mypy: default of a lambda
+    await asyncio.gather(*closures)
+    latencies = sorted(stats.latencies_s) or [0.0]
     return {
-        "statuses": {str(status): count for status, count in load.statuses.items()},
+        "statuses": {str(status): count for status, count in stats.statuses.items()},
         "seconds": seconds,
-        "p50_ms": took[len(took) // 2] * 1000,
-        "p99_ms": took[len(took) * 99 // 100] * 1000,
+        "p50_ms": latencies[len(latencies) // 2] * 1000,
+        "p99_ms": latencies[len(latencies) * 99 // 100] * 1000,
     }
 
 

@@ -1,8 +1,8 @@
-"""How long the linearizability checker takes: histories of objects that exist, and the same with one answer changed.
+"""Time the linearizability checker on valid histories and on histories with one altered result.
 
-    python -m bench.linearizability [--quick]
+The benchmark is single-threaded. The "search" rows force the general search where a fast path would normally apply.
 
-No cluster and no disk: one thread of Python. `search` is the search alone, where a faster way would decide.
+Usage: python -m bench.linearizability [--quick]
 """
 
 import random
@@ -30,11 +30,14 @@ CASES = (
     ("queue", 5_000, 5, 1),
     ("queue, unique values", 100_000, 5, 1),
 )
-"""What it is (`drawn.KINDS`), operations asked, processes, keys. What the object refuses is not part of a history."""
+"""Each case gives the history kind and the numbers of operations, processes and keys.
+
+Rejected operations are omitted.
+"""
 
 
 def generate_history(kind: str, count: int, processes: int, keys: int) -> list[HistoryOperation]:
-    """The keys one after the other: they are judged by themselves."""
+    """Generate an independent history for each key and concatenate them."""
     return [
         msgspec.structs.replace(operation, key=key)
         for key in range(keys)
@@ -43,26 +46,34 @@ def generate_history(kind: str, count: int, processes: int, keys: int) -> list[H
 
 
 def with_stale_result(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    """Nine tenths down the history, somebody is told what was true at its beginning (and may be true again)."""
-    stale = next(each for each in operations[20:] if each.f in OPERATIONS_WITH_RESULT and each.result is not None)
+    """Replace a result at 90% of the history with an early one. The history may still be linearizable."""
+    stale = next(
+        operation
+        for operation in operations[20:]
+        if operation.f in OPERATIONS_WITH_RESULT and operation.result is not None
+    )
     last = len(operations) * 9 // 10
-    at = next(n for n in range(last, len(operations)) if operations[n].f == stale.f)
-    return [*operations[:at], msgspec.structs.replace(operations[at], result=stale.result), *operations[at + 1 :]]
+    index = next(n for n in range(last, len(operations)) if operations[n].f == stale.f)
+    return [
+        *operations[:index],
+        msgspec.structs.replace(operations[index], result=stale.result),
+        *operations[index + 1 :],
+    ]
 
 
 OPERATIONS_WITH_RESULT = ("read", "dequeue", "acquire")
 
 
-def print_timed(label: str, does: Callable[[], str]) -> None:
-    began = time.perf_counter()
-    told = does()
-    print(f"  {label:14} {time.perf_counter() - began:7.2f} s  {told}", flush=True)
+def print_timed(label: str, function: Callable[[], str]) -> None:
+    started = time.perf_counter()
+    result = function()
+    print(f"  {label:14} {time.perf_counter() - started:7.2f} s  {result}", flush=True)
 
 
 def run_checker(operations: Sequence[HistoryOperation], model: SequentialModel) -> str:
-    told = check(operations, model, SearchBudget(seconds=BUDGET_S))
-    part = "" if told.counterexample is None else f", shown by {len(told.counterexample.operations)} operations"
-    return told.result + part
+    result = check(operations, model, SearchBudget(seconds=BUDGET_S))
+    part = "" if result.counterexample is None else f", shown by {len(result.counterexample.operations)} operations"
+    return result.result + part
 
 
 def run_search(operations: Sequence[HistoryOperation], model: SequentialModel) -> str:

@@ -1,9 +1,8 @@
-"""A measured figure beside its floor.
+"""Benchmark measurements and their targets.
 
-Law: the floors are those of two idle cores and a disk that flushes in 0.3 ms. On less they scale, by what was measured
-while the figure itself was: rates fall, and times grow, with the share of two cores that was left to us or with how
-much slower the disk flushes, whichever is worse. A rate of `computing` needs no disk, and falls with the cores alone.
-Bytes, and what the cluster's own timers decide, do not scale.
+Targets assume two idle cores and an fsync latency of 0.3 ms. On a slower host, "rate" and "time" targets scale with the
+available CPU or the fsync latency, whichever is worse. "computing" targets scale with CPU only. "fixed" targets, such
+as memory sizes and timer-driven delays, do not scale.
 """
 
 from typing import Literal
@@ -18,16 +17,16 @@ RATES = ("rate", "computing")
 
 
 class HostCapacity(msgspec.Struct, frozen=True):
-    """What the machine could do while a figure was taken."""
+    """The host's capacity during a measurement."""
 
     available_cores: float
-    """Cores that nobody but the benchmark used."""
+    """Cores not used by processes outside the benchmark."""
     flush_ms: float
-    """fdatasync of a 4 KiB append, median."""
+    """Median fdatasync latency of a 4 KiB append."""
 
     @property
     def share(self) -> float:
-        """Of what the floors are stated for; 1.0 at most."""
+        """Capacity as a fraction of the reference host, capped at 1."""
         return min(1.0, self.available_cores / CORES, FLUSH_MS / self.flush_ms)
 
 
@@ -38,7 +37,7 @@ class Measurement(msgspec.Struct, frozen=True):
     unit: str
     host: HostCapacity
     target: float | None = None
-    """None: told for its own sake."""
+    """The required value, or None if the measurement is informational."""
     kind: TargetScaling = "fixed"
 
     @property
@@ -51,11 +50,11 @@ class Measurement(msgspec.Struct, frozen=True):
 
     @property
     def verdict(self) -> str:
-        floor = self.scaled_target
-        if floor is None:
+        target = self.scaled_target
+        if target is None:
             return ""
-        enough = self.value >= floor if self.kind in RATES else self.value <= floor
-        return "ok" if enough else "short"
+        met = self.value >= target if self.kind in RATES else self.value <= target
+        return "ok" if met else "short"
 
 
 def format_number(value: float | None) -> str:
@@ -64,18 +63,22 @@ def format_number(value: float | None) -> str:
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
-def format_row(figure: Measurement) -> str:
-    bound = "" if figure.target is None else (">= " if figure.kind in RATES else "<= ")
+def format_row(measurement: Measurement) -> str:
+    bound = "" if measurement.target is None else (">= " if measurement.kind in RATES else "<= ")
     return (
-        f"{figure.case:9} {figure.name:62} {format_number(figure.value):>8} {figure.unit:8}"
-        f"{bound + format_number(figure.target):>11} {format_number(figure.scaled_target):>8}"
-        f" {figure.host.available_cores:6.2f} {figure.host.flush_ms:6.2f}  {figure.verdict}"
+        f"{measurement.case:9} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
+        f"{bound + format_number(measurement.target):>11} {format_number(measurement.scaled_target):>8}"
+        f" {measurement.host.available_cores:6.2f} {measurement.host.flush_ms:6.2f}  {measurement.verdict}"
     )
 
 
 HEADER = f"{'case':9} {'figure':62} {'measured':>8} {'':8}{'floor':>11} {'scaled':>8} {'cores':>6} {'flush':>6}"
-"""`cores`: left to us meanwhile; `flush`: median ms meanwhile."""
+"""The last two columns show the available cores and the median fsync milliseconds during the measurement."""
 
 
-def to_json(figure: Measurement) -> dict[str, object]:
-    return {**msgspec.to_builtins(figure), "scaled_floor": figure.scaled_target, "verdict": figure.verdict}
+def to_json(measurement: Measurement) -> dict[str, object]:
+    return {
+        **msgspec.to_builtins(measurement),
+        "scaled_floor": measurement.scaled_target,
+        "verdict": measurement.verdict,
+    }

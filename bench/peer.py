@@ -1,13 +1,12 @@
-"""One peer as `quorate peer` runs it, with a finer watch on its loop and, on request, operations proposed inside it.
+"""An instrumented peer that reads control commands from standard input and replies with JSON lines.
 
-    python -m bench.peer FILE ID
+Usage: python -m bench.peer FILE ID
 
-Lines on standard input are wishes, each answered with one JSON line on standard output:
-- `lag`: how late the loop was since last asked (count, p50, p99, max in ms), the most CPU time between two looks, the
-  longest garbage collection and the sum of all;
-- `propose COUNT IN_FLIGHT`;
-- `snapshot`;
-- `state`: leader, term, snapshots taken.
+Commands:
+- `lag`: event-loop lag, CPU bursts and garbage collection times since the last call, in milliseconds.
+- `propose COUNT IN_FLIGHT`: propose commands in-process and report the throughput.
+- `snapshot`: start a snapshot.
+- `state`: the leader, the term and the number of snapshots taken.
 """
 
 import asyncio
@@ -29,48 +28,50 @@ from quorate.scheduling.model.task import TaskId
 PROBE_S = 0.005
 OP_BYTES = 100
 OP_REASON = "x" * 24
-"""Fills an operation up to `OP_BYTES`: peer, numbers, the id of a task and this."""
+"""Padding that brings an encoded operation to `OP_BYTES`."""
 OP_DEADLINE_S = 60.0
 
 
 class LagSampler:
-    """How late a timer was, 200 times a second."""
+    """Samples event-loop lag 200 times per second."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._lag_ms: list[float] = []
         self._busy_ms = 0.0
-        """The most CPU time that the loop's thread spent between two looks: what of a stall is our own doing."""
+        """Maximum CPU time of the loop thread between samples, which separates its own work from OS delays."""
         self._cpu_s = time.thread_time()
         self._schedule()
 
     def _schedule(self) -> None:
         due = self._loop.time() + PROBE_S
 
-        def ring() -> None:
+        def sample() -> None:
             self._lag_ms.append((self._loop.time() - due) * 1000)
             before_s, self._cpu_s = self._cpu_s, time.thread_time()
             self._busy_ms = max(self._busy_ms, (self._cpu_s - before_s) * 1000)
             self._schedule()
 
-        self._loop.call_at(due, ring)
+        self._loop.call_at(due, sample)
 
     def collect(self) -> dict[str, float]:
-        late, self._lag_ms = sorted(self._lag_ms) or [0.0], []
+        lags, self._lag_ms = sorted(self._lag_ms) or [0.0], []
         busy_ms, self._busy_ms = self._busy_ms, 0.0
-        last = len(late) - 1
+        last = len(lags) - 1
         return {
             "busy_max": busy_ms,
-            "count": len(late),
-            "p50": late[last // 2],
-            "p99": late[last * 99 // 100],
-            "max": late[-1],
+            "count": len(lags),
+            "p50": lags[last // 2],
+            "p99": lags[last * 99 // 100],
+            "max": lags[-1],
         }
 
 
 class ProposalLoad:
-    """Operations of this peer, so many unanswered at once: commands that are decided, committed and refused, since the
-    task they speak of never was. What is measured is the way through the log, not what a command does."""
+    """Proposes commands with a fixed number in flight.
+
+    Each command cancels a nonexistent task, so it is committed but costs almost nothing to apply.
+    """
 
     def __init__(self, node: Node, count: int, in_flight: int) -> None:
         self._node = node
@@ -82,10 +83,10 @@ class ProposalLoad:
         self._fill_scheduled = False
 
     async def run(self) -> dict[str, float]:
-        count, began, cpu = self._remaining, time.perf_counter(), time.process_time()
+        count, started, cpu = self._remaining, time.perf_counter(), time.process_time()
         self._fill()
         await self._done
-        wall_s = time.perf_counter() - began
+        wall_s = time.perf_counter() - started
         return {"per_s": count / wall_s, "cpu_us": (time.process_time() - cpu) / count * 1e6, "odd": self._unexpected}
 
     def _fill(self) -> None:
@@ -122,19 +123,19 @@ class ControlCommands:
         if phase == "start":
             self._gc_started = now
         else:
-            took_ms = (now - self._gc_started) * 1000
-            self._gc_ms = max(self._gc_ms, took_ms)
-            self._gc_sum_ms += took_ms
+            duration_ms = (now - self._gc_started) * 1000
+            self._gc_ms = max(self._gc_ms, duration_ms)
+            self._gc_sum_ms += duration_ms
 
-    async def handle(self, wish: str, words: list[str]) -> object:
+    async def handle(self, command: str, arguments: list[str]) -> object:
         raft = self._node.peer.raft
-        if wish == "lag":
-            told = {**self._lag.collect(), "gc_max": self._gc_ms, "gc_sum": self._gc_sum_ms}
+        if command == "lag":
+            stats = {**self._lag.collect(), "gc_max": self._gc_ms, "gc_sum": self._gc_sum_ms}
             self._gc_ms = self._gc_sum_ms = 0.0
-            return told
-        if wish == "propose":
-            return await ProposalLoad(self._node, int(words[0]), int(words[1])).run()
-        if wish == "snapshot":
+            return stats
+        if command == "propose":
+            return await ProposalLoad(self._node, int(arguments[0]), int(arguments[1])).run()
+        if command == "snapshot":
             raft.snapshot_now()
             self._node.driver.wake()
             return {"asked": True}
@@ -145,17 +146,17 @@ async def serve(file: Path, peer_id: str) -> None:
     loop = asyncio.get_running_loop()
     node = Node(load(file, peer_id), peer_id)
     await node.start(tune_gc)
-    wishes = ControlCommands(node, loop)
+    commands = ControlCommands(node, loop)
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    tell: Callable[[str], object] = sys.stdout.write
+    write: Callable[[str], object] = sys.stdout.write
     while line := await reader.readline():
-        wish, *words = line.decode().split()
-        tell(msgspec.json.encode(await wishes.handle(wish, words)).decode() + "\n")
+        command, *arguments = line.decode().split()
+        write(msgspec.json.encode(await commands.handle(command, arguments)).decode() + "\n")
         sys.stdout.flush()
     await node.stop()
 
 
 if __name__ == "__main__":
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))  # standard output is for answers
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))  # Standard output carries the replies.
     asyncio.run(serve(Path(sys.argv[1]), sys.argv[2]))

@@ -1,7 +1,6 @@
-"""What the machine itself can do, measured in the same run.
+"""Measure the host's capacity during a benchmark run.
 
-Law: probed with the calls the peers make, on the disk they use; and while a figure is taken, what everybody else on the
-machine used meanwhile is subtracted, not guessed.
+The probes use the same system calls and disk as the peers. CPU time used by other processes is measured and subtracted.
 """
 
 import os
@@ -22,9 +21,9 @@ CALLS = 500_000
 SPIN_S = 0.5
 TICKS_S = os.sysconf("SC_CLK_TCK")
 IDLE_COLUMNS = (3, 4)
-"""Of the `cpu` line of /proc/stat: idle, iowait."""
+"""The idle and iowait columns of the `cpu` line in /proc/stat."""
 CPU_COLUMNS = 8
-"""... and what is counted at all: user, nice, system, idle, iowait, irq, softirq, steal. The rest is in these."""
+"""Number of columns to read from that line. The guest columns after them are already included in user and nice."""
 
 _SPIN = f"""
 import time
@@ -42,67 +41,67 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as end:
 """
 
 
-def flush_ms(folder: Path) -> float:
-    """fdatasync of an append as the log makes it, median."""
-    return measure_flush_latency(folder).p50_ms
+def flush_ms(directory: Path) -> float:
+    """Return the median fdatasync latency of a WAL-style append."""
+    return measure_flush_latency(directory).p50_ms
 
 
 def round_trip_us() -> float:
-    """256 bytes to another process over loopback TCP and back, median."""
+    """Return the median loopback TCP round trip of 256 bytes to another process."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         child = subprocess.Popen([sys.executable, "-c", _ECHO, str(server.getsockname()[1])])
-        end, _ = server.accept()
-    took: list[float] = []
-    with end:
-        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection, _ = server.accept()
+    samples: list[float] = []
+    with connection:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for _ in range(ROUND_TRIPS):
-            began = time.perf_counter()
-            end.sendall(bytes(256))
-            end.recv(4096)
-            took.append(time.perf_counter() - began)
+            started = time.perf_counter()
+            connection.sendall(bytes(256))
+            connection.recv(4096)
+            samples.append(time.perf_counter() - started)
     child.wait()
-    return sorted(took)[len(took) // 2] * 1e6
+    return sorted(samples)[len(samples) // 2] * 1e6
 
 
 def call_ns() -> float:
-    """Of an empty Python function, the best of five: tells a slower processor from slower code."""
+    """Time an empty Python call (best of five), to distinguish a slower CPU from slower code."""
     return min(timeit.repeat(lambda: None, number=CALLS, repeat=5)) / CALLS * 1e9
 
 
 def idle_cores() -> float:
-    """What as many spinning processes as there are cores get of them."""
+    """Estimate the idle cores by running one busy process per core."""
     command = [sys.executable, "-S", "-c", _SPIN]
     spinning = [subprocess.Popen(command, stdout=subprocess.PIPE) for _ in range(os.cpu_count() or 1)]
-    got_s = sum(float(child.communicate()[0]) for child in spinning)
-    return min(float(len(spinning)), got_s / SPIN_S)
+    cpu_s = sum(float(child.communicate()[0]) for child in spinning)
+    return min(float(len(spinning)), cpu_s / SPIN_S)
 
 
 class HostMonitor:
-    """What was used while it was open. `machine` and `own_cores` may be asked when it is closed."""
+    """Measures resource use over a period. `host` and `own_cores` are available after `close()`."""
 
-    def __init__(self, folder: Path) -> None:
-        self._directory = folder
-        self._flush_before_ms = flush_ms(folder)
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._flush_before_ms = flush_ms(directory)
         self._first_sample = _CpuSample()
 
     def close(self) -> None:
-        ended = _CpuSample()
-        wall_s = ended.at - self._first_sample.at
-        self.own_cores = (ended.own_s - self._first_sample.own_s) / wall_s
-        others = max(0.0, (ended.busy_s - self._first_sample.busy_s) / wall_s - self.own_cores)
+        sample = _CpuSample()
+        wall_s = sample.at - self._first_sample.at
+        self.own_cores = (sample.own_s - self._first_sample.own_s) / wall_s
+        others = max(0.0, (sample.busy_s - self._first_sample.busy_s) / wall_s - self.own_cores)
         cores_left = max(0.05, (os.cpu_count() or 1) - others)
         self.host = HostCapacity(
             available_cores=round(cores_left, 2),
-            # The lesser: what we have just started ourselves may still be writing.
+            # Use the lower value, because the benchmark's own writes may still be in progress.
             flush_ms=round(min(self._flush_before_ms, flush_ms(self._directory)), 3),
         )
 
 
 @contextmanager
-def monitor_host(folder: Path) -> Iterator[HostMonitor]:
-    watching = HostMonitor(folder)
-    yield watching
-    watching.close()
+def monitor_host(directory: Path) -> Iterator[HostMonitor]:
+    monitor = HostMonitor(directory)
+    yield monitor
+    monitor.close()
 
 
 class _CpuSample:
@@ -114,7 +113,7 @@ class _CpuSample:
 
 
 def _cpu_s_of_tree(root: int) -> float:
-    """CPU time of a process and all its descendants, those that ended included."""
+    """Return the CPU time of a process and all its descendants, including those that have exited."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
     for entry in Path("/proc").iterdir():
@@ -123,10 +122,10 @@ def _cpu_s_of_tree(root: int) -> float:
         try:
             fields = (entry / "stat").read_text().rpartition(")")[2].split()
         except OSError:
-            continue  # it has just ended
+            continue  # The process has just exited.
         process = int(entry.name)
         parents[process] = int(fields[1])
-        ticks[process] = sum(map(int, fields[11:15]))  # utime, stime, and those of children waited for
+        ticks[process] = sum(map(int, fields[11:15]))  # utime, stime, cutime, cstime
     return sum(ticks[process] for process in ticks if _is_descendant(process, root, parents)) / TICKS_S
 
 
@@ -137,7 +136,7 @@ def _is_descendant(process: int, root: int, parents: dict[int, int]) -> bool:
 
 
 def resident_mb(process: int) -> float:
-    """Memory a process holds (VmRSS), in MB of 1,000,000 bytes."""
+    """Return a process's resident memory (VmRSS) in decimal megabytes."""
     for line in Path(f"/proc/{process}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024 / 1e6

@@ -1,7 +1,9 @@
-"""The shell of one real process: event loop, sockets, TLS, disk, SQLite, threads, HTTP and configuration.
+"""The runtime of a real peer: event loop, sockets, TLS, disk, SQLite, threads, HTTP and configuration.
 
-Law: everything the outside world does to a peer enters here and is turned into a step of `consensus.Peer`; every
-effect a peer asks for is carried out here. This layer makes no decision about tasks or about the cluster: what could
-be decided without a socket, a disk or a thread belongs one layer down, where the simulator runs the same code. It
-never imports `netsim`, and `boot` is the only file that wires parts together.
+This package turns external input into steps of `consensus.Peer` and performs the I/O that the peer requests.
+
+Invariants:
+- This layer makes no decisions about tasks or the cluster. Logic that needs no socket, disk or thread belongs in
+  `consensus`, where the simulator also runs it.
+- It never imports `netsim`, and only `server` wires the components together.
 """

@@ -1,7 +1,7 @@
-"""Is this machine, and what can be seen of the cluster from it, fit to run a peer?
+"""The checks behind `quorate doctor`: configuration, host, disk and connectivity.
 
-Law: looks, and leaves nothing behind; every finding says what was measured, against what, and what to do. What
-forbids a start is a problem, what will hurt later a warning. Nothing here is needed for running.
+A condition that prevents startup is a problem. One that may cause trouble later is a warning. Each diagnostic gives the
+measured value, the threshold and a fix. The checks leave no files behind.
 """
 
 import importlib.util
@@ -25,10 +25,10 @@ from quorate.node.settings import resolve_placement, resolve_policy, resolve_rec
 from quorate.node.system import plugins
 
 SLOW_FLUSH_MS = 5.0
-"""Every acknowledged write waits for at least one flush; a good disk takes a tenth of this."""
+"""Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
 MIN_PYTHON = (3, 11)
 SPARE_FILES = 256
-"""Open files of a peer besides its connections: log segments, history, modules."""
+"""File descriptors needed in addition to connections, for WAL segments, history and modules."""
 
 Severity = Literal["ok", "warning", "problem"]
 
@@ -36,24 +36,24 @@ Severity = Literal["ok", "warning", "problem"]
 class Diagnostic(msgspec.Struct, frozen=True):
     level: Severity
     what: str
-    """The thing looked at, e.g. `flush latency of data/a`."""
+    """The subject of the check, such as `flush latency of data/a`."""
     detail: str
     fix: str = ""
-    """Empty when there is nothing to do."""
+    """The suggested action. Empty if the check passed."""
 
 
 def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
-    """A cluster file and everything behind it; a file that cannot be used gives its problems as findings."""
+    """Load a cluster file and run all checks. Errors in the file are returned as diagnostics."""
     try:
         config = load(path)
-    except ConfigError as bad:
-        return [_from_problem("problem", problem) for problem in bad.problems]
-    shape = f"{len(config.peers)} peers, cluster {config.cluster!r}"
-    return [Diagnostic("ok", "cluster file", shape), *check(config, peer_id)]
+    except ConfigError as error:
+        return [_from_problem("problem", problem) for problem in error.problems]
+    summary = f"{len(config.peers)} peers, cluster {config.cluster!r}"
+    return [Diagnostic("ok", "cluster file", summary), *check(config, peer_id)]
 
 
 def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]:
-    """Findings for one peer of this machine, or for all peers whose addresses are of this machine alone."""
+    """Run all checks for one peer or, by default, for all peers with loopback addresses."""
     findings = [_from_problem("warning", warning) for warning in config.warnings]
     findings += [_check_python(), _check_pysyncobj(), _check_open_files(config)]
     findings += [_check_module(config, name) for name in config.modules]
@@ -75,8 +75,8 @@ def _local_peers(config: ClusterConfig, peer_id: str | None) -> list[PeerConfig]
 
 
 def _from_problem(level: Severity, problem: ConfigProblem) -> Diagnostic:
-    place = f"{problem.file}:{problem.line}" if problem.line else problem.file
-    return Diagnostic(level, f"{place} {problem.key}".rstrip(), problem.message, problem.fix)
+    location = f"{problem.file}:{problem.line}" if problem.line else problem.file
+    return Diagnostic(level, f"{location} {problem.key}".rstrip(), problem.message, problem.fix)
 
 
 def _check_python() -> Diagnostic:
@@ -89,61 +89,61 @@ def _check_python() -> Diagnostic:
 def _check_pysyncobj() -> Diagnostic:
     try:
         pysyncobj_adapter.audited_code()
-    except pysyncobj_adapter.UnauditedEngineError as unaudited:
-        what, _, fix = str(unaudited).partition("; ")
-        return Diagnostic("problem", "pysyncobj", what, fix)
+    except pysyncobj_adapter.UnauditedEngineError as error:
+        subject, _, fix = str(error).partition("; ")
+        return Diagnostic("problem", "pysyncobj", subject, fix)
     return Diagnostic("ok", "pysyncobj", "0.3.17, byte for byte the one that was audited")
 
 
 def _check_open_files(config: ClusterConfig) -> Diagnostic:
-    limit, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = 2 * config.limits.connections + SPARE_FILES
     detail = f"{limit:,}; two ports of {config.limits.connections:,} connections need {needed:,}"
     if limit != resource.RLIM_INFINITY and limit < needed:
-        most_told = "any number" if most == resource.RLIM_INFINITY else f"up to {most:,}"
-        fix = f"ulimit -n {needed} ({most_told} allowed here), or lower `limits.connections`"
+        ceiling = "any number" if hard_limit == resource.RLIM_INFINITY else f"up to {hard_limit:,}"
+        fix = f"ulimit -n {needed} ({ceiling} allowed here), or lower `limits.connections`"
         return Diagnostic("warning", "open-file limit", detail, fix)
     return Diagnostic("ok", "open-file limit", detail)
 
 
 def _check_module(config: ClusterConfig, name: str) -> Diagnostic:
-    """Only the outermost package is looked for: finding more would run its code."""
-    folder = str(Path(config.source.file).parent)
-    outermost = name.partition(".")[0]
-    sys.path.insert(0, folder)
+    """Check that the module's top-level package exists. Locating a submodule would execute user code."""
+    directory = str(Path(config.source.file).parent)
+    package = name.partition(".")[0]
+    sys.path.insert(0, directory)
     try:
-        found = importlib.util.find_spec(outermost) is not None
+        found = importlib.util.find_spec(package) is not None
     except (ImportError, ValueError):
         found = False
     finally:
-        sys.path.remove(folder)
+        sys.path.remove(directory)
     if found:
-        return Diagnostic("ok", f"module {name}", f"{outermost} is there")
-    fix = f"install it, or put it into {folder}"
-    return Diagnostic("problem", f"module {name}", f"no module {outermost!r} on this machine", fix)
+        return Diagnostic("ok", f"module {name}", f"{package} is there")
+    fix = f"install it, or put it into {directory}"
+    return Diagnostic("problem", f"module {name}", f"no module {package!r} on this machine", fix)
 
 
 def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
-    """Loaded, as a starting peer would load them: finding out costs no less."""
+    """Load and resolve the plugins in the same way as a starting peer."""
     try:
         found = {kind.group: plugins.load(kind) for kind in plugins.KINDS}
     except plugins.PluginError as bad:
         yield Diagnostic("problem", "plug-ins", str(bad), "mend or uninstall it; no peer starts here with it")
         return
-    for group, own in found.items():
-        if own:
-            yield Diagnostic("ok", f"plug-ins {group}", ", ".join(own))
-    named: tuple[tuple[plugins.PluginKind, Callable[[ClusterConfig, Mapping[str, Any]], object]], ...] = (
+    for group, installed in found.items():
+        if installed:
+            yield Diagnostic("ok", f"plug-ins {group}", ", ".join(installed))
+    resolvers: tuple[tuple[plugins.PluginKind, Callable[[ClusterConfig, Mapping[str, Any]], object]], ...] = (
         (plugins.STRATEGIES, resolve_placement),
         (plugins.POLICIES, resolve_policy),
         (plugins.RECOVERIES, resolve_recoveries),
         (plugins.STORAGES, resolve_storage),
     )
-    for kind, look_up in named:
+    for kind, resolve in resolvers:
         try:
-            look_up(config, found[kind.group])
-        except ConfigError as unknown:
-            yield from (_from_problem("problem", problem) for problem in unknown.problems)
+            resolve(config, found[kind.group])
+        except ConfigError as error:
+            yield from (_from_problem("problem", problem) for problem in error.problems)
 
 
 def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
@@ -151,8 +151,8 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
     yield from (_from_problem("problem", problem) for problem in problems)
     yield from (_from_problem("warning", warning) for warning in warnings)
     if not problems:
-        told = "certificate, key, tokens and data folder" if config.tls else "data folder"
-        yield Diagnostic("ok", f"files of peer {peer.id}", f"{told} can be used")
+        detail = "certificate, key, tokens and data folder" if config.tls else "data folder"
+        yield Diagnostic("ok", f"files of peer {peer.id}", f"{detail} can be used")
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
     if mode & 0o022:
         fix = f"chmod 700 {peer.data}"
@@ -160,78 +160,80 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
 
 
 def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
-    folder = _nearest_existing(peer.data)
-    free = shutil.disk_usage(folder).free
-    floor = config.limits.free_disk_bytes
-    what = f"free space for {peer.data}"
-    detail = f"{_format_size(free)}; below {_format_size(floor)} new tasks are refused"
-    if free < floor:
-        yield Diagnostic("problem", what, detail, "free some, or lower `limits.free_disk_bytes`")
-    elif free < 10 * floor:
-        yield Diagnostic("warning", what, detail, "free some")
+    directory = _nearest_existing(peer.data)
+    free = shutil.disk_usage(directory).free
+    minimum = config.limits.free_disk_bytes
+    subject = f"free space for {peer.data}"
+    detail = f"{_format_size(free)}; below {_format_size(minimum)} new tasks are refused"
+    if free < minimum:
+        yield Diagnostic("problem", subject, detail, "free some, or lower `limits.free_disk_bytes`")
+    elif free < 10 * minimum:
+        yield Diagnostic("warning", subject, detail, "free some")
     else:
-        yield Diagnostic("ok", what, detail)
-    yield _check_flush_latency(peer, folder)
+        yield Diagnostic("ok", subject, detail)
+    yield _check_flush_latency(peer, directory)
 
 
-def _check_flush_latency(peer: PeerConfig, folder: Path) -> Diagnostic:
-    what = f"flush latency of {peer.data}"
+def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
+    subject = f"flush latency of {peer.data}"
     try:
-        latency = measure_flush_latency(folder)
+        latency = measure_flush_latency(directory)
     except OSError as failure:
-        return Diagnostic("problem", what, f"cannot write in {folder}: {failure.strerror}", "give this user the folder")
+        return Diagnostic(
+            "problem", subject, f"cannot write in {directory}: {failure.strerror}", "give this user the folder"
+        )
     detail = f"p50 {latency.p50_ms:.2f} ms, p99 {latency.p99_ms:.2f} ms over {latency.flushes} flushes"
     if latency.p50_ms > SLOW_FLUSH_MS:
         fix = "every acknowledged write waits for this: use a local SSD"
-        return Diagnostic("warning", what, f"{detail}; expected a p50 under {SLOW_FLUSH_MS:g} ms", fix)
-    return Diagnostic("ok", what, detail)
+        return Diagnostic("warning", subject, f"{detail}; expected a p50 under {SLOW_FLUSH_MS:g} ms", fix)
+    return Diagnostic("ok", subject, detail)
 
 
 def _check_other_peers(config: ClusterConfig, peer_id: str | None) -> Iterator[Diagnostic]:
     others = [peer for peer in config.peers if peer.id != peer_id]
-    trust = reachability.load_credentials(config, peer_id)
-    looks = [(look, peer) for peer in others for look in (_check_raft_port, _check_http_port)]
-    if not looks:
+    credentials = reachability.load_credentials(config, peer_id)
+    probes = [(probe, peer) for peer in others for probe in (_check_raft_port, _check_http_port)]
+    if not probes:
         return
     with ThreadPoolExecutor(max_workers=8) as pool:
-        yield from pool.map(lambda each: each[0](config, each[1], trust), looks)
+        yield from pool.map(lambda job: job[0](config, job[1], credentials), probes)
 
 
-def _check_raft_port(config: ClusterConfig, peer: PeerConfig, trust: reachability.ProbeCredentials) -> Diagnostic:
-    what = f"peer {peer.id}, Raft at {peer.raft}"
+def _check_raft_port(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> Diagnostic:
+    subject = f"peer {peer.id}, Raft at {peer.raft}"
     try:
-        told = reachability.probe_raft(config, peer, trust)
+        detail = reachability.probe_raft(config, peer, credentials)
     except reachability.ProbeError as failure:
-        return Diagnostic("warning", what, str(failure), failure.fix)
-    return Diagnostic("ok", what, told)
+        return Diagnostic("warning", subject, str(failure), failure.fix)
+    return Diagnostic("ok", subject, detail)
 
 
-def _check_http_port(config: ClusterConfig, peer: PeerConfig, trust: reachability.ProbeCredentials) -> Diagnostic:
-    what = f"peer {peer.id}, HTTP at {peer.http}"
+def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> Diagnostic:
+    subject = f"peer {peer.id}, HTTP at {peer.http}"
     try:
-        clock = reachability.probe_clock(config, peer, trust)
+        clock = reachability.probe_clock(config, peer, credentials)
     except reachability.ProbeError as failure:
-        return Diagnostic("warning", what, str(failure), failure.fix)
+        return Diagnostic("warning", subject, str(failure), failure.fix)
     if clock is None:
         return Diagnostic(
-            "warning", what, "answers, but does not tell its time", "check that it is a peer of this cluster"
+            "warning", subject, "answers, but does not tell its time", "check that it is a peer of this cluster"
         )
-    most_ms = config.timeouts.max_skew_s * 1000
-    least_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)
+    max_skew_ms = config.timeouts.max_skew_s * 1000
+    min_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)
     detail = f"reachable; its clock is {clock.ahead_ms:+.0f} ms from ours, give or take {clock.uncertainty_ms:.0f} ms"
-    if least_skew_ms > most_ms:
+    if min_skew_ms > max_skew_ms:
         fix = "set both clocks by NTP (e.g. chrony)"
-        return Diagnostic("problem", what, f"{detail}; expected at most {most_ms:g} ms", fix)
-    if least_skew_ms > most_ms / 2:
+        return Diagnostic("problem", subject, f"{detail}; expected at most {max_skew_ms:g} ms", fix)
+    if min_skew_ms > max_skew_ms / 2:
         return Diagnostic(
-            "warning", what, f"{detail}; at {most_ms:g} ms it may no longer lead", "set both clocks by NTP"
+            "warning", subject, f"{detail}; at {max_skew_ms:g} ms it may no longer lead", "set both clocks by NTP"
         )
-    return Diagnostic("ok", what, detail)
+    return Diagnostic("ok", subject, detail)
 
 
-def _nearest_existing(folder: Path) -> Path:
-    """The folder, or the nearest one above it that is there: it will be made on the same disk."""
-    return next(path for path in (folder, *folder.parents) if os.path.exists(path))
+def _nearest_existing(directory: Path) -> Path:
+    """Return the directory or its nearest existing ancestor."""
+    return next(path for path in (directory, *directory.parents) if os.path.exists(path))
 
 
 def _format_size(count: int) -> str:

@@ -1,7 +1,7 @@
-"""The loop that steps one peer in real time.
+"""Drive `Peer.step()` from the asyncio event loop.
 
-Law: however many inputs arrive in one turn of the loop, the peer is stepped once after them; and never later than it
-asked to be.
+Invariant: all input from one loop iteration results in a single step, and the next step is scheduled no later than
+`Peer.wake_at()`.
 """
 
 import asyncio
@@ -10,17 +10,19 @@ from collections.abc import Callable
 from quorate.consensus.peer import Peer
 
 MIN_SLEEP_S = 0.0005
-"""A peer that asks to be stepped at once has had its step; anything sooner would only heat the machine."""
+"""Minimum timer delay, which prevents busy looping when the peer requests an immediate step."""
 
 
 class EventLoopDriver:
-    """`wake()` after every input. `failed(error)` is called once if a step raises: a bug of ours, and fatal to the
-    peer."""
+    """Schedules a peer's steps. Call `wake()` after every input.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, peer: Peer, failed: Callable[[BaseException], None]) -> None:
+    An exception in a step is fatal: the driver stops and calls `on_error` once.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, peer: Peer, on_error: Callable[[BaseException], None]) -> None:
         self._loop = loop
         self._peer = peer
-        self._on_error = failed
+        self._on_error = on_error
         self._step_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
@@ -42,14 +44,14 @@ class EventLoopDriver:
             return
         try:
             self._peer.step()
-        except Exception as error:  # noqa: BLE001 - whatever it is, the state of this peer can no longer be trusted
+        except Exception as error:  # noqa: BLE001 - any error may leave the peer's state inconsistent
             self.stop()
             self._on_error(error)
             return
         self._schedule_timer(self._peer.wake_at())
 
     def _schedule_timer(self, wake_at: float) -> None:
-        """A timer that fires too early is harmless (one more step), so it is moved only when it would fire too late."""
+        """Reschedule the timer only if it would fire too late. Firing early just causes an extra step."""
         if wake_at >= self._timer_at and self._timer is not None:
             return
         if self._timer is not None:
@@ -58,9 +60,9 @@ class EventLoopDriver:
             self._timer = None
             self._timer_at = wake_at
             return
-        nap_s = max(MIN_SLEEP_S, wake_at - self._peer.now())
+        delay_s = max(MIN_SLEEP_S, wake_at - self._peer.now())
         self._timer_at = wake_at
-        self._timer = self._loop.call_later(nap_s, self._on_timer)
+        self._timer = self._loop.call_later(delay_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None

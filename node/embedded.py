@@ -1,10 +1,7 @@
-"""A peer inside somebody's own program: `quorate.Peer`.
+"""`quorate.Peer`, a peer embedded in an application.
 
-Law: it behaves as the `quorate peer` process does, without touching the host's signals, logging or event loop policy.
-Its log goes to the host's `logging`, under `quorate`.
-In an asyncio program it runs on the running loop (`async with`); anywhere else on a thread of its own (`with`).
-What it does set for the whole interpreter, because its heartbeats depend on it: the switch interval of threads. The
-garbage collector stays the host's. With handlers of the file's `modules`, the file's folder is put on `sys.path`.
+Invariant: an embedded peer behaves like a `quorate peer` process, but leaves the application's signal handlers, logging
+handlers, event loop policy and garbage collector unchanged.
 """
 
 import asyncio
@@ -21,18 +18,28 @@ from quorate.scheduling.model.handler import Handler, HandlerDefinition
 
 
 class Peer:
-    """One peer of a cluster, embedded.
+    """A cluster member that runs inside your application.
 
-    config: the cluster file's path, or a loaded `ClusterConfig`. peer_id: which of its peers this process is.
-    handlers: functions decorated with `@quorate.task`, besides those of the file's `modules`. found: found the cluster
-    without hearing every listed peer.
+    With `async with`, the peer runs on the current event loop. With `with`, it runs in a background thread. Entering
+    either block raises the same exceptions as `start`.
 
-    ```python
-    async with quorate.Peer("cluster.yaml", "a", handlers=[charge]) as peer: ...   # in an asyncio program
-    with quorate.Peer("cluster.yaml", "a", handlers=[charge]) as peer: ...         # in any other
-    ```
-    Raises ConfigError for a file that cannot work; on start OSError for a folder or port that cannot be used,
-    UnusableModule for handlers that cannot be loaded, and what names the damage for a data folder that is not sound.
+    The peer logs to the `quorate` logger. It lowers the interpreter's thread switch interval to keep heartbeats on
+    time. If the cluster file lists `modules`, the file's directory is added to `sys.path`.
+
+    Args:
+        config: Path of the cluster file, or a `ClusterConfig`.
+        peer_id: ID of this peer in the cluster file.
+        handlers: `@quorate.task` functions to serve in addition to those in the file's `modules`.
+        bootstrap: Form a new cluster without waiting for every listed peer.
+
+    Raises:
+        ConfigError: The configuration is invalid.
+
+    Example:
+        ```python
+        with quorate.Peer("cluster.yaml", "a", handlers=[charge]) as peer:
+            client = quorate.Client([peer.url])
+        ```
     """
 
     def __init__(
@@ -56,24 +63,41 @@ class Peer:
 
     @property
     def url(self) -> str:
-        """Where this peer answers HTTP: an endpoint for `quorate.Client([peer.url])`."""
+        """The base URL of this peer's HTTP API, for use with `quorate.Client`."""
         return f"{self.config.http_scheme}://{self.config.peer(self.id).http}"
 
-    # --- in an asyncio program --------------------------------------------------------------------------------------
+    # --- On the application's event loop ---
 
     async def start(self) -> None:
+        """Start the peer on the running event loop. This does not wait for a quorum.
+
+        A corrupt data directory raises an error that names the affected file.
+
+        Raises:
+            OSError: The data directory or a port is unavailable.
+            DirectoryInUseError: Another peer is using the data directory.
+            HandlerModuleError: A module in `modules` cannot be imported or has no handlers.
+            PluginError: An installed plugin is invalid.
+        """
         configure_embedded_logging()
         self._node = Node(self.config, self.id, self._handlers, bootstrap=self._bootstrap)
         await self._node.start()
 
     async def stop(self) -> None:
-        """Graceful, within the file's `stop_s`. Nothing happens if it does not run."""
+        """Shut down gracefully within `timeouts.shutdown_s`. Does nothing if the peer is not running."""
         node, self._node = self._node, None
         if node is not None:
             await node.stop()
 
     async def wait_for_failure(self) -> BaseException:
-        """Returns if the peer ends by itself (its disk failed, say), with the reason."""
+        """Wait until the peer hits a fatal error, such as a disk failure.
+
+        Returns:
+            The fatal error.
+
+        Raises:
+            RuntimeError: The peer is not running.
+        """
         if self._node is None:
             raise RuntimeError("the peer does not run")
         return await self._node.wait_for_failure()
@@ -83,11 +107,11 @@ class Peer:
         return self
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, where: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         await self.stop()
 
-    # --- in any other program ---------------------------------------------------------------------------------------
+    # --- In a background thread ---
 
     def __enter__(self) -> "Peer":
         self._thread = threading.Thread(target=self._run, name=f"quorate-{self.id}", daemon=True)
@@ -99,7 +123,7 @@ class Peer:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, where: TracebackType | None
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._loop is not None and self._stopping is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._stopping.set)
@@ -114,14 +138,14 @@ class Peer:
         self._stopping = asyncio.Event()
         try:
             await self.start()
-        except BaseException as error:  # noqa: BLE001 - handed to the thread that is waiting in `__enter__`
+        except BaseException as error:  # noqa: BLE001 - re-raised by `__enter__`
             self._failure = error
             return
         finally:
             self._started.set()
-        ended = asyncio.ensure_future(self.wait_for_failure())
-        asked = asyncio.ensure_future(self._stopping.wait())
-        await asyncio.wait([ended, asked], return_when=asyncio.FIRST_COMPLETED)
-        ended.cancel()
-        asked.cancel()
+        failed = asyncio.ensure_future(self.wait_for_failure())
+        stop_requested = asyncio.ensure_future(self._stopping.wait())
+        await asyncio.wait([failed, stop_requested], return_when=asyncio.FIRST_COMPLETED)
+        failed.cancel()
+        stop_requested.cancel()
         await self.stop()

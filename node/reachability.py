@@ -1,7 +1,7 @@
-"""Looking at another peer from outside: is it there, is it the one, what time does it have?
+"""Probe another peer's reachability, identity and clock for `quorate doctor`.
 
-Law: used by the doctor only; each look is one connection with a deadline, and what answers is a stranger until its
-certificate says otherwise. A size limit stands on every answer.
+Invariant: each probe uses one connection with a timeout and a response size limit. With TLS, the remote side is
+untrusted until its certificate is verified.
 """
 
 import http.client
@@ -22,7 +22,7 @@ MAX_ANSWER_BYTES = 1024 * 1024
 
 
 class ProbeError(Exception):
-    """With what to do about it."""
+    """A probe failed. `fix` suggests what to do."""
 
     def __init__(self, message: str, fix: str) -> None:
         super().__init__(message)
@@ -30,7 +30,7 @@ class ProbeError(Exception):
 
 
 class ProbeCredentials(msgspec.Struct, frozen=True):
-    """What this machine can show and check with. Both None: the cluster has no TLS, or `flaw` says why not."""
+    """TLS client contexts for probes. Both are None if TLS is disabled or `error` is set."""
 
     raft: ssl.SSLContext | None = None
     http: ssl.SSLContext | None = None
@@ -39,59 +39,60 @@ class ProbeCredentials(msgspec.Struct, frozen=True):
 
 class ClockOffset(msgspec.Struct, frozen=True):
     ahead_ms: float
-    """By how much the other's wall clock is ahead of ours."""
+    """The remote wall clock minus the local one."""
     uncertainty_ms: float
 
 
 def load_credentials(config: ClusterConfig, peer_id: str | None) -> ProbeCredentials:
-    """With the certificate of `peer_id`, or of the first peer whose files are on this machine."""
+    """Load the certificate of `peer_id` or, by default, of the first peer whose files are on this host."""
     if config.tls is None:
         return ProbeCredentials()
-    flaw = "no certificate of a peer on this machine"
-    for me in [peer_id] if peer_id is not None else [peer.id for peer in config.peers]:
+    problem = "no certificate of a peer on this machine"
+    for candidate in [peer_id] if peer_id is not None else [peer.id for peer in config.peers]:
         try:
-            tls = ReloadableTls(config, me)
+            tls = ReloadableTls(config, candidate)
         except (OSError, UntrustedCertificateError) as failure:
-            flaw = f"the certificate of peer {me} cannot be used ({failure})"
+            problem = f"the certificate of peer {candidate} cannot be used ({failure})"
             continue
         return ProbeCredentials(tls.raft_client(), tls.http_client())
-    return ProbeCredentials(error=flaw)
+    return ProbeCredentials(error=problem)
 
 
-def probe_raft(config: ClusterConfig, peer: PeerConfig, trust: ProbeCredentials) -> str:
-    """What was found at the Raft port, in words. Raises UnreachableError."""
+def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials) -> str:
+    """Connect to a peer's Raft port and describe the result. Raises ProbeError."""
     with _connect(peer.raft) as connection:
         if config.tls is None:
             return "reachable"
-        if trust.raft is None:
-            raise ProbeError(f"reachable, but not checked: {trust.error}", "run `quorate certs create FILE`")
+        if credentials.raft is None:
+            raise ProbeError(f"reachable, but not checked: {credentials.error}", "run `quorate certs create FILE`")
         try:
-            with trust.raft.wrap_socket(connection) as secured:
-                found = verify_peer(secured, config.cluster)
+            with credentials.raft.wrap_socket(connection) as secured:
+                identity = verify_peer(secured, config.cluster)
         except (OSError, UntrustedCertificateError) as failure:
             raise ProbeError(
                 f"the TLS handshake failed: {failure}", "give both peers certificates of one CA"
             ) from failure
-    if found != CertificateIdentity("peer", peer.id):
-        message = f"answers as {found.role} {found.id!r}, expected peer {peer.id!r}"
+    if identity != CertificateIdentity("peer", peer.id):
+        message = f"answers as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
         raise ProbeError(message, "check the addresses in the cluster file, and which certificate that peer has")
     return "reachable, with its own certificate"
 
 
-def probe_clock(config: ClusterConfig, peer: PeerConfig, trust: ProbeCredentials) -> ClockOffset | None:
-    """Its wall clock against ours, from `wall_ms` of /v1/cluster or the Date header; None if it tells neither.
+def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials) -> ClockOffset | None:
+    """Estimate a peer's clock offset from `/v1/cluster` or the Date header. Return None if neither has a time.
 
-    Raises UnreachableError.
+    Raises:
+        ProbeError: The peer is unreachable.
     """
-    if config.tls is not None and trust.http is None:
-        raise ProbeError(f"not asked: {trust.error}", "run `quorate certs create FILE`")
-    asked_at_ms = time.time() * 1000
+    if config.tls is not None and credentials.http is None:
+        raise ProbeError(f"not asked: {credentials.error}", "run `quorate certs create FILE`")
+    sent_at_ms = time.time() * 1000
     try:
-        answer, body = _get(peer.http, trust.http)
+        response, body = _get(peer.http, credentials.http)
     except (OSError, http.client.HTTPException) as failure:
         raise ProbeError(f"does not answer: {failure}", "start it, or check its address and firewall") from failure
-    half_ms = (time.time() * 1000 - asked_at_ms) / 2
-    return _parse_offset(answer, body, asked_at_ms + half_ms, half_ms)
+    half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
+    return _parse_offset(response, body, sent_at_ms + half_rtt_ms, half_rtt_ms)
 
 
 def _get(address: Address, context: ssl.SSLContext | None) -> tuple[http.client.HTTPResponse, bytes]:
@@ -102,26 +103,28 @@ def _get(address: Address, context: ssl.SSLContext | None) -> tuple[http.client.
     )
     try:
         connection.request("GET", "/v1/cluster?consistency=stale")
-        answer = connection.getresponse()
-        return answer, answer.read(MAX_ANSWER_BYTES)
+        response = connection.getresponse()
+        return response, response.read(MAX_ANSWER_BYTES)
     finally:
         connection.close()
 
 
-def _parse_offset(answer: http.client.HTTPResponse, body: bytes, ours_ms: float, half_ms: float) -> ClockOffset | None:
+def _parse_offset(
+    response: http.client.HTTPResponse, body: bytes, local_ms: float, half_rtt_ms: float
+) -> ClockOffset | None:
     try:
-        told = json.loads(body)
-        theirs_ms = float(told["wall_ms"])
+        status = json.loads(body)
+        remote_ms = float(status["wall_ms"])
     except (ValueError, TypeError, KeyError):
         pass
     else:
-        return ClockOffset(theirs_ms - ours_ms, half_ms)
+        return ClockOffset(remote_ms - local_ms, half_rtt_ms)
     try:
-        theirs = parsedate_to_datetime(answer.headers["Date"] or "")
+        remote = parsedate_to_datetime(response.headers["Date"] or "")
     except (ValueError, TypeError):
         return None
-    # The header has whole seconds, cut off: on average the clock is half a second further.
-    return ClockOffset(theirs.timestamp() * 1000 + 500 - ours_ms, half_ms + 500)
+    # The header is truncated to whole seconds, so add half a second.
+    return ClockOffset(remote.timestamp() * 1000 + 500 - local_ms, half_rtt_ms + 500)
 
 
 def _connect(address: Address) -> socket.socket:

@@ -1,11 +1,11 @@
-"""The only place that wires: one real peer out of a cluster file.
+"""Assemble and run a real peer from a cluster file.
 
-Laws:
-- Everything that can be refused is refused before the first port is opened or byte is written.
-- A fatal error of the disk or a bug in a step ends the peer: it says so and leaves with a non-zero exit code; nothing
-  is retried in the dark.
-- Stopping is graceful within `stop_s`: no new claims, running handlers end or hand their task back, leadership moves
-  on.
+Invariants:
+- All validation happens before the first port is opened or the first byte is written.
+- A disk error or an exception in `step()` is fatal. The peer logs it and exits with a non-zero code instead of
+  retrying.
+- Shutdown is graceful and takes at most `timeouts.shutdown_s`: the peer stops claiming tasks, finishes or requeues
+  running ones, and transfers leadership.
 """
 
 import asyncio
@@ -59,20 +59,20 @@ from quorate.scheduling.model.task import AttemptOutcome, Task, TaskId
 log = structlog.get_logger("quorate.peer")
 
 USAGE_INTERVAL_S = 1.0
-"""How often it is looked at how busy the machine is."""
+"""Interval between samples of host CPU and memory usage."""
 SLOTS_INTERVAL_S = 0.2
-"""How often the workers' appetite is told to the planner."""
+"""Interval between reports of the worker pool's slot count to the planner."""
 PRUNE_INTERVAL_S = 5.0
 JOIN_POLL_INTERVAL_S = 0.5
-"""How soon newcomers may ask after there is an invitation."""
+"""Maximum delay between the creation of a join token and the acceptance of connections without a certificate."""
 MIB = 1024 * 1024
 LAG_WINDOW_S = 5.0
 MAX_READY_LAG_MS = 1_000.0
-"""A loop this late cannot keep heartbeats: the peer says so before the others notice."""
+"""With more event-loop lag than this, the peer misses heartbeats and reports that it is not ready."""
 
 
 class Node:
-    """A running peer. `await start()`, `await stop()`; `await ended()` returns why it ended by itself."""
+    """A peer together with its disk, history, workers, transport and HTTP server."""
 
     def __init__(
         self,
@@ -82,16 +82,24 @@ class Node:
         *,
         bootstrap: bool = False,
     ) -> None:
-        """Raises UnusableModule or DuplicateHandler for handlers that cannot be had, BadPlugin for plug-ins, and
-        ConfigError for one that this peer does not have."""
+        """Load handlers and plugins without opening ports or files.
+
+        Raises:
+            HandlerModuleError: A handler module cannot be imported.
+            DuplicateHandlerError: Two handlers have the same name and version.
+            PluginError: An installed plugin is invalid.
+            ConfigError: The cluster file names a plugin that is not installed.
+        """
         self.config = config
         self.me = config.peer(peer_id)
         self.host = detect_resources()
         strategies = plugins.load(plugins.STRATEGIES)
         policies = plugins.load(plugins.POLICIES)
-        order = resolve_policy(config, policies)
-        plans = resolve_recoveries(config, plugins.load(plugins.RECOVERIES))
-        self.settings = peer_settings(config, peer_id, resolve_placement(config, strategies), order, policies, plans)
+        priority_policy = resolve_policy(config, policies)
+        recoveries = resolve_recoveries(config, plugins.load(plugins.RECOVERIES))
+        self.settings = peer_settings(
+            config, peer_id, resolve_placement(config, strategies), priority_policy, policies, recoveries
+        )
         self._open_storage = resolve_storage(config, plugins.load(plugins.STORAGES))
         self.registry = HandlerRegistry((*builtin_handlers(config), *handlers))
         _add_config_directory_to_path(config)
@@ -106,19 +114,22 @@ class Node:
         self._stopping = False
         self._quarantine_logged = False
 
-    async def start(self, loaded: Callable[[], None] = lambda: None) -> StartupRecovery:
-        """Raises what names the cause when the folder, a port or a certificate cannot be used; nothing is left running
-        then. `loaded` is called when the folder has been read, before anybody waits for this peer's answers."""
+    async def start(self, on_loaded: Callable[[], None] = lambda: None) -> StartupRecovery:
+        """Recover from disk and start serving. On failure, stop all started components and re-raise.
+
+        Args:
+            on_loaded: Called after the data directory has been read and before the ports are opened.
+        """
         try:
-            return await self._start(loaded)
+            return await self._start(on_loaded)
         except BaseException:
-            for undo in reversed(self._cleanups):
-                result = undo()
+            for cleanup in reversed(self._cleanups):
+                result = cleanup()
                 if asyncio.iscoroutine(result):
                     await result
             raise
 
-    async def _start(self, loaded: Callable[[], None]) -> StartupRecovery:
+    async def _start(self, on_loaded: Callable[[], None]) -> StartupRecovery:
         loop = self._loop
         self._tls = ReloadableTls(self.config, self.me.id) if self.config.tls is not None else None
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
@@ -142,7 +153,7 @@ class Node:
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         recovery = self.peer.open()
         self.startup = StartupReporter(recovery.kind, self.peer.status, self._catch_up_progress, self.peer.now)
-        loaded()
+        on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
         self.peer.describe(self._session_info())
@@ -152,8 +163,8 @@ class Node:
         self._cleanups.append(self.transport.close)
         self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
-        listens = self.me.bind_address(self.me.http)
-        await self.http.start(listens.host, listens.port, self._tls.http_server if self._tls else None)
+        address = self.me.bind_address(self.me.http)
+        await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
         self._call_every(SLOTS_INTERVAL_S, self._update_slots)
         self._call_every(USAGE_INTERVAL_S, self._sample_host_usage)
         self._call_every(PRUNE_INTERVAL_S, self._prune_history)
@@ -174,14 +185,14 @@ class Node:
 
     def _create_pool(self) -> WorkerPool:
         workers = self.config.workers_of(self.me.id)
-        most = workers.effective_max(default_max_threads(self.host))
+        max_threads = workers.effective_max(default_max_threads(self.host))
         return WorkerPool(
             self.registry,
             workers.min,
-            most,
+            max_threads,
             self._on_work_done,
             self._loop,
-            max_processes=most,
+            max_processes=max_threads,
             result_max_bytes=self.config.limits.result_bytes,
             staging=staging_settings(self.config),
         )
@@ -206,8 +217,10 @@ class Node:
         config = self.config
         tokens = ReloadableTokens(config.tokens.file) if config.tokens is not None else {}
 
-        async def history_list(wanted: TaskFilter, window: SeqRange, limit: int, floor: HistoryFloor) -> Sequence[Task]:
-            return await asyncio.to_thread(self.history.list_ended, wanted, window, limit, floor)
+        async def history_list(
+            task_filter: TaskFilter, window: SeqRange, limit: int, floor: HistoryFloor
+        ) -> Sequence[Task]:
+            return await asyncio.to_thread(self.history.list_ended, task_filter, window, limit, floor)
 
         return create_server(
             self.peer,
@@ -220,14 +233,14 @@ class Node:
         )
 
     def _principal_of(self, certificate: Mapping[str, object]) -> str | None:
-        """Who was removed from the cluster keeps his certificate, and is nobody any more."""
-        who = principal_of(certificate, self.config.cluster)
+        """Return the principal of a client certificate, or None if it is untrusted or belongs to a removed peer."""
+        principal = principal_of(certificate, self.config.cluster)
         members = self.peer.raft.config.members
-        role, _, name = (who or "").partition("/")
-        return None if role == "peer" and members and name not in members else who
+        role, _, name = (principal or "").partition("/")
+        return None if role == "peer" and members and name not in members else principal
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
-        """Readiness that only the shell knows of."""
+        """Return the readiness checks that depend on the runtime instead of on consensus state."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._lag.max_recent_ms
         return {
@@ -240,7 +253,7 @@ class Node:
         }
 
     async def _wait_for_durable_incarnation(self) -> None:
-        """This life's number is durable before anybody hears of it."""
+        """Wait until the new incarnation number is on disk. It must be durable before any other peer sees it."""
         self.driver.wake()
         while not self.peer.can_send_hello:
             self._durable.clear()
@@ -255,7 +268,7 @@ class Node:
         strategies = self.settings.placement.plugins
         return session_info(self.config, self.me.id, self.host, self.registry, self.pool.threads_max, strategies)
 
-    # --- the outside tells the peer ---------------------------------------------------------------------------------
+    # --- Input callbacks ---
 
     def _on_flushed(self, tickets: list[int]) -> None:
         for ticket in tickets:
@@ -282,13 +295,12 @@ class Node:
         self.peer.on_disconnected(peer)
         self.driver.wake()
 
-    def _on_work_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> None:
-        self.peer.on_work_done(task, fence, ending)
+    def _on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
+        self.peer.on_work_done(task, fence, outcome)
         self.driver.wake()
 
-    def _on_handler_request(self, question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """By a running attempt."""
-        self.peer.handler_rpc.handle(question, reply)
+    def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        self.peer.handler_rpc.handle(request, reply)
         self.driver.wake()
 
     def _update_slots(self) -> None:
@@ -303,29 +315,29 @@ class Node:
         self.history.prune(self.peer.machine.history_floor())
 
     def _call_every(self, seconds: float, call: Callable[[], None]) -> None:
-        def ring() -> None:
+        def tick() -> None:
             if self._stopping:
                 return
             call()
-            self._loop.call_later(seconds, ring)
+            self._loop.call_later(seconds, tick)
 
-        self._loop.call_later(seconds, ring)
+        self._loop.call_later(seconds, tick)
 
     def _catch_up_progress(self) -> CatchUpProgress:
         raft = self.peer.raft
         return CatchUpProgress(self.peer.isolated_s if raft.bootstrapped else None, raft.snapshot_download)
 
     def _log_quarantine(self) -> None:
-        why = self.peer.divergence.quarantined
-        if why and not self._quarantine_logged:
+        reason = self.peer.divergence.quarantined
+        if reason and not self._quarantine_logged:
             self._quarantine_logged = True
-            log.error("state_differs", why=why, hint="this peer serves nothing; see docs/operations/restarts.md")
+            log.error("state_differs", why=reason, hint="this peer serves nothing; see docs/operations/restarts.md")
 
     def _update_join_access(self) -> None:
         if self._tls is not None:
             self._tls.allow_join_requests(self.peer.machine.accepts_joins)
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- Failure and shutdown ---
 
     def _on_disk_error(self, error: Exception) -> None:
         log.error("disk_failed", error=str(error), hint="the peer stops; free or replace the disk, then start it again")
@@ -341,11 +353,11 @@ class Node:
             self._failure.set_result(error)
 
     async def wait_for_failure(self) -> BaseException:
-        """Returns when the peer ended by itself, with the reason."""
+        """Wait until the peer hits a fatal error, and return that error."""
         return await asyncio.shield(self._failure)
 
     async def stop(self) -> None:
-        """Within `stop_s`: running handlers end or hand back, the session is closed, leadership moves on."""
+        """Finish or requeue running tasks, close the session, transfer leadership and release all resources."""
         self._stopping = True
         stop_s = self.config.timeouts.stop_s
         if not self._failure.done():
@@ -360,38 +372,42 @@ class Node:
         self.disk.close()
         log.info("stopped", peer=self.me.id)
 
-    async def _close_session(self, within_s: float) -> None:
+    async def _close_session(self, timeout_s: float) -> None:
         if self.peer.raft.removed:
-            return  # it holds nothing any more, and nobody would answer
-        left = self._loop.create_future()
+            return  # A removed peer has no session, and no member would respond.
+        closed = self._loop.create_future()
 
         def reply(_outcome: Outcome, _index: int) -> None:
-            if not left.done():
-                left.set_result(None)
+            if not closed.done():
+                closed.set_result(None)
 
-        self.peer.stop(self.peer.now() + within_s, reply)
+        self.peer.stop(self.peer.now() + timeout_s, reply)
         self.driver.wake()
-        await asyncio.wait([left], timeout=within_s)
+        await asyncio.wait([closed], timeout=timeout_s)
 
 
 def _add_config_directory_to_path(config: ClusterConfig) -> None:
-    """In the folder of the cluster file first, then wherever Python looks."""
-    folder = str(Path(config.source.file).absolute().parent)
-    if config.modules and folder not in sys.path:
-        sys.path.insert(0, folder)
+    """Make modules next to the cluster file importable, ahead of the rest of `sys.path`."""
+    directory = str(Path(config.source.file).absolute().parent)
+    if config.modules and directory not in sys.path:
+        sys.path.insert(0, directory)
 
 
-def check_admitted(turned_away: str, *, is_leader: bool) -> ReadinessCheck:
-    """Whoever leads has its majority: peers of an older cluster that it was recovered from may say what they like."""
-    return ReadinessCheck(is_leader or not turned_away, turned_away or "nobody turns this peer away")
+def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
+    """Check that other peers accept connections from this one.
+
+    A leader always passes because it has a quorum. After a forced recovery, members of the old cluster may still reject
+    it.
+    """
+    return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "nobody turns this peer away")
 
 
 def _recovery_log_fields(recovery: StartupRecovery) -> dict[str, object]:
-    told: dict[str, object] = {
+    fields: dict[str, object] = {
         "state": recovery.kind,
         "snapshot_index": recovery.snapshot_index,
         "last_index": recovery.last_index,
     }
     if recovery.warning:
-        told["damage_made_good"] = recovery.warning
-    return told
+        fields["damage_made_good"] = recovery.warning
+    return fields

@@ -1,6 +1,6 @@
-"""What each part of a peer is told of the cluster file.
+"""Derive the settings of each peer component from the cluster file.
 
-Law: every field of `limits` and `timeouts` is read here, by name, or goes through the log (`replicated_limits`).
+Invariant: every key in `limits` and `timeouts` reaches a component, directly or through `replicated_limits`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,12 +28,15 @@ from quorate.scheduling.policy.recovery import FAILURE_TYPES, RecoveryStrategy
 def peer_settings(
     config: ClusterConfig,
     peer_id: str,
-    placing: PlacementPolicy,
+    placement: PlacementPolicy,
     policy: PriorityPolicy | None,
     policies: Mapping[str, PriorityPolicy],
     recoveries: Mapping[str, RecoveryStrategy],
 ) -> PeerSettings:
-    """`policy`: that of the file; `policies`: all that are installed."""
+    """Build the consensus settings.
+
+    `policy` is the configured priority policy, and `policies` are all installed ones.
+    """
     peer, timeouts = config.peer(peer_id), config.timeouts
     return PeerSettings(
         me=peer_id,
@@ -60,7 +63,7 @@ def peer_settings(
         ),
         replace_voter_after_s=config.voters.replace_after_s,
         limits=config.replicated_limits,
-        placement=placing,
+        placement=placement,
         policy=policy,
         policies=policies,
         recoveries=recoveries,
@@ -69,7 +72,7 @@ def peer_settings(
 
 
 def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoveryStrategy]) -> dict[str, RecoveryStrategy]:
-    """By failure type, those that the file names. Raises ConfigError for one that is not installed."""
+    """Map failure types to their configured recovery plugins. Raises ConfigError if one is not installed."""
     chosen: dict[str, RecoveryStrategy] = {}
     for failure in FAILURE_TYPES:
         name = getattr(config.failing.recovery, failure)
@@ -85,7 +88,7 @@ def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoverySt
 
 
 def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy]) -> PriorityPolicy | None:
-    """The one that the file names. Raises ConfigError if it is not installed."""
+    """Return the configured priority policy, if any. Raises ConfigError if it is not installed."""
     if config.policy is None:
         return None
     found = installed.get(config.policy)
@@ -96,13 +99,15 @@ def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy
     raise ConfigError([config.source.problem("policy", message, fix)])
 
 
-def resolve_placement(config: ClusterConfig, own: Mapping[str, Strategy]) -> PlacementPolicy:
-    """`own`: strategies from plug-ins. Raises ConfigError for a strategy that this peer does not have."""
-    asked, weights = config.placement.strategy, config.placement.weights
-    made = PlacementPolicy(asked, Weights(weights.capability, weights.performance, weights.availability), dict(own))
-    if made.has_strategy(asked):
-        return made
-    message = f"got {asked!r}, expected one of {', '.join(made.names)}"
+def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) -> PlacementPolicy:
+    """Build the placement settings. Raises ConfigError if the default strategy is unknown."""
+    strategy, weights = config.placement.strategy, config.placement.weights
+    placement = PlacementPolicy(
+        strategy, Weights(weights.capability, weights.performance, weights.availability), dict(plugins)
+    )
+    if placement.has_strategy(strategy):
+        return placement
+    message = f"got {strategy!r}, expected one of {', '.join(placement.names)}"
     fix = "name one of these, or install the package whose plug-in it is (docs/guide/plugins.md)"
     raise ConfigError([config.source.problem("placement.strategy", message, fix)])
 
@@ -110,14 +115,14 @@ def resolve_placement(config: ClusterConfig, own: Mapping[str, Strategy]) -> Pla
 def session_info(
     config: ClusterConfig,
     peer_id: str,
-    machine: HostResources,
+    host: HostResources,
     registry: HandlerRegistry,
     slots: int,
     strategies: Iterable[str],
 ) -> PeerDescriptor:
-    """What the peer says of itself. Of `cpu` and `memory` it has the machine's unless the file says otherwise."""
+    """Build the information that the peer advertises. `cpu` and `memory` default to the host's resources."""
     peer = config.peer(peer_id)
-    resources = {CPU: int(machine.cpus * SCALE), MEMORY: machine.memory_bytes * SCALE}
+    resources = {CPU: int(host.cpus * SCALE), MEMORY: host.memory_bytes * SCALE}
     resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
     return PeerDescriptor(
         http=f"{config.http_scheme}://{peer.http}",
@@ -171,7 +176,7 @@ def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings
 
 
 def staging_settings(config: ClusterConfig) -> StagingSettings:
-    """A task that a handler asks for is held to what holds for a request over HTTP."""
+    """Build the settings for staged effects, which use the same limits and defaults as HTTP requests."""
     return StagingSettings(
         args_max_bytes=config.limits.args_bytes,
         attempt_timeout_ms=round(config.timeouts.attempt_s * 1000),
@@ -184,12 +189,14 @@ def staging_settings(config: ClusterConfig) -> StagingSettings:
 
 
 def principal_permissions(config: ClusterConfig) -> dict[str, Permissions]:
-    """Of those that are named."""
-    return {name: _to_permissions(named) for name, named in config.principals.items()}
+    """Return the permissions of each principal in the cluster file."""
+    return {name: _to_permissions(principal) for name, principal in config.principals.items()}
 
 
-def _to_permissions(named: PrincipalConfig) -> Permissions:
+def _to_permissions(principal: PrincipalConfig) -> Permissions:
     return Permissions(
-        None if named.namespaces is None else frozenset(named.namespaces),
-        PERMISSIONS if named.may is None else frozenset(verb for verb in PERMISSIONS if verb in named.may),
+        None if principal.namespaces is None else frozenset(principal.namespaces),
+        PERMISSIONS
+        if principal.may is None
+        else frozenset(permission for permission in PERMISSIONS if permission in principal.may),
     )

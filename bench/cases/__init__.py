@@ -1,4 +1,4 @@
-"""One file for each figure, or for figures of the same cluster."""
+"""Benchmark cases. Each case is a generator of measurements."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,7 +9,7 @@ from bench.measurement import Measurement
 
 
 class BenchOptions(msgspec.Struct, frozen=True):
-    """`folder`: on the disk that is measured. `quick`: shorter, for a look; the floors stay."""
+    """Options for all cases. `directory` is on the disk under test. `quick` shortens runs but keeps the targets."""
 
     directory: Path
     quick: bool

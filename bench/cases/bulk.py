@@ -1,4 +1,4 @@
-"""No-op tasks submitted in bulk through the Python client and awaited, one client."""
+"""Throughput of no-op tasks that one Python client submits in bulk and awaits."""
 
 import time
 from collections.abc import Iterator
@@ -13,26 +13,26 @@ NOOP = {"handler": "builtin.noop"}
 WARM_UP = 2_000
 
 
-def bulk(run: BenchOptions) -> Iterator[Measurement]:
-    count = run.choose(40_000, 10_000)
-    with BenchCluster(run.directory) as cluster, quorate.Client(cluster.urls) as client:
+def bulk(options: BenchOptions) -> Iterator[Measurement]:
+    count = options.choose(40_000, 10_000)
+    with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
         _submit_and_await(client, WARM_UP)
-        with monitor_host(run.directory) as watching:
-            submitted, ended = _submit_and_await(client, count)
-        machine = watching.host
+        with monitor_host(options.directory) as monitor:
+            submit_s, total_s = _submit_and_await(client, count)
+        host = monitor.host
         yield Measurement(
-            "bulk", f"{count:,} no-ops, submitted and awaited", count / ended, "/s", machine, 4_000, "rate"
+            "bulk", f"{count:,} no-ops, submitted and awaited", count / total_s, "/s", host, 4_000, "rate"
         )
-        yield Measurement("bulk", "  of these accepted", count / submitted, "/s", machine)
+        yield Measurement("bulk", "  of these accepted", count / submit_s, "/s", host)
         yield Measurement(
-            "bulk", "  CPU of client and three peers", watching.own_cores * ended / count * 1e3, "ms/task", machine
+            "bulk", "  CPU of client and three peers", monitor.own_cores * total_s / count * 1e3, "ms/task", host
         )
 
 
 def _submit_and_await(client: quorate.Client, count: int) -> tuple[float, float]:
-    began = time.perf_counter()
+    started = time.perf_counter()
     handles = client.submit_stream(NOOP for _ in range(count))
-    submitted = time.perf_counter() - began
+    submit_s = time.perf_counter() - started
     for handle in handles:
         handle.result()
-    return submitted, time.perf_counter() - began
+    return submit_s, time.perf_counter() - started

@@ -1,7 +1,7 @@
-"""How soon a task runs when 100,000 others want the same threads: because it is important, or another tenant's.
+"""Start latency of a high-priority task, and of another tenant's task, behind a backlog of 100,000 tasks.
 
-Law: every thread of every peer is busy with tasks of 10 ms meanwhile, and the crowd outlasts the figure. A scheduling
-round is one claim by each peer that has a free thread; the events of the log say which grants stand between.
+The backlog of 10 ms tasks keeps all workers busy for the whole measurement. Fairness is measured in scheduling rounds,
+counted from the event stream. A round is one claim by each peer that has a free thread.
 """
 
 import http.client
@@ -27,71 +27,71 @@ LARGE_TENANT, SMALL_TENANT = "many", "few"
 TIMEOUT_S = 60.0
 WARM_UP = 5
 RAMP_UP_S = 1.0
-"""The crowd is let go in one operation; this long it has been running since."""
+"""Time between resuming the backlog and starting the measurement."""
 
 Connection = http.client.HTTPConnection
 
 
-def contention(run: BenchOptions) -> Iterator[Measurement]:
-    yield from _measure_priority(run)
-    yield from _measure_fairness(run)
+def contention(options: BenchOptions) -> Iterator[Measurement]:
+    yield from _measure_priority(options)
+    yield from _measure_fairness(options)
 
 
-def _measure_priority(run: BenchOptions) -> Iterator[Measurement]:
-    crowd, count = run.choose(BACKLOG, BACKLOG_QUICK), run.choose(200, 20)
-    with _saturated_cluster(run, crowd, {}) as (cluster, client), monitor_host(run.directory) as watching:
+def _measure_priority(options: BenchOptions) -> Iterator[Measurement]:
+    backlog, count = options.choose(BACKLOG, BACKLOG_QUICK), options.choose(200, 20)
+    with _saturated_cluster(options, backlog, {}) as (cluster, client), monitor_host(options.directory) as monitor:
         accepted, sent = [], []
-        for line in _round_robin_connections(cluster, count):
-            began = time.time()
-            told = request_json(line, "POST", "/v1/tasks", URGENT)
-            accepted.append((told["result"] - epoch_s(told["submitted_at"])) * 1000)
-            sent.append((told["result"] - began) * 1000)
+        for connection in _round_robin_connections(cluster, count):
+            started = time.time()
+            response = request_json(connection, "POST", "/v1/tasks", URGENT)
+            accepted.append((response["result"] - epoch_s(response["submitted_at"])) * 1000)
+            sent.append((response["result"] - started) * 1000)
         _require_backlog(client, "default")
-    machine = watching.host
-    name = f"VIP behind {crowd:,} of 10 ms: accepted to running"
-    yield Measurement("contended", f"{name}, p50", sorted(accepted)[count // 2], "ms", machine)
-    yield Measurement("contended", "  p99", sorted(accepted)[count * 99 // 100], "ms", machine, 50, "time")
-    yield Measurement("contended", "  request sent to running, p50", sorted(sent)[count // 2], "ms", machine)
-    yield Measurement("contended", "  p99", sorted(sent)[count * 99 // 100], "ms", machine)
+    host = monitor.host
+    name = f"VIP behind {backlog:,} of 10 ms: accepted to running"
+    yield Measurement("contended", f"{name}, p50", sorted(accepted)[count // 2], "ms", host)
+    yield Measurement("contended", "  p99", sorted(accepted)[count * 99 // 100], "ms", host, 50, "time")
+    yield Measurement("contended", "  request sent to running, p50", sorted(sent)[count // 2], "ms", host)
+    yield Measurement("contended", "  p99", sorted(sent)[count * 99 // 100], "ms", host)
 
 
-def _measure_fairness(run: BenchOptions) -> Iterator[Measurement]:
-    crowd, count = run.choose(BACKLOG, BACKLOG_QUICK), run.choose(200, 20)
+def _measure_fairness(options: BenchOptions) -> Iterator[Measurement]:
+    backlog, count = options.choose(BACKLOG, BACKLOG_QUICK), options.choose(200, 20)
     with (
-        _saturated_cluster(run, crowd, {"namespace": LARGE_TENANT}) as (cluster, client),
-        monitor_host(run.directory) as watching,
+        _saturated_cluster(options, backlog, {"namespace": LARGE_TENANT}) as (cluster, client),
+        monitor_host(options.directory) as monitor,
     ):
-        crowd_seen = EventRecorder(cluster, f"/v1/events?namespace={LARGE_TENANT}")
-        lone_seen = EventRecorder(cluster, f"/v1/events?namespace={SMALL_TENANT}")
-        for line in _round_robin_connections(cluster, count):
-            request_json(line, "POST", "/v1/tasks", {**TIMESTAMP_TASK, "namespace": SMALL_TENANT})
+        large_events = EventRecorder(cluster, f"/v1/events?namespace={LARGE_TENANT}")
+        small_events = EventRecorder(cluster, f"/v1/events?namespace={SMALL_TENANT}")
+        for connection in _round_robin_connections(cluster, count):
+            request_json(connection, "POST", "/v1/tasks", {**TIMESTAMP_TASK, "namespace": SMALL_TENANT})
         _require_backlog(client, LARGE_TENANT)
-        waits = rounds_waited(crowd_seen.events(), lone_seen.events())
+        waits = rounds_waited(large_events.events(), small_events.events())
     if len(waits) < count:
         raise RuntimeError(f"of {count} tasks of the small tenant, {len(waits)} were seen to run")
     rounds, grants = sorted(wait.rounds for wait in waits), max(wait.grants for wait in waits)
-    machine = watching.host
+    host = monitor.host
     yield Measurement(
-        "contended", f"one task beside a tenant's {crowd:,}: rounds waited, p50", rounds[count // 2], "", machine
+        "contended", f"one task beside a tenant's {backlog:,}: rounds waited, p50", rounds[count // 2], "", host
     )
-    yield Measurement("contended", "  most", rounds[-1], "", machine, 2)
-    yield Measurement("contended", "  grants of others meanwhile, most", grants, "", machine)
+    yield Measurement("contended", "  most", rounds[-1], "", host, 2)
+    yield Measurement("contended", "  grants of others meanwhile, most", grants, "", host)
 
 
 @contextmanager
 def _saturated_cluster(
-    run: BenchOptions, crowd: int, more: dict[str, str]
+    options: BenchOptions, backlog: int, task_fields: dict[str, str]
 ) -> Iterator[tuple[BenchCluster, quorate.Client]]:
-    """A cluster that has more to do than it can, and will have for long."""
+    """Start a cluster and fill it with a backlog that outlasts the measurement."""
     with (
-        BenchCluster(run.directory, modules=HANDLERS) as cluster,
+        BenchCluster(options.directory, modules=HANDLERS) as cluster,
         quorate.Client(cluster.urls, timeout=TIMEOUT_S) as client,
     ):
-        for line in _round_robin_connections(cluster, WARM_UP * len(IDS)):
-            request_json(line, "POST", "/v1/tasks", TIMESTAMP_TASK)
-        namespace = more.get("namespace", "default")
+        for connection in _round_robin_connections(cluster, WARM_UP * len(IDS)):
+            request_json(connection, "POST", "/v1/tasks", TIMESTAMP_TASK)
+        namespace = task_fields.get("namespace", "default")
         client.pause("namespace", namespace)
-        client.submit_stream({**ORDINARY, **more} for _ in range(crowd))
+        client.submit_stream({**ORDINARY, **task_fields} for _ in range(backlog))
         client.resume("namespace", namespace)
         wait_until(lambda: _all_peers_busy(cluster), TIMEOUT_S, "all peers at work")
         time.sleep(RAMP_UP_S)
@@ -99,7 +99,7 @@ def _saturated_cluster(
 
 
 def _all_peers_busy(cluster: BenchCluster) -> bool:
-    """Not that every thread is busy at one moment: slow cores cannot hand out tasks of 10 ms as fast as all end."""
+    """Return whether every peer runs at least one task. A slow host may never fill all threads at once."""
     peers = cluster.status("a").get("peers", [])
     return bool(peers) and all(peer["running"] for peer in peers)
 
@@ -110,6 +110,6 @@ def _require_backlog(client: quorate.Client, namespace: str) -> None:
 
 
 def _round_robin_connections(cluster: BenchCluster, count: int) -> Iterator[Connection]:
-    """So many, the peers in turn."""
-    lines = cycle([Connection("127.0.0.1", cluster.ports[name]) for name in IDS])
-    return (next(lines) for _ in range(count))
+    """Yield `count` connections, cycling through the peers."""
+    connections = cycle([Connection("127.0.0.1", cluster.ports[name]) for name in IDS])
+    return (next(connections) for _ in range(count))

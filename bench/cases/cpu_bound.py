@@ -1,4 +1,4 @@
-"""CPU-bound Python in every worker thread of every peer: does the cluster keep its leader?"""
+"""Leader stability while every worker thread on every peer runs CPU-bound Python code."""
 
 import time
 from collections.abc import Iterator
@@ -13,10 +13,10 @@ THREADS = 16
 START_TIMEOUT_S = 60.0
 
 
-def cpu_bound(run: BenchOptions) -> Iterator[Measurement]:
-    seconds = run.choose(60, 20)
+def cpu_bound(options: BenchOptions) -> Iterator[Measurement]:
+    seconds = options.choose(60, 20)
     with (
-        BenchCluster(run.directory, INSTRUMENTED, ["bench.handlers"]) as cluster,
+        BenchCluster(options.directory, INSTRUMENTED, ["bench.handlers"]) as cluster,
         quorate.Client(cluster.urls, timeout=60) as client,
     ):
         term = cluster.control("a", "state")["term"]
@@ -26,18 +26,16 @@ def cpu_bound(run: BenchOptions) -> Iterator[Measurement]:
         wait_until(lambda: _count_running(cluster) == count, START_TIMEOUT_S, f"{count} handlers running")
         for peer in IDS:
             cluster.control(peer, "lag")
-        with monitor_host(run.directory) as watching:
+        with monitor_host(options.directory) as monitor:
             time.sleep(seconds)
-            told = [cluster.control(peer, "lag") for peer in IDS]
+            lags = [cluster.control(peer, "lag") for peer in IDS]
         changes = max(cluster.control(peer, "state")["term"] for peer in IDS) - term
         for handle in handles:
             handle.cancel()
-    machine = watching.host
-    yield Measurement(
-        "hogs", f"{THREADS} CPU-bound threads a peer, {seconds} s: leader changes", changes, "", machine, 0
-    )
-    yield Measurement("hogs", "  loop lag, p99 of the worst peer", max(lag["p99"] for lag in told), "ms", machine)
-    yield Measurement("hogs", "  loop lag, longest", max(lag["max"] for lag in told), "ms", machine)
+    host = monitor.host
+    yield Measurement("hogs", f"{THREADS} CPU-bound threads a peer, {seconds} s: leader changes", changes, "", host, 0)
+    yield Measurement("hogs", "  loop lag, p99 of the worst peer", max(lag["p99"] for lag in lags), "ms", host)
+    yield Measurement("hogs", "  loop lag, longest", max(lag["max"] for lag in lags), "ms", host)
 
 
 def _count_running(cluster: BenchCluster) -> int:

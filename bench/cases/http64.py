@@ -1,4 +1,4 @@
-"""One task per HTTP request, over 64 connections spread over the three peers; the tasks are run meanwhile."""
+"""Throughput with one task per HTTP request over 64 connections, while the peers also run the tasks."""
 
 import subprocess
 import sys
@@ -14,25 +14,25 @@ from bench.probes import monitor_host
 CONNECTIONS = 64
 
 
-def http64(run: BenchOptions) -> Iterator[Measurement]:
-    seconds = run.choose(15, 5)
-    with BenchCluster(run.directory) as cluster:
+def http64(options: BenchOptions) -> Iterator[Measurement]:
+    seconds = options.choose(15, 5)
+    with BenchCluster(options.directory) as cluster:
         ports = [str(cluster.ports[name]) for name in IDS]
-        with monitor_host(run.directory) as watching:
+        with monitor_host(options.directory) as monitor:
             command = [sys.executable, "-m", "bench.http_load", str(seconds), str(CONNECTIONS), *ports]
-            told = msgspec.json.decode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
-        accepted = told["statuses"].pop("201", 0)
-        if told["statuses"]:
-            raise RuntimeError(f"answers other than 201: {told['statuses']}")
-        machine = watching.host
+            stats = msgspec.json.decode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+        accepted = stats["statuses"].pop("201", 0)
+        if stats["statuses"]:
+            raise RuntimeError(f"answers other than 201: {stats['statuses']}")
+        host = monitor.host
         yield Measurement(
             "http64",
             f"tasks accepted, one a request, {CONNECTIONS} connections",
             accepted / seconds,
             "/s",
-            machine,
+            host,
             3_000,
             "rate",
         )
-        yield Measurement("http64", "  answered within, p50", told["p50_ms"], "ms", machine)
-        yield Measurement("http64", "  answered within, p99", told["p99_ms"], "ms", machine)
+        yield Measurement("http64", "  answered within, p50", stats["p50_ms"], "ms", host)
+        yield Measurement("http64", "  answered within, p99", stats["p99_ms"], "ms", host)

@@ -1,4 +1,4 @@
-"""What it takes to reconcile: one peer of three has run 10,000 tasks by itself, and the others come back."""
+"""Time to reconcile 10,000 tasks that one peer ran without a quorum."""
 
 import time
 from collections.abc import Iterator
@@ -16,34 +16,34 @@ RUN_TIMEOUT_S = 300.0
 RECONCILE_TIMEOUT_S = 120.0
 
 
-def islands(run: BenchOptions) -> Iterator[Measurement]:
-    tasks = run.choose(10_000, 2_000)
-    alone, *others = IDS
-    with BenchCluster(run.directory) as cluster:
+def islands(options: BenchOptions) -> Iterator[Measurement]:
+    tasks = options.choose(10_000, 2_000)
+    isolated, *others = IDS
+    with BenchCluster(options.directory) as cluster:
         for name in others:
             cluster.kill(name)
-        wait_until(lambda: _read_metric(cluster, alone, "quorate_island_peers"), 15.0, f"{alone} is an island")
-        began = time.perf_counter()
+        wait_until(lambda: _read_metric(cluster, isolated, "quorate_island_peers"), 15.0, f"{isolated} is an island")
+        started = time.perf_counter()
         for _ in range(tasks // BATCH_SIZE):
-            status, said = cluster.request(alone, "POST", "/v1/tasks?accept=local", {"tasks": [TASK] * BATCH_SIZE})
+            status, body = cluster.request(isolated, "POST", "/v1/tasks?accept=local", {"tasks": [TASK] * BATCH_SIZE})
             if status != 202:
-                raise RuntimeError(f"a request for the outbox was answered {status}: {said!r}")
+                raise RuntimeError(f"a request for the outbox was answered {status}: {body!r}")
         wait_until(
-            lambda: _read_metric(cluster, alone, "quorate_island_untold") >= tasks, RUN_TIMEOUT_S, "the island ran all"
+            lambda: _read_metric(cluster, isolated, "quorate_island_untold") >= tasks,
+            RUN_TIMEOUT_S,
+            "the island ran all",
         )
-        ran_s = time.perf_counter() - began
-        with monitor_host(run.directory) as watching:
+        ran_s = time.perf_counter() - started
+        with monitor_host(options.directory) as monitor:
             for name in others:
                 cluster.start(name)
-            wait_until(lambda: _is_reconciled(cluster, alone, tasks), RECONCILE_TIMEOUT_S, "all of it is in the log")
-        told = _phase_durations(cluster, alone)
-    machine = watching.host
+            wait_until(lambda: _is_reconciled(cluster, isolated, tasks), RECONCILE_TIMEOUT_S, "all of it is in the log")
+        durations = _phase_durations(cluster, isolated)
+    host = monitor.host
+    yield Measurement("islands", f"{tasks:,} tasks that a peer took in and ran alone", tasks / ran_s, "tasks/s", host)
+    yield Measurement("islands", "  end of the cut to the first that the log heard", durations["heard"], "s", host)
     yield Measurement(
-        "islands", f"{tasks:,} tasks that a peer took in and ran alone", tasks / ran_s, "tasks/s", machine
-    )
-    yield Measurement("islands", "  end of the cut to the first that the log heard", told["heard"], "s", machine)
-    yield Measurement(
-        "islands", "  end of the cut to all of them reconciled", told["total"], "s", machine, 10.0, "time"
+        "islands", "  end of the cut to all of them reconciled", durations["total"], "s", host, 10.0, "time"
     )
 
 
@@ -59,11 +59,11 @@ def _is_reconciled(cluster: BenchCluster, name: str, tasks: int) -> bool:
 
 def _reconciled_counts(cluster: BenchCluster, name: str) -> list[int]:
     status, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
-    return [one["deeds"] for one in msgspec.json.decode(body)["reconciliations"]] if status == 200 else []
+    return [item["deeds"] for item in msgspec.json.decode(body)["reconciliations"]] if status == 200 else []
 
 
 def _phase_durations(cluster: BenchCluster, name: str) -> dict[str, float]:
-    """How long each step of the largest took."""
+    """Return the phase durations of the largest reconciliation, in seconds."""
     _, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
-    found = msgspec.json.decode(body)["reconciliations"]
-    return dict(max(found, key=lambda one: int(one["deeds"]))["seconds"])
+    reconciliations = msgspec.json.decode(body)["reconciliations"]
+    return dict(max(reconciliations, key=lambda item: int(item["deeds"]))["seconds"])

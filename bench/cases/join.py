@@ -1,4 +1,4 @@
-"""A peer is added to a cluster that is full of tasks: how soon it serves, and what that costs everybody who writes."""
+"""Time for a new peer to join a cluster with 100,000 live tasks, and the effect on commit latency."""
 
 import threading
 import time
@@ -19,7 +19,7 @@ TIMEOUT_S = 180.0
 
 
 class CommitLatencyProbe:
-    """One task after the other, submitted through the leader; how long each took to be committed."""
+    """Submits tasks sequentially through the leader and records each commit latency."""
 
     def __init__(self, port: int) -> None:
         self._client = JsonClient(port)
@@ -30,41 +30,41 @@ class CommitLatencyProbe:
 
     def _run(self) -> None:
         while not self._stopped.is_set():
-            began = time.perf_counter()
+            started = time.perf_counter()
             self._client.request("POST", "/v1/tasks", NOOP)
-            self._samples.append((began, time.perf_counter() - began))
+            self._samples.append((started, time.perf_counter() - started))
 
     def close(self) -> None:
         self._stopped.set()
         self._thread.join()
 
     def p99_ms(self, since: float, until: float) -> float:
-        took = sorted(took for began, took in self._samples if since <= began < until)
-        return took[len(took) * 99 // 100] * 1000
+        duration = sorted(duration for started, duration in self._samples if since <= started < until)
+        return duration[len(duration) * 99 // 100] * 1000
 
 
-def join(run: BenchOptions) -> Iterator[Measurement]:
-    live = run.choose(100_000, 20_000)
-    with BenchCluster(run.directory) as cluster, quorate.Client(cluster.urls) as client:
+def join(options: BenchOptions) -> Iterator[Measurement]:
+    live = options.choose(100_000, 20_000)
+    with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
         client.submit_stream(HELD for _ in range(live))
-        invitation = client.operations.create_join_token(role="voter")
-        with monitor_host(run.directory) as watching:
+        join_token = client.operations.create_join_token(role="voter")
+        with monitor_host(options.directory) as monitor:
             commits = CommitLatencyProbe(cluster.ports[cluster.leader()])
             try:
-                time.sleep(run.choose(BASELINE_S, 5))
-                began = time.perf_counter()
-                cluster.join(NEW_PEER, invitation)
+                time.sleep(options.choose(BASELINE_S, 5))
+                started = time.perf_counter()
+                cluster.join(NEW_PEER, join_token)
                 wait_until(lambda: cluster.is_ready(NEW_PEER), TIMEOUT_S, "the new peer serving")
-                served = time.perf_counter()
+                ready_at = time.perf_counter()
                 wait_until(lambda: cluster.is_voter(NEW_PEER), TIMEOUT_S, "the new peer voting")
-                voted = time.perf_counter()
+                voter_at = time.perf_counter()
             finally:
                 commits.close()
-    before, during = commits.p99_ms(0.0, began), commits.p99_ms(began, voted)
-    machine = watching.host
+    before, during = commits.p99_ms(0.0, started), commits.p99_ms(started, voter_at)
+    host = monitor.host
     yield Measurement(
-        "growth", f"a peer joins {live:,} live tasks: until it serves", served - began, "s", machine, 15, "time"
+        "growth", f"a peer joins {live:,} live tasks: until it serves", ready_at - started, "s", host, 15, "time"
     )
-    yield Measurement("growth", "  until it votes", voted - began, "s", machine)
-    yield Measurement("growth", "  a commit before, p99", before, "ms", machine)
-    yield Measurement("growth", "  a commit meanwhile, p99", during, "ms", machine, 2 * before)
+    yield Measurement("growth", "  until it votes", voter_at - started, "s", host)
+    yield Measurement("growth", "  a commit before, p99", before, "ms", host)
+    yield Measurement("growth", "  a commit meanwhile, p99", during, "ms", host, 2 * before)

@@ -1,4 +1,4 @@
-"""Ten thousand who wait for one lock: until all stand in line, and from one holder to the next."""
+"""Enqueue time and handoff latency with 10,000 waiters on one lock."""
 
 import asyncio
 import time
@@ -17,45 +17,54 @@ TTL_S = 600
 POLL_S = 0.1
 
 
-async def lock_contention(run: BenchOptions, cluster: BenchCluster) -> list[Measurement]:
-    """A third asks at each peer; each lets go at once."""
-    many = run.choose(WAITERS, 1_000)
+async def lock_contention(options: BenchOptions, cluster: BenchCluster) -> list[Measurement]:
+    """Spread the waiters across the peers. Each releases the lock as soon as it is granted."""
+    waiters = options.choose(WAITERS, 1_000)
     async with AsyncExitStack() as open_clients:
         clients = [
             await open_clients.enter_async_context(AsyncClient([cluster.url(peer), *cluster.urls], timeout=120))
             for peer in IDS
         ]
-        door = clients[0].lock("hot", ttl=TTL_S)
+        lock = clients[0].lock("hot", ttl=TTL_S)
         served_at: list[float] = []
 
-        async def stand(client: AsyncClient) -> None:
+        async def acquire_and_release(client: AsyncClient) -> None:
             async with client.lock("hot", ttl=TTL_S):
                 served_at.append(time.perf_counter())
 
         async def entries() -> int:
             return int((await clients[0].cluster())["commit_index"])
 
-        held = await door.acquire()
+        held = await lock.acquire()
         before, memory_mb = await entries(), _memory_mb(cluster)
-        with monitor_host(run.directory) as coming:
-            began = time.perf_counter()
-            waits = [asyncio.create_task(stand(clients[number % len(clients)])) for number in range(many)]
-            while (await door.info()).waiting < many:  # noqa: ASYNC110  # it happens in the cluster, not here
+        with monitor_host(options.directory) as enqueue_monitor:
+            started = time.perf_counter()
+            waits = [
+                asyncio.create_task(acquire_and_release(clients[number % len(clients)])) for number in range(waiters)
+            ]
+            while (await lock.info()).waiting < waiters:  # noqa: ASYNC110  # Polls remote state.
                 await asyncio.sleep(POLL_S)
-            stood_s = time.perf_counter() - began
-        each_kb = (_memory_mb(cluster) - memory_mb) / len(IDS) / many * 1_000
-        with monitor_host(run.directory) as going:
+            enqueue_s = time.perf_counter() - started
+        each_kb = (_memory_mb(cluster) - memory_mb) / len(IDS) / waiters * 1_000
+        with monitor_host(options.directory) as drain_monitor:
             await held.release()
             await asyncio.gather(*waits)
         written = await entries() - before
-    turns_ms = [(after - one) * 1_000 for one, after in pairwise(served_at)]
-    standing = f"{many:,} come to wait for one lock: all stand in line"
+    handoffs_ms = [(after - previous) * 1_000 for previous, after in pairwise(served_at)]
+    name = f"{waiters:,} come to wait for one lock: all stand in line"
     return [
-        Measurement("locks", standing, stood_s, "s", coming.host, 10, "time"),
-        Measurement("locks", "  memory of a peer for each", each_kb, "kB", coming.host),
-        Measurement("locks", "  entries of the log for each, until all were served", written / many, "", going.host, 2),
-        Measurement("locks", "  from one holder to the next, p50", median(turns_ms), "ms", going.host),
-        Measurement("locks", "    p99", quantiles(turns_ms, n=100)[98], "ms", going.host),
+        Measurement("locks", name, enqueue_s, "s", enqueue_monitor.host, 10, "time"),
+        Measurement("locks", "  memory of a peer for each", each_kb, "kB", enqueue_monitor.host),
+        Measurement(
+            "locks",
+            "  entries of the log for each, until all were served",
+            written / waiters,
+            "",
+            drain_monitor.host,
+            2,
+        ),
+        Measurement("locks", "  from one holder to the next, p50", median(handoffs_ms), "ms", drain_monitor.host),
+        Measurement("locks", "    p99", quantiles(handoffs_ms, n=100)[98], "ms", drain_monitor.host),
     ]
 
 

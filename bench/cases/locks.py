@@ -1,4 +1,4 @@
-"""Locks: alone, in a crowd, and by the hundred thousand; beside etcd's own where that is installed."""
+"""Lock latency with and without contention, and keepalive cost. Compares with etcd if it is installed."""
 
 import asyncio
 import time
@@ -22,83 +22,83 @@ WARM_UP = 50
 SESSIONS = 1_000
 
 
-def locks(run: BenchOptions) -> Iterator[Measurement]:
-    with BenchCluster(run.directory) as cluster:
-        yield from _measure_uncontended(run, cluster)
-        yield from asyncio.run(lock_contention(run, cluster))
+def locks(options: BenchOptions) -> Iterator[Measurement]:
+    with BenchCluster(options.directory) as cluster:
+        yield from _measure_uncontended(options, cluster)
+        yield from asyncio.run(lock_contention(options, cluster))
     if is_installed():
-        yield from _measure_etcd(run)
-    yield from _measure_keepalive(run)
+        yield from _measure_etcd(options)
+    yield from _measure_keepalive(options)
 
 
-def _measure_uncontended(run: BenchOptions, cluster: BenchCluster) -> Iterator[Measurement]:
-    """Each awaited before the next, on one connection."""
-    talk = JsonClient(cluster.ports[cluster.leader()])
-    session = talk.request("POST", "/v1/sessions", {"ttl": 600})["id"]
+def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterator[Measurement]:
+    """Measure sequential acquires and releases on one connection, relative to a key-value write."""
+    client = JsonClient(cluster.ports[cluster.leader()])
+    session = client.request("POST", "/v1/sessions", {"ttl": 600})["id"]
     fence = 0
 
     def acquire() -> None:
         nonlocal fence
-        fence = talk.request("POST", "/v1/locks/door/acquire", {"session": session, "wait": 5})["fence"]
+        fence = client.request("POST", "/v1/locks/door/acquire", {"session": session, "wait": 5})["fence"]
 
     def release() -> None:
-        talk.request("POST", "/v1/locks/door/release", {"session": session, "fence": fence})
+        client.request("POST", "/v1/locks/door/release", {"session": session, "fence": fence})
 
     def write() -> None:
-        talk.request("PUT", "/v1/values/k", 1)
+        client.request("PUT", "/v1/values/k", 1)
 
-    with monitor_host(run.directory) as watching:
-        wrote, acquired, released = _time_interleaved(run.choose(1_000, 200), write, acquire, release)
-    yield Measurement("locks", "one committed operation (a kept value), p50", wrote, "ms", watching.host)
-    yield Measurement("locks", "  acquire an uncontended lock, times that", acquired / wrote, "x", watching.host, 1.5)
-    yield Measurement("locks", "  release it, times that", released / wrote, "x", watching.host, 1.5)
+    with monitor_host(options.directory) as monitor:
+        wrote, acquired, released = _time_interleaved(options.choose(1_000, 200), write, acquire, release)
+    yield Measurement("locks", "one committed operation (a kept value), p50", wrote, "ms", monitor.host)
+    yield Measurement("locks", "  acquire an uncontended lock, times that", acquired / wrote, "x", monitor.host, 1.5)
+    yield Measurement("locks", "  release it, times that", released / wrote, "x", monitor.host, 1.5)
 
 
-def _time_interleaved(times: int, *deeds: Callable[[], None]) -> list[float]:
-    """Median milliseconds of each deed, one after the other and again."""
-    took: list[list[float]] = [[] for _ in deeds]
+def _time_interleaved(times: int, *operations: Callable[[], None]) -> list[float]:
+    """Run the operations in rotation and return the median milliseconds of each."""
+    samples: list[list[float]] = [[] for _ in operations]
     for number in range(WARM_UP + times):
-        for deed, times_ms in zip(deeds, took, strict=True):
-            began = time.perf_counter()
-            deed()
+        for operation, times_ms in zip(operations, samples, strict=True):
+            started = time.perf_counter()
+            operation()
             if number >= WARM_UP:
-                times_ms.append((time.perf_counter() - began) * 1_000)
-    return [median(times_ms) for times_ms in took]
+                times_ms.append((time.perf_counter() - started) * 1_000)
+    return [median(times_ms) for times_ms in samples]
 
 
-def _measure_etcd(run: BenchOptions) -> Iterator[Measurement]:
-    """Its lock service through its own JSON gateway: the same kind of client, the same machine."""
+def _measure_etcd(options: BenchOptions) -> Iterator[Measurement]:
+    """Measure etcd's lock service through its JSON gateway, with the same client on the same host."""
     name = b64encode(b"door").decode()
-    with etcd(run.directory) as port:
-        talk = JsonClient(port)
-        lease = talk.request("POST", "/v3/lease/grant", {"TTL": 600})["ID"]
+    with etcd(options.directory) as port:
+        client = JsonClient(port)
+        lease = client.request("POST", "/v3/lease/grant", {"TTL": 600})["ID"]
         key = ""
 
         def acquire() -> None:
             nonlocal key
-            key = talk.request("POST", "/v3/lock/lock", {"name": name, "lease": lease})["key"]
+            key = client.request("POST", "/v3/lock/lock", {"name": name, "lease": lease})["key"]
 
         def release() -> None:
-            talk.request("POST", "/v3/lock/unlock", {"key": key})
+            client.request("POST", "/v3/lock/unlock", {"key": key})
 
-        with monitor_host(run.directory) as watching:
-            acquired, released = _time_interleaved(run.choose(1_000, 200), acquire, release)
-    yield Measurement("locks", "etcd: acquire an uncontended lock, p50", acquired, "ms", watching.host)
-    yield Measurement("locks", "  release it, p50", released, "ms", watching.host)
+        with monitor_host(options.directory) as monitor:
+            acquired, released = _time_interleaved(options.choose(1_000, 200), acquire, release)
+    yield Measurement("locks", "etcd: acquire an uncontended lock, p50", acquired, "ms", monitor.host)
+    yield Measurement("locks", "  release it, p50", released, "ms", monitor.host)
 
 
-def _measure_keepalive(run: BenchOptions) -> Iterator[Measurement]:
-    """In the state machine alone: what holding much costs each life sign."""
-    with monitor_host(run.directory) as watching:
+def _measure_keepalive(options: BenchOptions) -> Iterator[Measurement]:
+    """Measure in the state machine whether a keepalive gets slower when a session holds more locks."""
+    with monitor_host(options.directory) as monitor:
         few, many = (_make_keepalive_timer(held) for held in (1, 100))
-        # In turn: whatever else the machine does meets both.
-        ratios = [many() / few() for _ in range(run.choose(100, 20))]
+        # Alternate the measurements so that background load affects both equally.
+        ratios = [many() / few() for _ in range(options.choose(100, 20))]
     name = f"renewing {SESSIONS:,} sessions with 100 locks each, times one lock each"
-    yield Measurement("locks", name, median(ratios), "x", watching.host, 1.5)
+    yield Measurement("locks", name, median(ratios), "x", monitor.host, 1.5)
 
 
 def _make_keepalive_timer(held: int) -> Callable[[], float]:
-    """CPU seconds of renewing all sessions at once, each of which holds so many locks."""
+    """Return a function that measures the CPU seconds to renew all sessions, each holding `held` locks."""
     machine, number = StateMachine(), 0
 
     def apply(command: Command) -> None:
@@ -114,9 +114,9 @@ def _make_keepalive_timer(held: int) -> Callable[[], float]:
             apply(Acquire("lock", "default", (f"{session}/{lock}",), session, "", "k"))
 
     def renew() -> float:
-        began = time.process_time()
+        started = time.process_time()
         apply(RenewClientSessions(sessions))
-        return time.process_time() - began
+        return time.process_time() - started
 
     return renew
 

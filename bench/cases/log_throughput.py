@@ -1,4 +1,4 @@
-"""Operations proposed inside a peer process: the log without HTTP, tasks or handlers."""
+"""Throughput of the replicated log alone. Commands are proposed in-process, without HTTP or handlers."""
 
 from collections.abc import Iterator
 
@@ -11,21 +11,21 @@ IN_FLIGHT = 256
 WARM_UP = 5_000
 
 
-def log_throughput(run: BenchOptions) -> Iterator[Measurement]:
-    count = run.choose(100_000, 30_000)
-    with BenchCluster(run.directory, INSTRUMENTED) as cluster:
-        for where, name in (("the leader", cluster.leader()), ("a follower", cluster.follower())):
+def log_throughput(options: BenchOptions) -> Iterator[Measurement]:
+    count = options.choose(100_000, 30_000)
+    with BenchCluster(options.directory, INSTRUMENTED) as cluster:
+        for role, name in (("the leader", cluster.leader()), ("a follower", cluster.follower())):
             cluster.control(name, "propose", WARM_UP, IN_FLIGHT)
-            with monitor_host(run.directory) as watching:
-                told = cluster.control(name, "propose", count, IN_FLIGHT)
-            if told["odd"]:
-                raise RuntimeError(f"{told['odd']} operations were not decided by the log")
+            with monitor_host(options.directory) as monitor:
+                stats = cluster.control(name, "propose", count, IN_FLIGHT)
+            if stats["odd"]:
+                raise RuntimeError(f"{stats['odd']} operations were not decided by the log")
             yield Measurement(
                 "inside",
-                f"operations of 100 bytes inside {where}, {IN_FLIGHT} in flight",
-                told["per_s"],
+                f"operations of 100 bytes inside {role}, {IN_FLIGHT} in flight",
+                stats["per_s"],
                 "/s",
-                watching.host,
+                monitor.host,
                 15_000,
                 "rate",
             )

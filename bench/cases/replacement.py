@@ -1,4 +1,4 @@
-"""Every machine is replaced by a new one, with a new id, a new address and an empty disk, while tasks come in."""
+"""Request latency and errors while every peer is replaced by one with a new ID, address and disk."""
 
 import shutil
 import time
@@ -15,40 +15,40 @@ NEW_PEERS = ("d", "e", "f")
 DRAIN_S = 5.0
 TIMEOUT_S = 120.0
 AFTER_S = 5.0
-"""Nobody is there any more whom the clients were told of."""
+"""How long the load continues after all of the client's initial endpoints are gone."""
 
 
-def replacement(run: BenchOptions) -> Iterator[Measurement]:
-    rate = run.choose(500, 100)
+def replacement(options: BenchOptions) -> Iterator[Measurement]:
+    rate = options.choose(500, 100)
     with (
-        BenchCluster(run.directory) as cluster,
+        BenchCluster(options.directory) as cluster,
         quorate.Client(cluster.urls, timeout=30.0) as client,
-        monitor_host(run.directory) as watching,
+        monitor_host(options.directory) as monitor,
     ):
         load = OpenLoopLoad(cluster.urls, rate)
         try:
             time.sleep(BASELINE_S)
-            began = time.perf_counter()
+            started = time.perf_counter()
             for old, new in zip(IDS, NEW_PEERS, strict=True):
                 _replace(cluster, client, old, new)
             ended = time.perf_counter()
             time.sleep(AFTER_S)
         finally:
             load.close()
-    machine = watching.host
-    yield Measurement("replacement", f"three machines replaced under {rate} tasks/s", ended - began, "s", machine)
+    host = monitor.host
+    yield Measurement("replacement", f"three machines replaced under {rate} tasks/s", ended - started, "s", host)
     yield Measurement(
-        "replacement", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", machine, 0.0
+        "replacement", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", host, 0.0
     )
-    for name, share in (("p50", 0.5), ("p99", 0.99)):
-        before, during = load.percentile_ms(share, 0.0, began), load.percentile_ms(share, began, ended)
-        yield Measurement("replacement", f"  accepted before, {name}", before, "ms", machine)
-        yield Measurement("replacement", f"  accepted meanwhile, {name}", during, "ms", machine)
-        yield Measurement("replacement", f"    times that before, {name}", during / before, "x", machine)
+    for name, quantile in (("p50", 0.5), ("p99", 0.99)):
+        before, during = load.percentile_ms(quantile, 0.0, started), load.percentile_ms(quantile, started, ended)
+        yield Measurement("replacement", f"  accepted before, {name}", before, "ms", host)
+        yield Measurement("replacement", f"  accepted meanwhile, {name}", during, "ms", host)
+        yield Measurement("replacement", f"    times that before, {name}", during / before, "x", host)
 
 
 def _replace(cluster: BenchCluster, client: quorate.Client, old: str, new: str) -> None:
-    """As `docs/operations/replacement.md` says."""
+    """Replace a peer as described in `docs/operations/replacement.md`."""
     cluster.join(new, client.operations.create_join_token(role="voter"))
     wait_until(lambda: cluster.is_voter(new) and cluster.is_ready(new), TIMEOUT_S, f"{new} votes")
     client.operations.drain(old, DRAIN_S)

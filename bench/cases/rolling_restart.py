@@ -1,4 +1,4 @@
-"""All peers are restarted, one after the other, while 500 tasks a second come in."""
+"""Request latency and errors during a rolling restart under 500 submissions per second."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ TIMEOUTS = RestartTimeouts(drain_s=5.0, ready_s=60.0)
 
 
 class OpenLoopLoad:
-    """So many submissions a second, whatever became of the earlier ones; the client repeats by its own rules."""
+    """Submits tasks at a fixed rate without waiting for earlier requests. The client's normal retries apply."""
 
     def __init__(self, urls: list[str], rate: int) -> None:
         self._urls = urls
@@ -29,32 +29,32 @@ class OpenLoopLoad:
         self._thread.start()
 
     async def _run(self) -> None:
-        async with quorate.AsyncClient(self._urls, timeout=30.0) as client, asyncio.TaskGroup() as asking:
+        async with quorate.AsyncClient(self._urls, timeout=30.0) as client, asyncio.TaskGroup() as requests:
             due = time.perf_counter()
             while not self._stopped.is_set():
-                asking.create_task(self._submit(client))
+                requests.create_task(self._submit(client))
                 due += 1 / self._rate
                 await asyncio.sleep(max(0.0, due - time.perf_counter()))
 
     async def _submit(self, client: quorate.AsyncClient) -> None:
-        began = time.perf_counter()
+        started = time.perf_counter()
         try:
             await client.submit("builtin.noop")
         except quorate.QuorateError as error:
             self.failed.append(repr(error))
-        self.samples.append((began, time.perf_counter() - began))
+        self.samples.append((started, time.perf_counter() - started))
 
     def close(self) -> None:
         self._stopped.set()
         self._thread.join()
 
-    def percentile_ms(self, share: float, since: float, until: float) -> float:
-        took = sorted(took for began, took in self.samples if since <= began < until)
-        return took[min(int(len(took) * share), len(took) - 1)] * 1000
+    def percentile_ms(self, quantile: float, since: float, until: float) -> float:
+        duration = sorted(duration for started, duration in self.samples if since <= started < until)
+        return duration[min(int(len(duration) * quantile), len(duration) - 1)] * 1000
 
 
 class ClusterAdapter:
-    """The cluster, as `quorate.client.rolling_restart.Cluster`."""
+    """Adapts a client to the cluster interface of the rolling restart."""
 
     def __init__(self, client: quorate.Client) -> None:
         self._client = client
@@ -63,8 +63,8 @@ class ClusterAdapter:
         return self._client.cluster()
 
     def view_of(self, http: str) -> View:
-        with quorate.Client(http, timeout=2.0) as one:
-            return one.cluster()
+        with quorate.Client(http, timeout=2.0) as client:
+            return client.cluster()
 
     def drain(self, peer: str, within_s: float) -> None:
         self._client.operations.drain(peer, within_s)
@@ -73,29 +73,31 @@ class ClusterAdapter:
         self._client.resume("peer", peer)
 
 
-def measure_rolling_restart(run: BenchOptions) -> Iterator[Measurement]:
-    rate = run.choose(500, 50)
-    with BenchCluster(run.directory) as cluster, quorate.Client(cluster.urls) as client:
+def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:
+    rate = options.choose(500, 50)
+    with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
 
         def restart(peer: str, _http: str) -> None:
             cluster.stop(peer)
             cluster.start(peer)
 
-        with monitor_host(run.directory) as watching:
+        with monitor_host(options.directory) as monitor:
             load = OpenLoopLoad(cluster.urls, rate)
             try:
                 time.sleep(BASELINE_S)
-                began = time.perf_counter()
+                started = time.perf_counter()
                 for _ in rolling_restart(ClusterAdapter(client), IDS, restart, TIMEOUTS):
                     pass
                 ended = time.perf_counter()
             finally:
                 load.close()
-    machine = watching.host
-    yield Measurement("rolling", f"three peers restarted under {rate} tasks/s", ended - began, "s", machine)
-    yield Measurement("rolling", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", machine, 0.0)
-    for name, share in (("p50", 0.5), ("p99", 0.99), ("longest", 1.0)):
-        yield Measurement("rolling", f"  accepted before, {name}", load.percentile_ms(share, 0.0, began), "ms", machine)
+    host = monitor.host
+    yield Measurement("rolling", f"three peers restarted under {rate} tasks/s", ended - started, "s", host)
+    yield Measurement("rolling", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", host, 0.0)
+    for name, quantile in (("p50", 0.5), ("p99", 0.99), ("longest", 1.0)):
         yield Measurement(
-            "rolling", f"  accepted meanwhile, {name}", load.percentile_ms(share, began, ended), "ms", machine
+            "rolling", f"  accepted before, {name}", load.percentile_ms(quantile, 0.0, started), "ms", host
+        )
+        yield Measurement(
+            "rolling", f"  accepted meanwhile, {name}", load.percentile_ms(quantile, started, ended), "ms", host
         )

@@ -1,6 +1,6 @@
-"""The simulator: how much virtual time of three peers fits into a second, every check on, faults and load as drawn.
+"""Simulator speed in virtual seconds per real second, with three peers and all checkers enabled.
 
-Law: what counts is the time under load and faults. Healing and the idle time after it, which go much faster, do not.
+Only the phase with load and faults is timed. The recovery and idle phases that follow run much faster.
 """
 
 import os
@@ -25,7 +25,7 @@ SEEDS = 16
 
 
 class SeedResult(NamedTuple):
-    """`took_s`: real seconds under load and faults."""
+    """Statistics of one seed. `duration_s` is the real time of the phase with load and faults."""
 
     duration_s: float
     operations: int
@@ -34,46 +34,46 @@ class SeedResult(NamedTuple):
 
 
 def run_seed(seed: int) -> SeedResult:
-    """Raises the violation that the run ends in."""
-    began, took_s = 0.0, 0.0
+    """Simulate one seed, and raise any invariant violation."""
+    started, duration_s = 0.0, 0.0
 
     def watch(world: World) -> None:
-        nonlocal began
-        began = time.perf_counter()
-        world.after(SECONDS, over)
+        nonlocal started
+        started = time.perf_counter()
+        world.after(SECONDS, stop_timer)
 
-    def over() -> None:
-        nonlocal took_s
-        took_s = time.perf_counter() - began
+    def stop_timer() -> None:
+        nonlocal duration_s
+        duration_s = time.perf_counter() - started
 
     outcome = play(generate_scenario(seed, replace(PROFILES["plain"], seconds=SECONDS)), observers=[watch])
     if outcome.violation is not None:
         raise outcome.violation
     report = outcome.report
-    return SeedResult(took_s, report.operations, report.accepted, sum(report.faults.values()))
+    return SeedResult(duration_s, report.operations, report.accepted, sum(report.faults.values()))
 
 
-def simulator(run: BenchOptions) -> Iterator[Measurement]:
-    """As `quorate netsim run` does it: a seed on each core."""
-    cores, seeds = os.cpu_count() or 1, run.choose(SEEDS, 4)
-    with ProcessPoolExecutor(cores, get_context("spawn")) as pool, monitor_host(run.directory) as watching:
-        told = list(pool.map(run_seed, range(seeds)))
+def simulator(options: BenchOptions) -> Iterator[Measurement]:
+    """Run one seed per core at a time, like `quorate netsim run`."""
+    cores, seeds = os.cpu_count() or 1, options.choose(SEEDS, 4)
+    with ProcessPoolExecutor(cores, get_context("spawn")) as pool, monitor_host(options.directory) as monitor:
+        results = list(pool.map(run_seed, range(seeds)))
     virtual_s = SECONDS * seeds
-    each = virtual_s / sum(seed.duration_s for seed in told)
-    machine = watching.host
+    per_core = virtual_s / sum(seed.duration_s for seed in results)
+    host = monitor.host
     yield Measurement(
         "world",
         f"virtual seconds per second, a seed on each of {cores} cores",
-        each * cores,
+        per_core * cores,
         "",
-        machine,
+        host,
         100,
         "computing",
     )
-    yield Measurement("world", "  on one of them", each, "", machine)
-    for what, count in (
-        ("operations answered", sum(seed.operations for seed in told)),
-        ("tasks accepted", sum(seed.tasks for seed in told)),
-        ("faults", sum(seed.faults for seed in told)),
+    yield Measurement("world", "  on one of them", per_core, "", host)
+    for label, count in (
+        ("operations answered", sum(seed.operations for seed in results)),
+        ("tasks accepted", sum(seed.tasks for seed in results)),
+        ("faults", sum(seed.faults for seed in results)),
     ):
-        yield Measurement("world", f"  {what} per virtual second", count / virtual_s, "/s", machine)
+        yield Measurement("world", f"  {label} per virtual second", count / virtual_s, "/s", host)

@@ -1,7 +1,7 @@
-"""How soon a task runs that nothing stands in the way of: on an idle cluster, and when thousands fall due together.
+"""Delay from ready to running, on an idle cluster and when thousands of tasks become due together.
 
-Law: the times are those of one wall clock, since peers and client share a machine. A task is ready when the log entry
-that made it so was stamped, before it is committed, to the millisecond below; it runs at the first line of its handler.
+Peers and client share one wall clock. A task counts as ready at its log entry's timestamp, which precedes the commit
+and is rounded down to a millisecond. It counts as running at the first line of its handler.
 """
 
 import http.client
@@ -28,77 +28,77 @@ TIMERS = 10_000
 DUE_IN_S = 15
 DEPENDANTS = 10_000
 LAST = 50
-"""Dependants hear of an end in the order of their acceptance, so the last of them are looked at."""
+"""Number of dependants to sample. They are released in submission order, so the last ones are the slowest."""
 
 
-def start_latency(run: BenchOptions) -> Iterator[Measurement]:
-    count = run.choose(1_000, 200)
-    with BenchCluster(run.directory, modules=HANDLERS) as cluster, quorate.Client(cluster.urls) as client:
-        lines = {name: http.client.HTTPConnection("127.0.0.1", cluster.ports[name]) for name in IDS}
-        for what, body in (("submitted", TIMESTAMP_TASK), ("let go by another's end", PAIR)):
-            _start_delays_ms(lines, body, WARM_UP)
-            with monitor_host(run.directory) as watching:
-                waits = _start_delays_ms(lines, body, count)
-            machine = watching.host
-            yield Measurement("prompt", f"idle, {what}: ready to running, p50", waits[count // 2], "ms", machine)
-            yield Measurement("prompt", "  p99", waits[count * 99 // 100], "ms", machine, 10, "time")
-        with monitor_host(run.directory) as watching:
+def start_latency(options: BenchOptions) -> Iterator[Measurement]:
+    count = options.choose(1_000, 200)
+    with BenchCluster(options.directory, modules=HANDLERS) as cluster, quorate.Client(cluster.urls) as client:
+        connections = {name: http.client.HTTPConnection("127.0.0.1", cluster.ports[name]) for name in IDS}
+        for label, body in (("submitted", TIMESTAMP_TASK), ("let go by another's end", PAIR)):
+            _start_delays_ms(connections, body, WARM_UP)
+            with monitor_host(options.directory) as monitor:
+                waits = _start_delays_ms(connections, body, count)
+            host = monitor.host
+            yield Measurement("prompt", f"idle, {label}: ready to running, p50", waits[count // 2], "ms", host)
+            yield Measurement("prompt", "  p99", waits[count * 99 // 100], "ms", host, 10, "time")
+        with monitor_host(options.directory) as monitor:
             due, tasks = _run_simultaneous_timers(client)
-        begun = [moment - due for moment in tasks.values()]
-        ready = [_ready_at(request_json(lines["a"], "GET", f"/v1/tasks/{task}/events")) - due for task in tasks]
-        early = sum(moment < 0 for moment in begun + ready)
+        start_delays = [timestamp - due for timestamp in tasks.values()]
+        ready = [_ready_at(request_json(connections["a"], "GET", f"/v1/tasks/{task}/events")) - due for task in tasks]
+        early = sum(timestamp < 0 for timestamp in start_delays + ready)
         yield Measurement(
             "prompt",
             f"{TIMERS:,} timers of one second: the last is ready",
             max(ready),
             "s",
-            watching.host,
+            monitor.host,
             2,
             "time",
         )
-        yield Measurement("prompt", "  the last runs", max(begun), "s", watching.host)
-        yield Measurement("prompt", "  early", early, "", watching.host, 0)
-        with monitor_host(run.directory) as watching:
-            took = _time_fan_out(client, lines["a"])
+        yield Measurement("prompt", "  the last runs", max(start_delays), "s", monitor.host)
+        yield Measurement("prompt", "  early", early, "", monitor.host, 0)
+        with monitor_host(options.directory) as monitor:
+            duration = _time_fan_out(client, connections["a"])
         name = f"{DEPENDANTS:,} dependants of one task: from its end until the last is ready"
-        yield Measurement("prompt", name, took, "s", watching.host, 1, "time")
+        yield Measurement("prompt", name, duration, "s", monitor.host, 1, "time")
 
 
-def request_json(line: http.client.HTTPConnection, method: str, path: str, body: object = None) -> Any:
-    """What is answered, for a task when it has ended. Raises RuntimeError for a refusal."""
-    line.request(method, path, None if body is None else msgspec.json.encode(body), HEADERS)
-    answer = line.getresponse()
-    told = answer.read()
-    if answer.status >= 300:
-        raise RuntimeError(f"{method} {path}: {answer.status} {told[:300]!r}")
-    return msgspec.json.decode(told)
+def request_json(connection: http.client.HTTPConnection, method: str, path: str, body: object = None) -> Any:
+    """Send a request with `Prefer: wait` and decode the response. Raises RuntimeError on an error status."""
+    connection.request(method, path, None if body is None else msgspec.json.encode(body), HEADERS)
+    response = connection.getresponse()
+    content = response.read()
+    if response.status >= 300:
+        raise RuntimeError(f"{method} {path}: {response.status} {content[:300]!r}")
+    return msgspec.json.decode(content)
 
 
 def epoch_s(text: str) -> float:
-    """Seconds since 1970."""
+    """Convert an ISO 8601 timestamp to Unix seconds."""
     return datetime.fromisoformat(text).timestamp()
 
 
-def _start_delays_ms(lines: dict[str, http.client.HTTPConnection], body: object, count: int) -> list[float]:
-    """Through each peer in turn; sorted."""
+def _start_delays_ms(connections: dict[str, http.client.HTTPConnection], body: object, count: int) -> list[float]:
+    """Submit through each peer in turn and return the sorted start delays."""
     waits = []
     for n in range(count):
-        line = lines[IDS[n % len(IDS)]]
-        told = request_json(line, "POST", "/v1/tasks", body)
-        last = told["tasks"][-1] if "tasks" in told else told
-        ready = _ready_at(request_json(line, "GET", f"/v1/tasks/{last['id']}/events"))
+        connection = connections[IDS[n % len(IDS)]]
+        response = request_json(connection, "POST", "/v1/tasks", body)
+        last = response["tasks"][-1] if "tasks" in response else response
+        ready = _ready_at(request_json(connection, "GET", f"/v1/tasks/{last['id']}/events"))
         waits.append((last["result"] - ready) * 1000)
     return sorted(waits)
 
 
 def _ready_at(timeline: dict[str, Any]) -> float:
-    """Seconds since 1970. What waits for nothing is ready when it is submitted."""
-    moments = {event["kind"]: event["at"] for event in timeline["events"]}
-    return epoch_s(moments.get("ready", moments["submitted"]))
+    """Return the Unix time when the task became ready, which is its submission time if it never waited."""
+    timestamps = {event["kind"]: event["at"] for event in timeline["events"]}
+    return epoch_s(timestamps.get("ready", timestamps["submitted"]))
 
 
 def _run_simultaneous_timers(client: quorate.Client) -> tuple[float, dict[str, float]]:
-    """(when; when each task began)."""
+    """Run tasks that share a due time. Return that time and each task's start time."""
     due = math.ceil(time.time()) + DUE_IN_S
     task = {**TIMESTAMP_TASK, "not_before": datetime.fromtimestamp(due, UTC).isoformat()}
     handles = client.submit_stream(task for _ in range(TIMERS))
@@ -107,15 +107,15 @@ def _run_simultaneous_timers(client: quorate.Client) -> tuple[float, dict[str, f
     return due, {handle.id: handle.result() for handle in handles}
 
 
-def _time_fan_out(client: quorate.Client, line: http.client.HTTPConnection) -> float:
-    """Seconds by the stamps of the log, through every disk of a majority."""
+def _time_fan_out(client: quorate.Client, connection: http.client.HTTPConnection) -> float:
+    """Return the seconds from a task's end until its last dependant is ready, according to log timestamps."""
     first = client.options(held=True).submit("builtin.noop")
     waiting = {"handler": "builtin.noop", "after": [first.id]}
     last = list(client.submit_stream(waiting for _ in range(DEPENDANTS)))[-LAST:]
     client.ready(first.id)
     for handle in last:
         handle.result()
-    ended = request_json(line, "GET", f"/v1/tasks/{first.id}")["ended_at"]
-    return max(_ready_at(request_json(line, "GET", f"/v1/tasks/{handle.id}/events")) for handle in last) - epoch_s(
-        ended
-    )
+    ended = request_json(connection, "GET", f"/v1/tasks/{first.id}")["ended_at"]
+    return max(
+        _ready_at(request_json(connection, "GET", f"/v1/tasks/{handle.id}/events")) for handle in last
+    ) - epoch_s(ended)

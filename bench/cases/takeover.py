@@ -1,7 +1,7 @@
-"""How long a warm standby takes: from the death of the bearer's machine to the first line of the next one's command.
+"""Standby takeover time, from the failure of the active instance's host to the start of the next command.
 
-The candidates ask for the smallest `liveness_check_interval`. A machine is the process that bears the token and one
-peer, both gone in the same instant: the leader is the worst one to lose, because sessions count anew under the next.
+Candidates use the minimum `liveness_check_interval`. A host failure stops the active instance and one peer together.
+Losing the leader is the worst case, because a new leader restarts all session TTLs.
 """
 
 import json
@@ -27,7 +27,7 @@ TIMEOUT_S = 60.0
 
 
 class Candidates:
-    """One for each peer, which it asks first."""
+    """One `quorate standby` process per peer, each using that peer as its first endpoint."""
 
     def __init__(self, cluster: BenchCluster) -> None:
         self._cluster = cluster
@@ -78,45 +78,47 @@ class Candidates:
         self._processes.pop(name).wait()
 
     def wait_for_active(self) -> float:
-        """When its command began, by the wall clock."""
-        self.active, began = self._activations.get(timeout=TIMEOUT_S)
-        return began
+        """Wait for a candidate to become active and return the Unix time when its command started."""
+        self.active, started = self._activations.get(timeout=TIMEOUT_S)
+        return started
 
     def wait_for_standbys(self) -> None:
-        def all_stand() -> bool:
+        def all_waiting() -> bool:
             status, body = self._cluster.request(IDS[0], "GET", "/v1/elections/bench%2Ftakeover")
             return status == 200 and json.loads(body)["waiting"] == len(IDS) - 1
 
-        wait_until(all_stand, TIMEOUT_S, "the others in line")
+        wait_until(all_waiting, TIMEOUT_S, "the others in line")
 
 
-def takeover(run: BenchOptions) -> Iterator[Measurement]:
-    with BenchCluster(run.directory) as cluster, Candidates(cluster) as candidates:
-        for what, number, is_leader in (
+def takeover(options: BenchOptions) -> Iterator[Measurement]:
+    with BenchCluster(options.directory) as cluster, Candidates(cluster) as candidates:
+        for label, signum, is_leader in (
             ("kill -9 of the bearer and a follower", signal.SIGKILL, False),
             ("kill -9 of the bearer and the leader", signal.SIGKILL, True),
             ("the bearer and the leader fall silent", signal.SIGSTOP, True),
         ):
-            with monitor_host(run.directory) as watching:
-                took = sorted(_time_takeover(cluster, candidates, number, is_leader) for _ in range(run.choose(7, 2)))
-            yield Measurement("takeover", f"{what}, p50", took[len(took) // 2], "s", watching.host)
-            yield Measurement("takeover", f"  longest of {len(took)}", took[-1], "s", watching.host, LIMIT_S)
+            with monitor_host(options.directory) as monitor:
+                durations = sorted(
+                    _time_takeover(cluster, candidates, signum, is_leader) for _ in range(options.choose(7, 2))
+                )
+            yield Measurement("takeover", f"{label}, p50", durations[len(durations) // 2], "s", monitor.host)
+            yield Measurement("takeover", f"  longest of {len(durations)}", durations[-1], "s", monitor.host, LIMIT_S)
 
 
-def _time_takeover(cluster: BenchCluster, candidates: Candidates, number: signal.Signals, is_leader: bool) -> float:
+def _time_takeover(cluster: BenchCluster, candidates: Candidates, signum: signal.Signals, is_leader: bool) -> float:
     candidates.wait_for_standbys()
     peer = cluster.leader() if is_leader else cluster.follower()
-    bearer = candidates.active
-    gone_at = time.time()
-    os.kill(cluster.processes[peer].pid, number)
-    candidates.kill(bearer)
-    took_s = candidates.wait_for_active() - gone_at
-    # A frozen peer comes back by itself when it is woken; one that was killed is started again.
-    if number == signal.SIGKILL:
+    active = candidates.active
+    failed_at = time.time()
+    os.kill(cluster.processes[peer].pid, signum)
+    candidates.kill(active)
+    duration_s = candidates.wait_for_active() - failed_at
+    # Restart a killed peer, or resume a frozen one.
+    if signum == signal.SIGKILL:
         cluster.kill(peer)
         cluster.start(peer)
     else:
         os.kill(cluster.processes[peer].pid, signal.SIGCONT)
     cluster.wait_until_ready()
-    candidates.start(bearer)
-    return took_s
+    candidates.start(active)
+    return duration_s

@@ -1,4 +1,4 @@
-"""How long writes pause when leadership is handed on as planned."""
+"""Length of the write pause during a planned leadership transfer."""
 
 import threading
 import time
@@ -15,7 +15,7 @@ INTERVAL_S = 0.5
 
 
 class Writer:
-    """Writes through one peer, one request after the other, and remembers when each was answered."""
+    """Writes sequentially through one peer and records the time of each acknowledgement."""
 
     def __init__(self, cluster: BenchCluster, name: str) -> None:
         self._cluster = cluster
@@ -31,35 +31,35 @@ class Writer:
             else:
                 self.rejected += 1
 
-    def longest_pause(self, began: float, ended: float) -> float:
-        times = [at for at in self.acknowledged_at if began - INTERVAL_S / 2 <= at <= ended + INTERVAL_S / 2]
+    def longest_pause(self, started: float, ended: float) -> float:
+        times = [at for at in self.acknowledged_at if started - INTERVAL_S / 2 <= at <= ended + INTERVAL_S / 2]
         return max((after - before for before, after in pairwise(times)), default=INTERVAL_S)
 
 
-def transfer(run: BenchOptions) -> Iterator[Measurement]:
+def transfer(options: BenchOptions) -> Iterator[Measurement]:
     pauses = []
-    with BenchCluster(run.directory) as cluster, monitor_host(run.directory) as watching:
+    with BenchCluster(options.directory) as cluster, monitor_host(options.directory) as monitor:
         writers = [Writer(cluster, name) for name in IDS]
         threads = [threading.Thread(target=writer.run) for writer in writers]
         for thread in threads:
             thread.start()
         spans = []
-        for number in range(run.choose(100, 10)):
+        for number in range(options.choose(100, 10)):
             time.sleep(INTERVAL_S)
-            began = time.perf_counter()
+            started = time.perf_counter()
             to = next(name for name in IDS[number % 3 :] + IDS if name != cluster.leader())
             status, body = cluster.request("a", "POST", "/v1/cluster/leader", {"to": to})
             if status != 200:
                 raise RuntimeError(f"the transfer to {to} was answered {status}: {body!r}")
-            spans.append((began, time.perf_counter()))
+            spans.append((started, time.perf_counter()))
         time.sleep(INTERVAL_S)
         for writer in writers:
             writer.stopped = True
         for thread in threads:
             thread.join()
         pauses = sorted(writer.longest_pause(*span) for span in spans for writer in writers)
-        refused = sum(writer.rejected for writer in writers)
+        rejected = sum(writer.rejected for writer in writers)
     p50, p99 = pauses[len(pauses) // 2] * 1000, pauses[len(pauses) * 99 // 100] * 1000
-    yield Measurement("transfer", "pause of writes at a planned transfer, p50", p50, "ms", watching.host)
-    yield Measurement("transfer", f"  p99 of {len(pauses)}", p99, "ms", watching.host, 150.0, "time")
-    yield Measurement("transfer", "  writes refused meanwhile", refused, "", watching.host, 0.0)
+    yield Measurement("transfer", "pause of writes at a planned transfer, p50", p50, "ms", monitor.host)
+    yield Measurement("transfer", f"  p99 of {len(pauses)}", p99, "ms", monitor.host, 150.0, "time")
+    yield Measurement("transfer", "  writes refused meanwhile", rejected, "", monitor.host, 0.0)

@@ -1,8 +1,9 @@
-"""How a peer comes into a cluster of which it knows an address and a token.
+"""Join an existing cluster with a peer's address and a join token.
 
-Laws: the token goes to nobody but a peer of the cluster that made it: its certificate authorities must have the
-fingerprint in the token. Nothing is asked before the newcomer's own secret is on disk, and the cluster file is written
-last; so whatever interrupts it, the same command goes on, as the same peer.
+Invariants:
+- With TLS, the token is sent only to a peer whose CA matches the fingerprint in the token.
+- The joining peer's secret is on disk before the first request, and the cluster file is written last. An interrupted
+  join can therefore be repeated and resumes as the same peer.
 """
 
 import http.client
@@ -39,15 +40,18 @@ WRONG_PORT_HINT: Final = (
 
 
 class JoinError(Exception):
-    """The message says why, and `to_do` what to do; the same command may be repeated."""
+    """Joining failed. `hint` suggests a fix, and the command is safe to repeat."""
 
-    def __init__(self, why: str, to_do: str = "") -> None:
-        super().__init__(why)
-        self.hint = to_do
+    def __init__(self, reason: str, hint: str = "") -> None:
+        super().__init__(reason)
+        self.hint = hint
 
 
 class JoinOptions(msgspec.Struct, frozen=True):
-    """`at`: `host:port` or URL of a peer's HTTP. `id`, `raft`, `http`: "" for what is found."""
+    """Arguments of a join.
+
+    `endpoint` is a member's HTTP address. Empty `id`, `raft` and `http` are chosen automatically.
+    """
 
     endpoint: str
     token: str
@@ -58,7 +62,7 @@ class JoinOptions(msgspec.Struct, frozen=True):
 
 
 class JoinState(msgspec.Struct, frozen=True):
-    """What this peer says in every try. `id`: "" until it is known."""
+    """The identity that the joining peer reuses across retries. `id` is empty until it has been assigned."""
 
     secret: str
     raft: str
@@ -73,201 +77,209 @@ class _JoinResponse(msgspec.Struct):
 
 
 class _RetryableError(Exception):
-    """Asking again may help."""
+    """The join request failed but may succeed if it is retried."""
 
 
-def join(wish: JoinOptions, within_s: float, waits: Callable[[str], None]) -> tuple[Path, str]:
-    """(cluster file, id). At once if this folder has joined before. `waits`: told each new reason for asking again.
-    Raises CannotJoin.
+def join(options: JoinOptions, timeout_s: float, on_retry: Callable[[str], None]) -> tuple[Path, str]:
+    """Join the cluster and return the new cluster file and peer ID.
+
+    If the directory has already joined, no request is sent. `on_retry` is called with each new reason for retrying.
+
+    Raises:
+        JoinError: The cluster rejected the request, or the timeout expired.
     """
-    file = wish.directory / CLUSTER_FILE
+    file = options.directory / CLUSTER_FILE
     if file.exists():
-        return file, _existing_peer_id(wish.directory)
-    known = _prepare_state(wish)
-    joined = _join_with_retries(wish, known, time.monotonic() + within_s, waits)
-    _save_bundle(wish.directory, known, joined)
+        return file, _existing_peer_id(options.directory)
+    state = _prepare_state(options)
+    joined = _join_with_retries(options, state, time.monotonic() + timeout_s, on_retry)
+    _save_bundle(options.directory, state, joined)
     return file, joined.id
 
 
 def _join_with_retries(
-    wish: JoinOptions, known: JoinState, until: float, waits: Callable[[str], None]
+    options: JoinOptions, state: JoinState, deadline: float, on_retry: Callable[[str], None]
 ) -> _JoinResponse:
-    told = ""
+    last_error = ""
     while True:
         try:
-            return _request_join(wish, known)
-        except _RetryableError as why:
-            if time.monotonic() >= until:
-                to_do = "Look whether that peer is up and has a majority, then repeat the command."
-                raise JoinError(f"{wish.endpoint} cannot let this peer in: {why}", to_do) from why
-            if str(why) != told:
-                told = str(why)
-                waits(f"{wish.endpoint} cannot let this peer in yet: {told}")
+            return _request_join(options, state)
+        except _RetryableError as error:
+            if time.monotonic() >= deadline:
+                hint = "Look whether that peer is up and has a majority, then repeat the command."
+                raise JoinError(f"{options.endpoint} cannot let this peer in: {error}", hint) from error
+            if str(error) != last_error:
+                last_error = str(error)
+                on_retry(f"{options.endpoint} cannot let this peer in yet: {last_error}")
             time.sleep(RETRY_INTERVAL_S)
 
 
-def _existing_peer_id(folder: Path) -> str:
-    """The id. Raises CannotJoin."""
-    if not (folder / JOIN_STATE_FILE).exists():
-        raise JoinError(f"{folder / CLUSTER_FILE} is there already, and not from joining", "Name another --folder.")
-    return _read_state(folder / JOIN_STATE_FILE).id
+def _existing_peer_id(directory: Path) -> str:
+    if not (directory / JOIN_STATE_FILE).exists():
+        raise JoinError(f"{directory / CLUSTER_FILE} is there already, and not from joining", "Name another --folder.")
+    return _read_state(directory / JOIN_STATE_FILE).id
 
 
 def _read_state(path: Path) -> JoinState:
-    """Raises CannotJoin."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=JoinState)
-    except (msgspec.DecodeError, UnicodeDecodeError) as bad:
-        raise JoinError(f"{path} is damaged", "Remove the folder, and join with another invitation.") from bad
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise JoinError(f"{path} is damaged", "Remove the folder, and join with another invitation.") from error
 
 
-def _prepare_state(wish: JoinOptions) -> JoinState:
-    """As it was in the last try, as far as it is not told otherwise now."""
-    path = wish.directory / JOIN_STATE_FILE
+def _prepare_state(options: JoinOptions) -> JoinState:
+    """Load or create the join state, apply explicit options, and save it."""
+    path = options.directory / JOIN_STATE_FILE
     if path.exists():
-        known = _read_state(path)
+        state = _read_state(path)
     else:
-        host = _local_address(wish.endpoint)
+        host = _local_address(options.endpoint)
         raft, http = _free_port(host, RAFT_PORT), _free_port(host, HTTP_PORT)
-        known = JoinState(secrets.token_urlsafe(32), _format_address(host, raft), _format_address(host, http))
-    known = JoinState(known.secret, wish.raft or known.raft, wish.http or known.http, wish.id or known.id)
-    wish.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _write_atomically(path, msgspec.json.encode(known), 0o600)
-    return known
+        state = JoinState(secrets.token_urlsafe(32), _format_address(host, raft), _format_address(host, http))
+    state = JoinState(state.secret, options.raft or state.raft, options.http or state.http, options.id or state.id)
+    options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    _write_atomically(path, msgspec.json.encode(state), 0o600)
+    return state
 
 
-def _request_join(wish: JoinOptions, known: JoinState) -> _JoinResponse:
-    """Raises _Later or CannotJoin."""
-    secure = _establish_trust(wish)
-    asked = {
-        "token": wish.token,
-        "newcomer": known.secret,
-        "id": known.id,
-        "raft": known.raft,
-        "http": known.http,
-        "request": _create_signing_request(wish.directory, known) if secure is not None else "",
+def _request_join(options: JoinOptions, state: JoinState) -> _JoinResponse:
+    tls = _establish_trust(options)
+    request = {
+        "token": options.token,
+        "newcomer": state.secret,
+        "id": state.id,
+        "raft": state.raft,
+        "http": state.http,
+        "request": _create_signing_request(options.directory, state) if tls is not None else "",
     }
-    return msgspec.json.decode(_call_peer(wish.endpoint, secure, "POST", "/v1/cluster/join", asked), type=_JoinResponse)
+    return msgspec.json.decode(
+        _call_peer(options.endpoint, tls, "POST", "/v1/cluster/join", request), type=_JoinResponse
+    )
 
 
-def _establish_trust(wish: JoinOptions) -> ssl.SSLContext | None:
-    """For connections to peers of the cluster that made the token; None: it has no TLS."""
-    fingerprint = wish.token.rpartition(".")[2] if wish.token.count(".") == 2 else ""
+def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
+    """Fetch the cluster's CA, verify it against the token and return a TLS context, or None without TLS."""
+    fingerprint = options.token.rpartition(".")[2] if options.token.count(".") == 2 else ""
     if not fingerprint:
         return None
-    anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE  # what comes is looked at below, before anything is said
-    found = _call_peer(wish.endpoint, anybody, "GET", "/v1/cluster/authorities", None)
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE  # The fingerprint is verified below, before any secret is sent.
+    ca_pem = _call_peer(options.endpoint, unverified, "GET", "/v1/cluster/authorities", None)
     try:
-        is_meant = secrets.compare_digest(certs.fingerprint(found), fingerprint)
+        matches = secrets.compare_digest(certs.fingerprint(ca_pem), fingerprint)
     except ValueError:
-        is_meant = False
-    if not is_meant:
+        matches = False
+    if not matches:
         raise JoinError(
-            f"{wish.endpoint} is no peer of the cluster that made this token: its certificate authority is another",
+            f"{options.endpoint} is no peer of the cluster that made this token: its certificate authority is another",
             "Look at the address, and at who else may answer there. The token was not sent.",
         )
-    _write_atomically(wish.directory / CERTIFICATES.ca, found, 0o644)
-    secure = ssl.create_default_context(cadata=found.decode("ascii"))
-    secure.minimum_version = ssl.TLSVersion.TLSv1_3
-    secure.check_hostname = False  # who it is stands in its certificate, and `_connected` looks
-    return secure
+    _write_atomically(options.directory / CERTIFICATES.ca, ca_pem, 0o644)
+    tls = ssl.create_default_context(cadata=ca_pem.decode("ascii"))
+    tls.minimum_version = ssl.TLSVersion.TLSv1_3
+    tls.check_hostname = False  # The certificate's peer role is checked instead.
+    return tls
 
 
-def _create_signing_request(folder: Path, known: JoinState) -> str:
-    """For a certificate, by the key that is kept here; "" if there is a certificate for this id already."""
-    if known.id and (folder / CERTIFICATES.for_peer(known.id).cert).exists():
+def _create_signing_request(directory: Path, state: JoinState) -> str:
+    """Save a new private key and return its signing request, or "" if this peer already has a certificate."""
+    if state.id and (directory / CERTIFICATES.for_peer(state.id).cert).exists():
         return ""
     key, request = certs.create_signing_request()
-    _write_atomically(folder / CERTIFICATES.ca.with_name("newcomer.key"), key, 0o600)
+    _write_atomically(directory / CERTIFICATES.ca.with_name("newcomer.key"), key, 0o600)
     return request.decode("ascii")
 
 
-def _save_bundle(folder: Path, known: JoinState, joined: _JoinResponse) -> None:
-    """What makes this folder a peer's; the cluster file last."""
+def _save_bundle(directory: Path, state: JoinState, joined: _JoinResponse) -> None:
+    """Write the certificate, token hashes and join state, and finally the cluster file."""
     if joined.given.certificate:
-        mine = CERTIFICATES.for_peer(joined.id)
-        (folder / CERTIFICATES.ca.with_name("newcomer.key")).replace(folder / mine.key)
-        _write_atomically(folder / mine.cert, joined.given.certificate.encode(), 0o644)
+        paths = CERTIFICATES.for_peer(joined.id)
+        (directory / CERTIFICATES.ca.with_name("newcomer.key")).replace(directory / paths.key)
+        _write_atomically(directory / paths.cert, joined.given.certificate.encode(), 0o644)
     if joined.given.tokens:
         lines = "".join(f"{name}: '{digest}'\n" for digest, name in joined.given.tokens.items())
-        _write_atomically(folder / TOKENS.file, lines.encode(), 0o600)
+        _write_atomically(directory / TOKENS.file, lines.encode(), 0o600)
     _write_atomically(
-        folder / JOIN_STATE_FILE, msgspec.json.encode(JoinState(known.secret, known.raft, known.http, joined.id)), 0o600
+        directory / JOIN_STATE_FILE,
+        msgspec.json.encode(JoinState(state.secret, state.raft, state.http, joined.id)),
+        0o600,
     )
-    _write_atomically(folder / CLUSTER_FILE, joined.given.file.encode(), 0o644)
+    _write_atomically(directory / CLUSTER_FILE, joined.given.file.encode(), 0o644)
 
 
-# --- the wire and the disk --------------------------------------------------------------------------------------------
+# --- Network and file helpers ---
 
 
-def _call_peer(at: str, secure: ssl.SSLContext | None, method: str, path: str, body: Mapping[str, Any] | None) -> bytes:
-    """Raises _Later or CannotJoin."""
-    host, port = _parse_endpoint(at)
+def _call_peer(
+    endpoint: str, tls: ssl.SSLContext | None, method: str, path: str, body: Mapping[str, Any] | None
+) -> bytes:
+    """Send a request and return the body of a 200 response. Raises _RetryableError or JoinError otherwise."""
+    host, port = _parse_endpoint(endpoint)
     try:
-        with closing(_connected(host, port, secure)) as connection:
+        with closing(_connected(host, port, tls)) as connection:
             headers = {"Content-Type": "application/json", "Quorate-Timeout": "10"} if body is not None else {}
             connection.request(method, path, None if body is None else json.dumps(body), headers)
-            answer = connection.getresponse()
-            told = answer.read(MAX_RESPONSE_BYTES)
-    except UntrustedCertificateError as stranger:
-        raise JoinError(f"{at}: {stranger}", "Look at the address. The token was not sent.") from stranger
+            response = connection.getresponse()
+            content = response.read(MAX_RESPONSE_BYTES)
+    except UntrustedCertificateError as error:
+        raise JoinError(f"{endpoint}: {error}", "Look at the address. The token was not sent.") from error
     except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
-        # Who hangs up before it has read all of a request resets the connection; afterwards it only closes it.
+        # A Raft port closes or resets the connection, depending on how much of the request it has read.
         raise _RetryableError(f"{str(failure) or type(failure).__name__} ({WRONG_PORT_HINT})") from failure
     except OSError as failure:
         raise _RetryableError(str(failure) or type(failure).__name__) from failure
-    if answer.status == 200:
-        return told
-    why = _problem_detail(told) or f"it answers {answer.status}"
-    if answer.status in (429, 503, 504):
-        raise _RetryableError(why)
-    raise JoinError(f"{at} does not let this peer in: {why}")
+    if response.status == 200:
+        return content
+    reason = _problem_detail(content) or f"it answers {response.status}"
+    if response.status in (429, 503, 504):
+        raise _RetryableError(reason)
+    raise JoinError(f"{endpoint} does not let this peer in: {reason}")
 
 
-def _connected(host: str, port: int, secure: ssl.SSLContext | None) -> http.client.HTTPConnection:
+def _connected(host: str, port: int, tls: ssl.SSLContext | None) -> http.client.HTTPConnection:
     """To a peer, if anything about that is to be checked. Raises Untrusted."""
-    if secure is None:
+    if tls is None:
         return http.client.HTTPConnection(host, port, timeout=REQUEST_TIMEOUT_S)
-    connection = http.client.HTTPSConnection(host, port, timeout=REQUEST_TIMEOUT_S, context=secure)
+    connection = http.client.HTTPSConnection(host, port, timeout=REQUEST_TIMEOUT_S, context=tls)
     connection.connect()
-    is_peer = secure.verify_mode is ssl.CERT_NONE or is_peer_certificate(connection.sock.getpeercert() or {})
+    is_peer = tls.verify_mode is ssl.CERT_NONE or is_peer_certificate(connection.sock.getpeercert() or {})
     if not is_peer:
         connection.close()
         raise UntrustedCertificateError("got a certificate that is not a peer's")
     return connection
 
 
-def _problem_detail(told: bytes) -> str:
+def _problem_detail(content: bytes) -> str:
     try:
-        return str(msgspec.json.decode(told, type=dict[str, Any]).get("detail", ""))
+        return str(msgspec.json.decode(content, type=dict[str, Any]).get("detail", ""))
     except (msgspec.DecodeError, UnicodeDecodeError):
         return ""
 
 
-def _parse_endpoint(at: str) -> tuple[str, int]:
-    """Raises CannotJoin."""
+def _parse_endpoint(endpoint: str) -> tuple[str, int]:
     try:
-        parts = urlsplit(at if "://" in at else f"//{at}")
+        parts = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
         host, port = parts.hostname, parts.port
     except ValueError:
         host = port = None
     if not host or not port:
-        raise JoinError(f"got {at!r}, expected the HTTP address of a peer", "For example: --join 10.0.0.1:8101")
+        raise JoinError(f"got {endpoint!r}, expected the HTTP address of a peer", "For example: --join 10.0.0.1:8101")
     return host, port
 
 
-def _local_address(at: str) -> str:
-    """By which this machine reaches that peer, and is reached itself. Raises CannotJoin."""
-    host, port = _parse_endpoint(at)
+def _local_address(endpoint: str) -> str:
+    """Return the local IP address that routes to `endpoint`. Raises JoinError if there is no route."""
+    host, port = _parse_endpoint(endpoint)
     try:
-        family, kind, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:  # sends nothing
-            probe.connect(place)
+        family, kind, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:  # Connecting a UDP socket sends no packets.
+            probe.connect(address)
             return str(probe.getsockname()[0])
     except OSError as failure:
-        raise JoinError(f"{at} cannot be reached: {failure.strerror or failure}", "Look at the address.") from failure
+        raise JoinError(
+            f"{endpoint} cannot be reached: {failure.strerror or failure}", "Look at the address."
+        ) from failure
 
 
 def _free_port(host: str, first: int) -> int:
@@ -287,13 +299,12 @@ def _format_address(host: str, port: int) -> str:
 
 
 def _write_atomically(path: Path, content: bytes, mode: int) -> None:
-    """Atomically, and for good."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    fresh = path.with_name(path.name + ".new")
-    fresh.unlink(missing_ok=True)
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    temporary = path.with_name(path.name + ".new")
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with os.fdopen(descriptor, "wb") as stream:
         stream.write(content)
         stream.flush()
         os.fsync(descriptor)
-    fresh.replace(path)
+    temporary.replace(path)

@@ -1,7 +1,9 @@
-"""What a newcomer is given: a cluster file of its own, a certificate, and the hashes of the bearer tokens.
+"""Build the bundle for a joining peer: its cluster file, its certificate and the bearer token hashes.
 
-Laws: nobody gets here without an invitation. A newcomer's private key never leaves it. A certificate is made only where
-`ca.key` lies beside `ca.pem`.
+Invariants:
+- The caller has already verified the join token.
+- The joining peer's private key never leaves its host.
+- A peer issues certificates only if `ca.key` is next to its `ca.pem`.
 """
 
 from collections.abc import Iterable
@@ -22,7 +24,7 @@ TOKENS = TokensConfig(Path("tokens.yaml"))
 
 
 class JoinRejectedError(Exception):
-    """The newcomer cannot be let in as it is. `field`: of its request."""
+    """A join request is invalid. `field` names the offending request field."""
 
     def __init__(self, field: str, message: str) -> None:
         super().__init__(message)
@@ -30,12 +32,17 @@ class JoinRejectedError(Exception):
 
 
 class JoinBundle(msgspec.Struct, frozen=True):
-    """`file`: the cluster file; paths in it count from its folder. `certificate`: "" if the newcomer has its own."""
+    """The files that a joining peer needs.
+
+    Attributes:
+        file: Contents of the cluster file, with relative paths.
+        certificate: The new PEM certificate, or "" if none was requested.
+        tokens: Bearer token names by SHA-256 digest.
+    """
 
     file: str
     certificate: str = ""
     tokens: dict[str, str] = {}
-    """sha256 -> name."""
 
 
 class JoinBundleIssuer:
@@ -46,55 +53,55 @@ class JoinBundleIssuer:
 
     @property
     def url(self) -> str:
-        """Where newcomers ask."""
+        """The URL that joining peers contact."""
         return f"{self._config.http_scheme}://{self._me.http}"
 
     def ca_certificates(self) -> bytes:
-        """PEM; b"" without TLS."""
+        """Return the CA certificates in PEM format, or empty bytes without TLS."""
         return b"" if self._config.tls is None else self._config.tls.ca.read_bytes()
 
     def fingerprint(self) -> str:
-        """Of the authorities; "" without TLS."""
-        found = self.ca_certificates()
-        return certs.fingerprint(found) if found else ""
+        """Return the CA fingerprint, or "" without TLS."""
+        pem = self.ca_certificates()
+        return certs.fingerprint(pem) if pem else ""
 
     @property
     def issues_certificates(self) -> bool:
         return self._certs is not None and certs.has_ca_key(self._certs)
 
     def issue(self, peer: str, raft: str, http: str, request: str, members: Iterable[MemberStatus]) -> JoinBundle:
-        """`request`: for a certificate; "": it has one. Raises Unfit."""
-        newcomer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
+        """Build a join bundle. `request` is a certificate signing request, or "". Raises JoinRejectedError."""
+        new_peer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
         config = replace(
             self._config,
-            peers=(*self._existing_peers(members, peer), newcomer),
+            peers=(*self._existing_peers(members, peer), new_peer),
             tls=None if self._config.tls is None else CERTIFICATES,
             tokens=None if self._config.tokens is None else TOKENS,
             source=ConfigSource(),
         )
         regions = {known.region for known in config.peers}
-        leader = replace(config.leader, regions=tuple(one for one in config.leader.regions if one in regions))
+        leader = replace(config.leader, regions=tuple(region for region in config.leader.regions if region in regions))
         config = replace(config, leader=leader)
         problems, _ = check_config(config)
         if problems:
             raise JoinRejectedError("raft", "; ".join(f"{problem.message}: {problem.fix}" for problem in problems))
         tokens = {} if self._config.tokens is None else tokens_file.load(self._config.tokens.file)
-        return JoinBundle(dump_config(config), self._issue_certificate(newcomer, request), tokens)
+        return JoinBundle(dump_config(config), self._issue_certificate(new_peer, request), tokens)
 
-    def _existing_peers(self, members: Iterable[MemberStatus], newcomer: str) -> Iterable[PeerConfig]:
-        """As they are now, which this peer's own file need not know."""
-        named = {peer.id: peer for peer in self._config.peers}
+    def _existing_peers(self, members: Iterable[MemberStatus], new_peer: str) -> Iterable[PeerConfig]:
+        """Yield entries for the current members, which may differ from this peer's cluster file."""
+        configured = {peer.id: peer for peer in self._config.peers}
         for member in members:
-            known = named.get(member.id)
+            known = configured.get(member.id)
             raft = member.address or (str(known.raft) if known else "")
             http = member.http.partition("://")[2] or (str(known.http) if known else "")
-            if raft and http and member.id != newcomer:
+            if raft and http and member.id != new_peer:
                 region = member.region or (known.region if known else "")
                 yield PeerConfig(
                     member.id, parse_address(raft), parse_address(http), Path("data") / member.id, region=region
                 )
 
-    def _issue_certificate(self, newcomer: PeerConfig, request: str) -> str:
+    def _issue_certificate(self, new_peer: PeerConfig, request: str) -> str:
         if self._certs is None or not request:
             return ""
         if not self.issues_certificates:
@@ -103,14 +110,14 @@ class JoinBundleIssuer:
                 f"peer {self._me.id} cannot make certificates: there is no ca.key beside its ca.pem; ask a peer "
                 "that has it, or put certificates of this peer into the folder of the newcomer first",
             )
-        at = (newcomer.raft, newcomer.http)
+        addresses = (new_peer.raft, new_peer.http)
         try:
-            return certs.issue(self._config.cluster, self._certs, newcomer.id, at, request.encode()).decode()
-        except certs.CertsError as bad:
-            raise JoinRejectedError("request", str(bad)) from bad
+            return certs.issue(self._config.cluster, self._certs, new_peer.id, addresses, request.encode()).decode()
+        except certs.CertsError as error:
+            raise JoinRejectedError("request", str(error)) from error
 
 
 def parse_address(text: str) -> Address:
-    """Of `host:port`, as it has been checked before."""
+    """Parse a `host:port` string that has already been validated."""
     host, _, port = text.rpartition(":")
     return Address(host.strip("[]"), int(port))

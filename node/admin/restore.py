@@ -1,7 +1,8 @@
-"""A peer's data folder as the beginning of a new cluster: after the loss of a majority, or from a copy.
+"""Start a new cluster from a surviving peer's data or from a backup.
 
-Law: nothing is changed before everything was looked at. What it begins is told apart from every cluster there was
-(`consensus/admin/restore.py`).
+Invariants:
+- All input is validated before anything is written.
+- The new cluster gets a new ID, so it cannot be confused with any earlier cluster.
 """
 
 import secrets
@@ -23,48 +24,57 @@ from quorate.scheduling.model.task import Task
 
 
 class RestoreError(Exception):
-    """Nothing was changed. Says why."""
+    """The recovery or restore is not possible. The data directory is unchanged."""
 
 
 class LastLogEntry(msgspec.Struct, frozen=True):
-    """What a folder holds. The greater (term, index), the less is lost."""
+    """The position of a peer's last log entry.
+
+    Recovering the peer with the highest (term, index) loses the least data.
+    """
 
     term: int
     index: int
 
 
 def read_last_entry(config: ClusterConfig, peer_id: str) -> LastLogEntry:
-    """Raises NotPossible, FolderInUseError, and what reading a folder raises."""
-    with open_offline(config.peer(peer_id).data) as folder:
+    """Read the last log position of a stopped peer. Raises RestoreError, DirectoryInUseError or a storage error."""
+    with open_offline(config.peer(peer_id).data) as directory:
         return LastLogEntry(
-            *admin_restore.last_entry(folder, _require_identity(folder.names(), folder, config, peer_id))
+            *admin_restore.last_entry(directory, _require_identity(directory.names(), directory, config, peer_id))
         )
 
 
 def recover(config: ClusterConfig, peer_id: str) -> None:
-    """This peer goes on alone. Raises as `look_at`."""
-    with open_offline(config.peer(peer_id).data) as folder:
-        identity = _require_identity(folder.names(), folder, config, peer_id)
-        for batch in admin_restore.force_new_cluster(folder, identity, secrets.token_hex(16)):
-            folder.execute(batch)
+    """Force a new cluster with this peer as its only voter. Raises the same errors as `read_last_entry`."""
+    with open_offline(config.peer(peer_id).data) as directory:
+        identity = _require_identity(directory.names(), directory, config, peer_id)
+        for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16)):
+            directory.execute(batch)
 
 
-def _require_identity(names: list[str], folder: object, config: ClusterConfig, peer_id: str) -> DiskIdentity:
-    identity = read_identity(folder, config.cluster, peer_id) if names else None  # type: ignore[arg-type]  # a disk at rest
+def _require_identity(names: list[str], directory: object, config: ClusterConfig, peer_id: str) -> DiskIdentity:
+    identity = read_identity(directory, config.cluster, peer_id) if names else None  # type: ignore[arg-type]  # An OfflineDirectory.
     if identity is None or not identity.founding:
         raise RestoreError(f"{config.peer(peer_id).data} holds nothing of a cluster; recover a peer that was in it")
     return identity
 
 
 def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
-    """The peer begins a new cluster with a copy; the others join with empty folders. Raises BadCopy, NotPossible,
-    FolderInUseError, OSError.
+    """Verify a backup and restore it into a peer's data directory.
+
+    The other peers then join with empty directories.
+
+    Raises:
+        RestoreError: The data directory is not empty.
+        DirectoryInUseError: The peer is running.
+        OSError: A file cannot be read or written.
     """
-    with file.open("rb") as opened:
-        found = verify_backup(opened)
+    with file.open("rb") as stream:
+        backup = verify_backup(stream)
     data = config.peer(peer_id).data
-    with open_offline(data) as folder:
-        if names := folder.names():
+    with open_offline(data) as directory:
+        if names := directory.names():
             raise RestoreError(f"{data} is not empty ({names[0]} is there): move it away, or restore another peer")
         identity = DiskIdentity(
             cluster=config.cluster,
@@ -77,31 +87,31 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             config_index=0,
             flushed=0,
         )
-        _restore_history(data, file, found)
-        listed = [peer.id for peer in config.peers]
-        with file.open("rb") as opened:
-            state = (part.data for part in backup_format.read(opened) if isinstance(part, backup_format.BackupState))
+        _restore_history(data, file, backup)
+        peer_ids = [peer.id for peer in config.peers]
+        with file.open("rb") as stream:
+            state = (part.data for part in backup_format.read(stream) if isinstance(part, backup_format.BackupState))
             for batch in admin_restore.restore_from_backup(
-                found.snapshot, state, identity, listed, secrets.token_hex(16)
+                backup.snapshot, state, identity, peer_ids, secrets.token_hex(16)
             ):
-                folder.execute(batch)
-    return found
+                directory.execute(batch)
+    return backup
 
 
-def _restore_history(data: Path, file: Path, found: BackupContents) -> None:
-    """Of what had ended by the moment of the copy; what ended later is live in it."""
-    last = found.machine.end_seq
-    writing = HistoryWriter(open_for_writing(data / FILE_NAME))
+def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
+    """Restore the tasks that finished before the backup's snapshot. Later ones are still live in that snapshot."""
+    last_end = backup.machine.end_seq
+    writer = HistoryWriter(open_for_writing(data / FILE_NAME))
     try:
         for rows in _read_history_pages(file):
-            known = [row for row in rows if row.end_seq <= last]
-            if known:
-                writing.execute(HistoryBatch(known, [], 0))
-        writing.execute(HistoryBatch([], [(1, last)] if last else [], found.snapshot.index))
+            finished = [row for row in rows if row.end_seq <= last_end]
+            if finished:
+                writer.execute(HistoryBatch(finished, [], 0))
+        writer.execute(HistoryBatch([], [(1, last_end)] if last_end else [], backup.snapshot.index))
     finally:
-        writing.close()
+        writer.close()
 
 
 def _read_history_pages(file: Path) -> Iterator[list[Task]]:
-    with file.open("rb") as opened:
-        yield from (part.rows for part in backup_format.read(opened) if isinstance(part, backup_format.BackupRows))
+    with file.open("rb") as stream:
+        yield from (part.rows for part in backup_format.read(stream) if isinstance(part, backup_format.BackupRows))

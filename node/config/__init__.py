@@ -1,6 +1,7 @@
-"""The cluster file: one YAML file that describes the whole cluster, the same on every peer.
+"""The cluster file: a YAML description of the whole cluster, shared by all peers.
 
-Law: it is validated as a whole before anything starts, and every problem is told at once with file, line, key and fix.
+The file is validated before anything starts. All problems are reported together, each with its line, key and a
+suggested fix.
 """
 
 from quorate.node.config.errors import ConfigError, ConfigProblem

@@ -1,8 +1,9 @@
-"""Who a certificate says it is, and whether a peer's own files are fit for use.
+"""Parse certificate identities and validate a peer's TLS files.
 
-Law: identity is role, id and cluster, written as one URI in the certificate (`quorate://<cluster>/peer/<id>` or
-`quorate://<cluster>/client/<name>`). A certificate of the right CA with another role, id or cluster is a stranger's:
-a worker's or client's certificate must never speak Raft.
+An identity is a single URI in the certificate: `quorate://<cluster>/peer/<id>` or `quorate://<cluster>/client/<name>`.
+
+Invariant: a signature from the cluster's CA is not sufficient. Role, ID and cluster must also match, so a client
+certificate can never be used on the Raft port.
 """
 
 import re
@@ -22,12 +23,12 @@ MAX_PEM_BYTES = 256 * 1024
 
 
 class UntrustedCertificateError(Exception):
-    """A certificate that is not one of ours, or not of the role asked for. The message may go into a log."""
+    """A certificate does not belong to this cluster or has the wrong role. The message is safe to log."""
 
 
 class CertificateIdentity(NamedTuple):
     role: str
-    """`peer` or `client`."""
+    """Either "peer" or "client"."""
     id: str
 
 
@@ -36,48 +37,52 @@ def identity_uri(cluster: str, identity: CertificateIdentity) -> str:
 
 
 def parse_identity(uris: Sequence[str], cluster: str) -> CertificateIdentity:
-    """The one identity among a certificate's URI names. Raises Untrusted at none, several, or another cluster's."""
-    identity, its_cluster = _parse_uris(uris)
-    if its_cluster != cluster:
-        raise UntrustedCertificateError(f"got a certificate of the cluster {its_cluster!r}, expected {cluster!r}")
+    """Return the identity among a certificate's URI names.
+
+    Raises:
+        UntrustedCertificateError: There is not exactly one identity, or it belongs to another cluster.
+    """
+    identity, actual_cluster = _parse_uris(uris)
+    if actual_cluster != cluster:
+        raise UntrustedCertificateError(f"got a certificate of the cluster {actual_cluster!r}, expected {cluster!r}")
     return identity
 
 
 def parse_role(uris: Sequence[str]) -> str:
-    """For whoever knows the authority of a cluster and not yet its name. Raises Untrusted at none or several."""
+    """Return the certificate's role without checking the cluster name, which a joining peer does not know yet."""
     return _parse_uris(uris)[0].role
 
 
 def _parse_uris(uris: Sequence[str]) -> tuple[CertificateIdentity, str]:
-    """And its cluster."""
-    ours = [name for name in uris if name.startswith("quorate://")]
-    if len(ours) != 1:
+    """Return the identity and its cluster name."""
+    matches = [name for name in uris if name.startswith("quorate://")]
+    if len(matches) != 1:
         raise UntrustedCertificateError(
-            f"got {len(ours)} names of the form quorate://cluster/role/id in the certificate, expected 1"
+            f"got {len(matches)} names of the form quorate://cluster/role/id in the certificate, expected 1"
         )
-    match = re.fullmatch(r"quorate://([a-z0-9-]+)/(peer|client)/([a-z0-9-]+)", ours[0])
+    match = re.fullmatch(r"quorate://([a-z0-9-]+)/(peer|client)/([a-z0-9-]+)", matches[0])
     if match is None:
         raise UntrustedCertificateError(
-            f"got the name {ours[0][:120]!r}, expected quorate://cluster/peer/id or quorate://cluster/client/name"
+            f"got the name {matches[0][:120]!r}, expected quorate://cluster/peer/id or quorate://cluster/client/name"
         )
     return CertificateIdentity(match[2], match[3]), match[1]
 
 
 class CertificateProblem(msgspec.Struct, frozen=True):
-    """Why a peer cannot use one of its files."""
+    """A reason why one of a peer's TLS files is unusable."""
 
     field: str
-    """`ca`, `cert` or `key`."""
+    """The key in the `tls` section: "ca", "cert" or "key"."""
     message: str
     fix: str
 
 
 class CertificateBundle(msgspec.Struct, frozen=True):
-    """The three files of a peer, read."""
+    """A peer's parsed CA certificates, certificate chain and private key."""
 
     ca: list[x509.Certificate]
     chain: list[x509.Certificate]
-    """The peer's own certificate first."""
+    """The certificate chain, leaf first."""
     key: PrivateKeyTypes
 
 
@@ -85,49 +90,49 @@ REISSUE_HINT = "run `quorate certs create FILE` (or `certs rotate` where a CA ex
 
 
 def read_bundle(ca: Path, cert: Path, key: Path) -> CertificateBundle | list[CertificateProblem]:
-    """The files of one peer, or what is wrong with each of them."""
-    flaws: list[CertificateProblem] = []
-    authorities = _read_certificates(ca, "ca", flaws)
-    chain = _read_certificates(cert, "cert", flaws)
-    private = _read_key(key, flaws)
-    if flaws or private is None:
-        return flaws
+    """Read a peer's TLS files. Return a list of problems instead if any file is unreadable."""
+    problems: list[CertificateProblem] = []
+    authorities = _read_certificates(ca, "ca", problems)
+    chain = _read_certificates(cert, "cert", problems)
+    private = _read_key(key, problems)
+    if problems or private is None:
+        return problems
     return CertificateBundle(authorities, chain, private)
 
 
 def validate_bundle(
     bundle: CertificateBundle, cluster: str, expected: CertificateIdentity, now: datetime
 ) -> list[CertificateProblem]:
-    """Every reason why others would refuse these files, or why they are not this peer's."""
-    flaws: list[CertificateProblem] = []
+    """Check the key, issuer, validity period, identity and key usage, and return all problems."""
+    problems: list[CertificateProblem] = []
     leaf = bundle.chain[0]
     if _public_bytes(leaf.public_key()) != _public_bytes(bundle.key.public_key()):
-        flaws.append(
+        problems.append(
             CertificateProblem(
                 "key", "got a key that does not belong to `cert`", "give the two files that were made together"
             )
         )
     if not any(_is_issuer(issuer, leaf) for issuer in [*bundle.ca, *bundle.chain[1:]]):
-        flaws.append(CertificateProblem("cert", "got a certificate that was not issued by `ca`", REISSUE_HINT))
+        problems.append(CertificateProblem("cert", "got a certificate that was not issued by `ca`", REISSUE_HINT))
     if now < leaf.not_valid_before_utc:
         fix = "check this machine's clock; it may be behind"
-        flaws.append(
+        problems.append(
             CertificateProblem(
                 "cert", f"got a certificate that is valid only from {_format_time(leaf.not_valid_before_utc)}", fix
             )
         )
     if now >= leaf.not_valid_after_utc:
         fix = "run `quorate certs rotate FILE` and copy the new files to this peer"
-        flaws.append(
+        problems.append(
             CertificateProblem(
                 "cert", f"got a certificate that expired on {_format_time(leaf.not_valid_after_utc)}", fix
             )
         )
-    flaws += _check_identity(leaf, cluster, expected)
+    problems += _check_identity(leaf, cluster, expected)
     if expected.role == "peer" and not _allows_server_and_client_auth(leaf):
         message = "got a certificate whose extended key usage lacks server or client authentication; a peer is both"
-        flaws.append(CertificateProblem("cert", message, REISSUE_HINT))
-    return flaws
+        problems.append(CertificateProblem("cert", message, REISSUE_HINT))
+    return problems
 
 
 def days_left(certificate: x509.Certificate, now: datetime) -> int:
@@ -141,8 +146,8 @@ def now_utc() -> datetime:
 def _check_identity(leaf: x509.Certificate, cluster: str, expected: CertificateIdentity) -> list[CertificateProblem]:
     try:
         found = parse_identity(_uris(leaf), cluster)
-    except UntrustedCertificateError as stranger:
-        return [CertificateProblem("cert", str(stranger), REISSUE_HINT)]
+    except UntrustedCertificateError as error:
+        return [CertificateProblem("cert", str(error), REISSUE_HINT)]
     if found != expected:
         message = f"got the certificate of {found.role} {found.id!r}, expected {expected.role} {expected.id!r}"
         return [
@@ -153,40 +158,40 @@ def _check_identity(leaf: x509.Certificate, cluster: str, expected: CertificateI
     return []
 
 
-def _read_certificates(path: Path, field: str, flaws: list[CertificateProblem]) -> list[x509.Certificate]:
-    raw = _read_file(path, field, flaws)
+def _read_certificates(path: Path, field: str, problems: list[CertificateProblem]) -> list[x509.Certificate]:
+    raw = _read_file(path, field, problems)
     if raw is None:
         return []
     try:
         return x509.load_pem_x509_certificates(raw)
     except ValueError:
-        flaws.append(CertificateProblem(field, f"got {path}, which holds no PEM certificate", REISSUE_HINT))
+        problems.append(CertificateProblem(field, f"got {path}, which holds no PEM certificate", REISSUE_HINT))
         return []
 
 
-def _read_key(path: Path, flaws: list[CertificateProblem]) -> PrivateKeyTypes | None:
-    raw = _read_file(path, "key", flaws)
+def _read_key(path: Path, problems: list[CertificateProblem]) -> PrivateKeyTypes | None:
+    raw = _read_file(path, "key", problems)
     if raw is None:
         return None
     try:
         return serialization.load_pem_private_key(raw, password=None)
     except TypeError:
         message = f"got {path}, which is encrypted; nobody is there to type a passphrase"
-        flaws.append(CertificateProblem("key", message, "store the key unencrypted with mode 0600"))
+        problems.append(CertificateProblem("key", message, "store the key unencrypted with mode 0600"))
     except ValueError:
-        flaws.append(CertificateProblem("key", f"got {path}, which holds no PEM private key", REISSUE_HINT))
+        problems.append(CertificateProblem("key", f"got {path}, which holds no PEM private key", REISSUE_HINT))
     return None
 
 
-def _read_file(path: Path, field: str, flaws: list[CertificateProblem]) -> bytes | None:
+def _read_file(path: Path, field: str, problems: list[CertificateProblem]) -> bytes | None:
     try:
         with path.open("rb") as stream:
             return stream.read(MAX_PEM_BYTES)
     except FileNotFoundError:
-        flaws.append(CertificateProblem(field, f"got {path}, which does not exist", REISSUE_HINT))
+        problems.append(CertificateProblem(field, f"got {path}, which does not exist", REISSUE_HINT))
     except OSError as failure:
         fix = "make it readable for the user the peer runs as"
-        flaws.append(CertificateProblem(field, f"got {path}, which cannot be read: {failure.strerror}", fix))
+        problems.append(CertificateProblem(field, f"got {path}, which cannot be read: {failure.strerror}", fix))
     return None
 
 
@@ -202,7 +207,7 @@ def _allows_server_and_client_auth(certificate: x509.Certificate) -> bool:
     try:
         usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
-        return True  # without the extension everything is allowed (RFC 5280, 4.2.1.12)
+        return True  # Without the extension, all usages are allowed (RFC 5280, 4.2.1.12).
     return {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH} <= set(usage)
 
 
@@ -215,11 +220,11 @@ def _is_issuer(issuer: x509.Certificate, leaf: x509.Certificate) -> bool:
 
 
 def _public_bytes(key: object) -> bytes:
-    encoded: bytes = key.public_bytes(  # type: ignore[attr-defined]  # every public key of the library has it
+    encoded: bytes = key.public_bytes(  # type: ignore[attr-defined]  # All public key types have it.
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     return encoded
 
 
-def _format_time(moment: datetime) -> str:
-    return moment.strftime("%Y-%m-%d %H:%M UTC")
+def _format_time(timestamp: datetime) -> str:
+    return timestamp.strftime("%Y-%m-%d %H:%M UTC")

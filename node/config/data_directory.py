@@ -1,7 +1,6 @@
-"""Whose data folder is it? Asked before a peer starts, by reading alone.
+"""Check which peer and cluster a data directory belongs to.
 
-Law: the file `identity` decides, as `quorate.consensus.raft.core.identity` reads it; nothing is locked, made or changed, so
-that it may be asked while the peer runs.
+The check reads the `identity` file without locking or writing, so it is safe while the peer is running.
 """
 
 from pathlib import Path
@@ -14,7 +13,7 @@ from quorate.consensus.raft.core.identity import ForeignDataDirError, read_ident
 
 
 class ReadOnlyDirectory:
-    """As much of `ports.Disk` as a start reads."""
+    """The subset of `ports.Disk` that is needed to read the identity file."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -26,15 +25,13 @@ class ReadOnlyDirectory:
         return (self._path / name).read_bytes()
 
 
-def check_ownership(folder: Path, cluster: str, peer_id: str) -> str:
-    """Why this peer of this cluster may not use the folder, and what to do, parted by `; `. Empty if it may."""
-    disk = cast(Disk, ReadOnlyDirectory(folder))  # writing is not asked of it
+def check_ownership(directory: Path, cluster: str, peer_id: str) -> str:
+    """Return "<problem>; <fix>" if this peer may not use the directory, or "" if it may."""
+    disk = cast(Disk, ReadOnlyDirectory(directory))  # read_identity() never writes.
     try:
         read_identity(disk, cluster, peer_id)
     except ForeignDataDirError as foreign:
         return str(foreign)
-    except (OSError, msgspec.DecodeError) as bad:
-        return (
-            f"the file 'identity' cannot be read ({bad}); restore the data folder, or empty it and start the peer anew"
-        )
+    except (OSError, msgspec.DecodeError) as error:
+        return f"the file 'identity' cannot be read ({error}); restore the data folder, or empty it and start the peer anew"
     return ""

@@ -1,31 +1,31 @@
-"""What is wrong with a cluster file, told so that it can be mended.
+"""Errors in a cluster file.
 
-Law: a problem names the file, the line, the key, what was got, what was expected and what to do. All problems of a
-file are told together: nobody mends a file one error a run.
+Each problem gives the file, line, key, offending value and a suggested fix. All problems in a file are reported
+together.
 """
 
 import msgspec
 
 
 class ConfigProblem(msgspec.Struct, frozen=True):
-    """One thing wrong. `line` 0: the configuration was built in code, or the problem has no line of its own."""
+    """One error or warning. `line` is 0 if it is unknown or the configuration was built in code."""
 
     file: str
     line: int
     key: str
-    """As in `peers[1].raft`; "" for the file as a whole."""
+    """Path of the key, such as `peers[1].raft`. Empty if the problem concerns the whole file."""
     message: str
-    """What was got and what was expected."""
+    """The actual and the expected value."""
     fix: str
 
     def __str__(self) -> str:
-        place = f"{self.file}:{self.line}" if self.line else self.file
-        subject = f"{place}: {self.key}" if self.key else place
+        location = f"{self.file}:{self.line}" if self.line else self.file
+        subject = f"{location}: {self.key}" if self.key else location
         return f"{subject}: {self.message}. Fix: {self.fix}."
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used; nothing was started. `str()` gives all problems, one a line."""
+    """The configuration is invalid. The message lists one problem per line."""
 
     def __init__(self, problems: list[ConfigProblem]) -> None:
         super().__init__("\n".join(str(problem) for problem in problems))

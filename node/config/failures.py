@@ -1,4 +1,4 @@
-"""The section `failing` of the cluster file: what holds where tasks, handlers and namespaces say nothing."""
+"""The `failures` section of the cluster file: default retry policy, circuit breakers and recovery plugins."""
 
 from typing import Annotated, Literal
 
@@ -31,6 +31,8 @@ RecoveryName = Annotated[
 
 
 class RetryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Default retry policy, used when neither the task, its handler nor its namespace sets one."""
+
     max: Retries = 0
     schedule: tuple[DelaySeconds, ...] = ()
     preset: Preset = ""
@@ -38,13 +40,13 @@ class RetryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def rule(self) -> Retry | None:
-        """None: nothing is retried. Raises ValueError naming what contradicts itself."""
+        """The retry policy, or None if retries are disabled. Raises ValueError for conflicting options."""
         rule = resolve_retry(Retry(self.max, self.schedule, self.on, self.preset))
         return rule if rule.max else None
 
 
 class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Of handlers that declare none."""
+    """Default circuit breaker for handlers that do not declare their own."""
 
     enabled: bool = False
     failures: Failures = 5
@@ -55,7 +57,7 @@ class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
 
 
 class PeerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Of every peer, compared with the others."""
+    """Circuit breaker that stops assigning tasks to a peer where attempts fail more often than on other peers."""
 
     enabled: bool = True
     failures: Failures = DEFAULT_PEER_RULE.failures
@@ -66,7 +68,7 @@ class PeerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Which plug-in plans what follows a failure of that type; "": the built-in rule."""
+    """Recovery plugin for each failure type. An empty name selects the built-in behavior."""
 
     handler_error: RecoveryName = ""
     timeout: RecoveryName = ""
@@ -78,6 +80,8 @@ class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Cluster-wide defaults for failure handling."""
+
     retry: RetryConfig = RetryConfig()
     handler_breaker: HandlerBreakerConfig = HandlerBreakerConfig()
     peer_breaker: PeerBreakerConfig = PeerBreakerConfig()
@@ -85,7 +89,7 @@ class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def breaker_rule(config: HandlerBreakerConfig | PeerBreakerConfig) -> BreakerRule | None:
-    """None: there is no such breaker."""
+    """Convert a breaker section to its policy, or return None if the breaker is disabled."""
     if not config.enabled:
         return None
     window_ms, open_ms = round(config.window_s * 1000), round(config.open_s * 1000)

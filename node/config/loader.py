@@ -1,7 +1,7 @@
-"""From the file's plain data to typed configuration.
+"""Load a cluster file into a `ClusterConfig`.
 
-Law: one walk over model and data together collects every problem; nothing is guessed, nothing is dropped. Only a file
-without problems becomes a `ClusterConfig`.
+Invariant: a single pass collects all problems. No value is guessed or ignored, and only a file without errors produces
+a configuration.
 """
 
 import difflib
@@ -20,59 +20,70 @@ from quorate.node.config.model import Address, ClusterConfig
 from quorate.node.config.source import ConfigSource, Plain, read
 
 INTERNAL_FIELDS = frozenset({"source", "warnings"})
-"""Fields of `ClusterConfig` that say where it came from and do not stand in the file."""
+"""Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""
 
 _INVALID = object()
-"""What a value becomes when a problem was noted for it."""
+"""Placeholder for a value for which a problem was reported."""
 
 
 def load(path: Path | str, peer_id: str | None = None) -> ClusterConfig:
-    """The cluster of a file, validated as a whole. Raises ConfigError with all problems found.
+    """Load and validate a cluster file.
 
-    With `peer_id`, this process is about to be that peer: it must be in the list, and its certificate, key, tokens
-    and data folder are looked at too. Without, only the file itself is read.
+    Args:
+        path: Path of the cluster file.
+        peer_id: If given, also check that this peer is listed and that its certificate, key, tokens and data directory
+            are usable.
+
+    Raises:
+        ConfigError: The file is invalid. The error lists all problems.
     """
     path = Path(path).absolute()
-    plain, source = read(path)
-    walk = _Converter(source, path.parent)
-    config = walk.convert_struct(ClusterConfig, plain, "")
-    if walk.problems or not isinstance(config, ClusterConfig):
-        raise ConfigError(_sort_by_line([*walk.problems, *_check_valid_sections(config, walk, source)]))
+    data, source = read(path)
+    converter = _Converter(source, path.parent)
+    config = converter.convert_struct(ClusterConfig, data, "")
+    if converter.problems or not isinstance(config, ClusterConfig):
+        raise ConfigError(_sort_by_line([*converter.problems, *_check_valid_sections(config, converter, source)]))
     return validate(structs.replace(config, source=source), peer_id)
 
 
 def validate(config: ClusterConfig, peer_id: str | None = None) -> ClusterConfig:
-    """The configuration with its warnings, as `load` gives it; for one built in code. Raises ConfigError."""
+    """Validate a configuration and return a copy with `warnings` set. Raises ConfigError if it is invalid."""
     problems, warnings = validation.check_config(config)
     if peer_id is not None:
-        more, further = files.check_files(config, peer_id)
-        problems, warnings = [*problems, *more], [*warnings, *further]
+        file_problems, file_warnings = files.check_files(config, peer_id)
+        problems, warnings = [*problems, *file_problems], [*warnings, *file_warnings]
     if problems:
         raise ConfigError(_sort_by_line(problems))
     return structs.replace(config, warnings=tuple(_sort_by_line(warnings)))
 
 
-def _check_valid_sections(config: object, walk: "_Converter", source: ConfigSource) -> list[ConfigProblem]:
-    """What the rules say of the parts that could be read, so that the user is told everything at once.
+def _check_valid_sections(config: object, converter: "_Converter", source: ConfigSource) -> list[ConfigProblem]:
+    """Run the cross-field checks on the sections that converted successfully.
 
-    A section with a wrong value stands here with its defaults: what a rule says of it is not the user's doing.
+    Invalid values were replaced by defaults, so findings about their sections would be misleading and are dropped.
     """
     if not isinstance(config, ClusterConfig):
         return []
-    wrong = {_section(problem.key) for problem in walk.problems}
-    if "tls" in wrong:
-        config = structs.replace(config, insecure=True)  # it was wanted, so its absence is nothing to tell
-    problems, _ = validation.check_config(structs.replace(config, source=_renumber_peers(source, walk.valid_peers)))
-    told = [
-        problem for problem in problems if _section(problem.key) not in wrong - {"peers"} and problem.key != "peers"
+    invalid_sections = {_section(problem.key) for problem in converter.problems}
+    if "tls" in invalid_sections:
+        config = structs.replace(config, insecure=True)  # TLS is configured, so do not also report it as missing.
+    problems, _ = validation.check_config(
+        structs.replace(config, source=_renumber_peers(source, converter.valid_peers))
+    )
+    relevant = [
+        problem
+        for problem in problems
+        if _section(problem.key) not in invalid_sections - {"peers"} and problem.key != "peers"
     ]
-    return [structs.replace(problem, key=_restore_peer_index(problem.key, walk.valid_peers)) for problem in told]
+    return [
+        structs.replace(problem, key=_restore_peer_index(problem.key, converter.valid_peers)) for problem in relevant
+    ]
 
 
-def _renumber_peers(source: ConfigSource, sound: list[int]) -> ConfigSource:
-    """The lines of `peers[n]`, counting the sound peers only."""
+def _renumber_peers(source: ConfigSource, valid_peers: list[int]) -> ConfigSource:
+    """Return a source whose `peers[n]` keys count only the valid peers."""
     lines = {key: line for key, line in source.lines.items() if not key.startswith("peers[")}
-    for new, old in enumerate(sound):
+    for new, old in enumerate(valid_peers):
         prefix = f"peers[{old}]"
         lines |= {
             f"peers[{new}]{key.removeprefix(prefix)}": line
@@ -82,8 +93,8 @@ def _renumber_peers(source: ConfigSource, sound: list[int]) -> ConfigSource:
     return ConfigSource(source.file, lines)
 
 
-def _restore_peer_index(key: str, sound: list[int]) -> str:
-    return re.sub(r"^peers\[(\d+)\]", lambda match: f"peers[{sound[int(match[1])]}]", key)
+def _restore_peer_index(key: str, valid_peers: list[int]) -> str:
+    return re.sub(r"^peers\[(\d+)\]", lambda match: f"peers[{valid_peers[int(match[1])]}]", key)
 
 
 def _section(key: str) -> str:
@@ -95,103 +106,103 @@ def _sort_by_line(problems: list[ConfigProblem]) -> list[ConfigProblem]:
 
 
 class _Converter:
-    def __init__(self, source: ConfigSource, folder: Path) -> None:
+    def __init__(self, source: ConfigSource, directory: Path) -> None:
         self.problems: list[ConfigProblem] = []
         self.valid_peers: list[int] = []
-        """Positions in the file of the peers that could be read."""
+        """Indexes of the `peers` entries that converted successfully."""
         self._source = source
-        self._directory = folder
+        self._directory = directory
 
-    def convert_struct(self, kind: type[msgspec.Struct], plain: Plain, at: str) -> object:
-        if not isinstance(plain, dict):
+    def convert_struct(self, kind: type[msgspec.Struct], data: Plain, key_path: str) -> object:
+        if not isinstance(data, dict):
             return self._report(
-                at, f"got {_format_value(plain)}, expected `key: value` lines", f"give {_format_keys(kind)}"
+                key_path, f"got {_format_value(data)}, expected `key: value` lines", f"give {_format_keys(kind)}"
             )
         fields = {field.name: field for field in structs.fields(kind) if field.name not in INTERNAL_FIELDS}
         values: dict[str, object] = {}
-        for name, value in plain.items():
-            key = f"{at}.{name}" if at else name
+        for name, value in data.items():
+            key = f"{key_path}.{name}" if key_path else name
             field = fields.get(name)
             if field is None:
                 self._report_unknown_key(key, name, list(fields))
             elif value is None and not field.required:
-                continue  # `key:` with nothing after it is the default, as if the line were not there
+                continue  # An empty value selects the default.
             else:
                 values[name] = self._convert(field.type, value, key)
         for name, field in fields.items():
-            key = f"{at}.{name}" if at else name
-            if field.required and name not in plain:
+            key = f"{key_path}.{name}" if key_path else name
+            if field.required and name not in data:
                 values[name] = self._report(key, "is missing", f"add `{name}: ...`; cluster.example.yaml shows it")
             elif values.get(name) is _INVALID and not field.required:
                 del values[name]
         return _INVALID if _INVALID in values.values() else kind(**values)
 
-    def _convert(self, kind: object, plain: Plain, key: str) -> object:
+    def _convert(self, kind: object, data: Plain, key: str) -> object:
         kind = _without_none(kind)
         if kind is Address:
-            return self._convert_address(plain, key)
+            return self._convert_address(data, key)
         if kind is Path:
-            return self._convert_path(plain, key)
+            return self._convert_path(data, key)
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-            return self.convert_struct(kind, plain, key)
+            return self.convert_struct(kind, data, key)
         if typing.get_origin(kind) is tuple:
-            return self._convert_list(typing.get_args(kind)[0], plain, key)
+            return self._convert_list(typing.get_args(kind)[0], data, key)
         if typing.get_origin(kind) is dict:
             name_kind, item_kind = typing.get_args(kind)
-            return self._convert_mapping(name_kind, item_kind, plain, key)
+            return self._convert_mapping(name_kind, item_kind, data, key)
         try:
-            return msgspec.convert(plain, kind)
+            return msgspec.convert(data, kind)
         except msgspec.ValidationError:
             return self._report(
-                key, f"got {_format_value(plain)}, expected {_describe_type(kind)}", f"write {_describe_type(kind)}"
+                key, f"got {_format_value(data)}, expected {_describe_type(kind)}", f"write {_describe_type(kind)}"
             )
 
-    def _convert_list(self, kind: object, plain: Plain, key: str) -> object:
-        if not isinstance(plain, list):
+    def _convert_list(self, kind: object, data: Plain, key: str) -> object:
+        if not isinstance(data, list):
             return self._report(
-                key, f"got {_format_value(plain)}, expected a list", "write one item a line, each after `- `"
+                key, f"got {_format_value(data)}, expected a list", "write one item a line, each after `- `"
             )
-        items = [self._convert(kind, item, f"{key}[{number}]") for number, item in enumerate(plain)]
+        items = [self._convert(kind, item, f"{key}[{index}]") for index, item in enumerate(data)]
         if key == "peers":
-            self.valid_peers = [number for number, item in enumerate(items) if item is not _INVALID]
+            self.valid_peers = [index for index, item in enumerate(items) if item is not _INVALID]
         return tuple(item for item in items if item is not _INVALID)
 
-    def _convert_mapping(self, name_kind: object, kind: object, plain: Plain, key: str) -> object:
-        if not isinstance(plain, dict):
+    def _convert_mapping(self, name_kind: object, kind: object, data: Plain, key: str) -> object:
+        if not isinstance(data, dict):
             return self._report(
-                key, f"got {_format_value(plain)}, expected `name: value` lines", "write one name a line"
+                key, f"got {_format_value(data)}, expected `name: value` lines", "write one name a line"
             )
         items: dict[object, object] = {}
-        for name, item in plain.items():
-            at = f"{key}.{name}"
-            items[self._convert(name_kind, name, at)] = self._convert(kind, {} if item is None else item, at)
+        for name, item in data.items():
+            key_path = f"{key}.{name}"
+            items[self._convert(name_kind, name, key_path)] = self._convert(
+                kind, {} if item is None else item, key_path
+            )
         return {name: item for name, item in items.items() if name is not _INVALID and item is not _INVALID}
 
-    def _convert_address(self, plain: Plain, key: str) -> object:
+    def _convert_address(self, data: Plain, key: str) -> object:
         match = (
-            re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", plain)
-            if isinstance(plain, str)
-            else None
+            re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", data) if isinstance(data, str) else None
         )
         if match is None or not 1 <= int(match[2]) <= 65535:
             fix = "write a name or address and a port from 1 to 65535, e.g. 127.0.0.1:7101"
-            return self._report(key, f"got {_format_value(plain)}, expected host:port", fix)
+            return self._report(key, f"got {_format_value(data)}, expected host:port", fix)
         return Address(match[1].strip("[]"), int(match[2]))
 
-    def _convert_path(self, plain: Plain, key: str) -> object:
+    def _convert_path(self, data: Plain, key: str) -> object:
         try:
-            if isinstance(plain, str) and plain and b"\0" not in os.fsencode(plain):
-                return self._directory / Path(plain).expanduser()
+            if isinstance(data, str) and data and b"\0" not in os.fsencode(data):
+                return self._directory / Path(data).expanduser()
         except (RuntimeError, UnicodeEncodeError):
-            pass  # `~nobody`, or half a character
+            pass  # An unknown `~user` or a lone surrogate.
         fix = "write a path; it counts from this file's folder"
-        return self._report(key, f"got {_format_value(plain)}, expected a path", fix)
+        return self._report(key, f"got {_format_value(data)}, expected a path", fix)
 
     def _report_unknown_key(self, key: str, name: str, known: list[str]) -> None:
-        near = difflib.get_close_matches(name, known, n=1)
+        suggestions = difflib.get_close_matches(name, known, n=1)
         fix = (
-            f"did you mean `{near[0]}`? Otherwise remove the line"
-            if near
+            f"did you mean `{suggestions[0]}`? Otherwise remove the line"
+            if suggestions
             else f"remove it; known here: {', '.join(known)}"
         )
         self._report(key, f"got the unknown key `{name}`, expected one of this file's keys", fix)
@@ -217,15 +228,15 @@ def _format_keys(kind: type[msgspec.Struct]) -> str:
     return ", ".join(f"`{field.name}`" for field in structs.fields(kind) if field.name not in INTERNAL_FIELDS)
 
 
-def _format_value(plain: Plain) -> str:
-    """A value as an error shows it: short, and as it would stand in YAML."""
-    if plain is None:
+def _format_value(data: Plain) -> str:
+    """Format a value for an error message, abbreviated and in YAML notation."""
+    if data is None:
         return "nothing"
-    if isinstance(plain, bool):
-        return str(plain).lower()
-    if isinstance(plain, dict):
+    if isinstance(data, bool):
+        return str(data).lower()
+    if isinstance(data, dict):
         return "a mapping"
-    if isinstance(plain, list):
+    if isinstance(data, list):
         return "a list"
-    shown = repr(plain)
+    shown = repr(data)
     return shown if len(shown) <= 60 else shown[:57] + "..."

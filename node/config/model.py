@@ -1,8 +1,11 @@
-"""The cluster file as types: what may stand in it, with its defaults.
+"""The schema and defaults of the cluster file.
 
-Law: one file describes the whole cluster and is the same on every peer. A field that is not here is refused, and every
-field here has a reader. Units stand at the end of names. Paths are absolute once loaded. What the fields mean to a
-user is told in `cluster.example.yaml`, which a test keeps in step with this file.
+The configuration reference is generated from the docstrings in this module, and a test keeps `cluster.example.yaml` in
+sync with it.
+
+Invariants:
+- Unknown keys are rejected, and every key has an effect.
+- Key names end in their unit. Paths are absolute after loading.
 """
 
 from ipaddress import ip_address
@@ -80,7 +83,7 @@ BindHost = Annotated[
 
 
 class Address(msgspec.Struct, frozen=True):
-    """`host:port`. An IPv6 host stands in brackets when written."""
+    """A `host:port` address. IPv6 hosts are written in brackets."""
 
     host: str
     port: int
@@ -90,7 +93,7 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def is_loopback(self) -> bool:
-        """Surely only this machine. A name other than `localhost` is not looked up: it counts as beyond."""
+        """Whether the host is `localhost` or a loopback IP address. Other names are not resolved."""
         if self.host == "localhost":
             return True
         try:
@@ -100,18 +103,17 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Threads that run handlers; the pool moves between the two with the load."""
+    """Size of the thread pool that runs handlers. The pool grows and shrinks with the load."""
 
     min: Threads = 2
     max: Threads | None = None
-    """None: as many as are worth having on the machine (`quorate.node.system.host.threads_for`)."""
 
-    def effective_max(self, worth_having: int) -> int:
-        return max(self.min, worth_having) if self.max is None else self.max
+    def effective_max(self, host_default: int) -> int:
+        return max(self.min, host_default) if self.max is None else self.max
 
 
 class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One member. `raft` and `http` are where others reach it. `bind`: the host it listens on; "": those two."""
+    """One member of the cluster."""
 
     id: Name
     raft: Address
@@ -121,19 +123,17 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     region: Region = ""
     capabilities: tuple[Identifier, ...] = ()
     workers: WorkersConfig | None = None
-    """None: as the cluster's."""
     resources: dict[ResourceName, ResourceAmount] = {}
-    """What tasks may require of it, besides `cpu` and `memory`, which are the machine's unless they stand here."""
     labels: dict[Identifier, LabelText] = {}
     cost: Cost = 0.0
 
     def bind_address(self, address: Address) -> Address:
-        """For whoever comes by that address."""
+        """Return the local address to listen on for an advertised address."""
         return Address(self.bind or address.host, address.port)
 
 
 class WeightsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Of the score of a peer for a task; each counts by its share of their sum."""
+    """Relative weights of the components of a peer's placement score."""
 
     capability: Weight = 0.5
     performance: Weight = 0.3
@@ -141,14 +141,14 @@ class WeightsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PlacementConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Who should run tasks that do not say it themselves."""
+    """Default placement for tasks that do not choose a strategy."""
 
     strategy: StrategyName = "spread"
     weights: WeightsConfig = WeightsConfig()
 
 
 class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """When a leader hands on of his own accord."""
+    """Conditions for automatic leadership transfer."""
 
     regions: tuple[Identifier, ...] = ()
     slow_disk_ms: Milliseconds = 100
@@ -157,13 +157,13 @@ class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class VotersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What becomes of a vote when its peer is away. 0: it stays."""
+    """Automatic replacement of offline voters."""
 
     replace_after_s: Annotated[float, Meta(ge=0, le=31_536_000, description="seconds, 0 for never")] = 0.0
 
 
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Everything has an end. What `apply` enforces goes through the log (`ClusterConfig.replicated_limits`)."""
+    """Size and count limits. For limits on replicated state, the leader's values apply to the whole cluster."""
 
     args_bytes: Bytes = 256 * KIB
     result_bytes: Bytes = 256 * KIB
@@ -195,6 +195,8 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Raft, session, attempt and request timing."""
+
     heartbeat_ms: Milliseconds = 100
     election_min_ms: Milliseconds = 600
     election_max_ms: Milliseconds = 1_200
@@ -209,40 +211,39 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """PEM files. `{id}` in `cert` and `key` stands for the peer's id."""
+    """Mutual TLS for the Raft and HTTP ports. `quorate certs create` generates the files."""
 
     ca: Path
     cert: Path
     key: Path
 
     def for_peer(self, peer_id: str) -> "TlsConfig":
-        """With `{id}` filled in."""
+        """Return a copy with `{id}` replaced by the peer ID."""
         return TlsConfig(self.ca, _substitute_id(self.cert, peer_id), _substitute_id(self.key, peer_id))
 
 
 class TokensConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Bearer tokens for HTTP: a file with the sha256 of each, by name."""
+    """Bearer token authentication for the HTTP API."""
 
     file: Path
 
 
 class PrincipalConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What one principal may do. Not named: everywhere, everything."""
+    """Access rules for one principal (an authenticated caller)."""
 
     namespaces: tuple[Identifier, ...] | None = None
     may: tuple[PermissionName, ...] | None = None
 
 
 class DrillsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What `quorate netsim live --cluster` may do to the running cluster. Peers themselves never look at it."""
+    """Fault injection that `quorate netsim live --cluster` may perform on this cluster. Peers ignore this section."""
 
     allowed: bool = False
     restarted: bool = False
-    """Whatever runs the peers starts one that ended again."""
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file. Built in code, it must pass `quorate.node.config.validation.examine` before it is used."""
+    """The contents of a cluster file. A configuration built in code must be passed through `validate` before use."""
 
     cluster: Name
     peers: tuple[PeerConfig, ...]
@@ -253,10 +254,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     voters: VotersConfig = VotersConfig()
     failing: FailuresConfig = FailuresConfig()
     queues: dict[Identifier, IslandRule] = {}
-    """What becomes of their tasks where no majority is reached."""
     policy: StrategyName | None = None
     storage: StrategyName | None = None
-    """A plug-in that decides the order of the tasks this peer takes in; None: the built-in rule."""
     limits: LimitsConfig = LimitsConfig()
     timeouts: TimeoutsConfig = TimeoutsConfig()
     tls: TlsConfig | None = None
@@ -267,16 +266,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     feature_level: Annotated[
         Literal["automatic", "by-hand"], Meta(description="`automatic`, or `by-hand` for `quorate level raise`")
     ] = "automatic"
-    """When what a new version brings may be used."""
     drills: DrillsConfig = DrillsConfig()
     principals: dict[Principal, PrincipalConfig] = {}
     source: ConfigSource = ConfigSource()
-    """Where it was read from; not a key of the file."""
     warnings: tuple[ConfigProblem, ...] = ()
-    """Usable, but to be logged at every start; not a key of the file."""
 
     def peer(self, peer_id: str) -> PeerConfig:
-        """Raises KeyError if no peer has that id."""
+        """Return a peer's entry. Raises KeyError if the ID is not listed."""
         for peer in self.peers:
             if peer.id == peer_id:
                 return peer
@@ -291,15 +287,15 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     @property
     def http_requires_auth(self) -> bool:
-        """Every HTTP request must come with a client certificate or a bearer token.
+        """Whether HTTP requests need a client certificate or a bearer token.
 
-        `insecure` takes this off the certificates; tokens that were set up are asked for all the same.
+        `insecure` makes certificates optional, but authentication is still required if tokens are configured.
         """
         return self.tokens is not None or (self.tls is not None and not self.insecure)
 
     @property
     def replicated_limits(self) -> commands.Limits:
-        """What the leader proposes when the cluster holds something else."""
+        """The limits that the state machine enforces. The leader proposes them if the replicated values differ."""
         return commands.Limits(
             live_tasks=self.limits.live_tasks,
             live_bytes=self.limits.live_bytes,

@@ -1,6 +1,6 @@
-"""The file of bearer tokens: `name: sha256 of the token`, one a line.
+"""Read the bearer token file, which maps each name to the SHA-256 hash of its token.
 
-Law: it never holds a token, and what stands in it by mistake is not repeated in an error.
+Invariant: error messages never include values from the file, in case one is a plaintext token.
 """
 
 import re
@@ -14,11 +14,11 @@ _HASH = re.compile(r"[0-9a-f]{64}")
 
 
 def load(file: Path) -> dict[str, str]:
-    """sha256 (hex, lower case) -> name. Raises ConfigError with every problem of the file."""
-    plain, source = read(file)
-    problems = [problem for name, value in plain.items() if (problem := _check_entry(name, value, source))]
-    tokens = {str(value): name for name, value in plain.items()}
-    if not problems and len(tokens) < len(plain):
+    """Return a mapping from lowercase hex digest to token name. Raises ConfigError if the file is invalid."""
+    entries, source = read(file)
+    problems = [problem for name, value in entries.items() if (problem := _check_entry(name, value, source))]
+    tokens = {str(value): name for name, value in entries.items()}
+    if not problems and len(tokens) < len(entries):
         fix = "remove one of the two lines"
         problems.append(
             source.problem("", "got the same sha256 under two names, expected one name for each token", fix)
@@ -33,7 +33,7 @@ def _check_entry(name: str, value: Plain, source: ConfigSource) -> ConfigProblem
         fix = "choose another name"
         return source.problem(name, f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`", fix)
     if not isinstance(value, str) or not _HASH.fullmatch(value):
-        # What stands there may be a token somebody wrote into the file: it is not repeated.
+        # The value may be a plaintext token, so keep it out of the message.
         message = "got something else than the sha256 of a token (64 of 0-9 and a-f)"
         fix = "make the token with `quorate tokens create CLUSTER_FILE NAME`; quote a hash of digits only"
         return source.problem(name, message, fix)

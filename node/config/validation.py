@@ -1,6 +1,6 @@
-"""The rules between the fields of a cluster file.
+"""Cross-field validation of a cluster file.
 
-Law: pure; looks at nothing but the configuration. A problem forbids the start, a warning is logged at every start.
+The checks are pure functions of the configuration. An error prevents startup. A warning is logged at every start.
 """
 
 import os
@@ -14,15 +14,15 @@ from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
 MAX_PEERS = 15
-"""Every entry goes to every member: a larger group is slower and hardly safer."""
+"""Every log entry is sent to every member, so a larger cluster is slower and barely safer."""
 
 ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
 
 
 def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
-    """(problems, warnings) of a configuration, from a file or built in code."""
-    problems = [problem for rule in _ERROR_CHECKS for problem in rule(config)]
-    warnings = [warning for rule in _WARNING_CHECKS for warning in rule(config)]
+    """Return the errors and the warnings for a configuration."""
+    problems = [problem for check in _ERROR_CHECKS for problem in check(config)]
+    warnings = [warning for check in _WARNING_CHECKS for warning in check(config)]
     return problems, warnings
 
 
@@ -42,39 +42,39 @@ def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 def _check_unique_ids(config: ClusterConfig) -> Iterator[ConfigProblem]:
     seen: dict[str, str] = {}
-    for number, peer in enumerate(config.peers):
-        key = f"peers[{number}].id"
+    for index, peer in enumerate(config.peers):
+        key = f"peers[{index}].id"
         yield from _check_duplicate(config, seen, peer.id, key, "id", "give every peer an id of its own")
 
 
 def _check_unique_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
     seen: dict[str, str] = {}
     for key, address in _addresses(config):
-        place = f"{'loopback' if address.is_loopback else address.host.lower()}:{address.port}"
+        location = f"{'loopback' if address.is_loopback else address.host.lower()}:{address.port}"
         yield from _check_duplicate(
-            config, seen, place, key, "address and port", "give every raft and http address a port of its own"
+            config, seen, location, key, "address and port", "give every raft and http address a port of its own"
         )
 
 
 def _check_unique_directories(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    """Only among peers of one machine: elsewhere the same path is another disk."""
+    """Check that peers on the same host use different data directories."""
     seen: dict[str, str] = {}
-    for number, peer in enumerate(config.peers):
+    for index, peer in enumerate(config.peers):
         host = "loopback" if peer.raft.is_loopback else peer.raft.host.lower()
-        place = f"{host} {_canonical_path(peer.data)}"
-        key = f"peers[{number}].data"
-        yield from _check_duplicate(config, seen, place, key, "data folder", "give every peer a folder of its own")
+        location = f"{host} {_canonical_path(peer.data)}"
+        key = f"peers[{index}].data"
+        yield from _check_duplicate(config, seen, location, key, "data folder", "give every peer a folder of its own")
 
 
 def _check_duplicate(
-    config: ClusterConfig, seen: dict[str, str], value: str, key: str, what: str, fix: str
+    config: ClusterConfig, seen: dict[str, str], value: str, key: str, label: str, fix: str
 ) -> Iterator[ConfigProblem]:
     first = seen.setdefault(value, key)
     if first != key:
         line = config.source.line_of(first)
-        where = f"line {line}" if line else first
+        location = f"line {line}" if line else first
         shown = value.removeprefix("loopback").strip(" :")
-        yield config.source.problem(key, f"got the {what} {shown}, which is already taken in {where}", fix)
+        yield config.source.problem(key, f"got the {label} {shown}, which is already taken in {location}", fix)
 
 
 def _check_routable_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -94,19 +94,19 @@ def _check_worker_bounds(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 
 def _check_resources_and_labels(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    for number, peer in enumerate(config.peers):
-        key = f"peers[{number}].resources"
+    for index, peer in enumerate(config.peers):
+        key = f"peers[{index}].resources"
         if len(peer.resources) > MAX_RESOURCES - 2:
             message = f"got {len(peer.resources)} resources, expected at most {MAX_RESOURCES - 2}"
             yield config.source.problem(key, message, "leave out what no task requires")
         for name, amount in peer.resources.items():
             try:
                 parse_amount(name, amount)
-            except InvalidAmountError as wrong:
-                yield config.source.problem(f"{key}.{name}", str(wrong), "write e.g. 4, 1.5, or for memory 16GiB")
+            except InvalidAmountError as error:
+                yield config.source.problem(f"{key}.{name}", str(error), "write e.g. 4, 1.5, or for memory 16GiB")
         if len(peer.labels) > MAX_LABELS:
             message = f"got {len(peer.labels)} labels, expected at most {MAX_LABELS}"
-            yield config.source.problem(f"peers[{number}].labels", message, "leave out what no task asks for")
+            yield config.source.problem(f"peers[{index}].labels", message, "leave out what no task asks for")
 
 
 def _check_weights(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -131,25 +131,23 @@ def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 
 def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    times = config.timeouts
-    if times.election_min_ms <= 3 * times.heartbeat_ms:
-        message = f"got {times.election_min_ms}, expected more than three heartbeats ({3 * times.heartbeat_ms})"
+    timeouts = config.timeouts
+    if timeouts.election_min_ms <= 3 * timeouts.heartbeat_ms:
+        message = f"got {timeouts.election_min_ms}, expected more than three heartbeats ({3 * timeouts.heartbeat_ms})"
         fix = "raise it or lower `heartbeat_ms`; otherwise one late heartbeat starts an election"
         yield config.source.problem("timeouts.election_min_ms", message, fix)
-    if times.election_max_ms <= times.election_min_ms:
-        message = f"got {times.election_max_ms}, expected more than election_min_ms ({times.election_min_ms})"
-        fix = (
-            f"raise it, best to {2 * times.election_min_ms}; the range is what keeps two peers from campaigning at once"
-        )
+    if timeouts.election_max_ms <= timeouts.election_min_ms:
+        message = f"got {timeouts.election_max_ms}, expected more than election_min_ms ({timeouts.election_min_ms})"
+        fix = f"raise it, best to {2 * timeouts.election_min_ms}; the range is what keeps two peers from campaigning at once"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
-    if times.session_ttl_s <= 2 * times.session_renew_s:
-        message = f"got {times.session_ttl_s:g}, expected more than two renewals ({2 * times.session_renew_s:g})"
+    if timeouts.session_ttl_s <= 2 * timeouts.session_renew_s:
+        message = f"got {timeouts.session_ttl_s:g}, expected more than two renewals ({2 * timeouts.session_renew_s:g})"
         fix = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 
 
 def _check_tls_required(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    """Beyond loopback nothing listens without TLS; HTTP login then follows from the certificates or tokens."""
+    """Require TLS for non-loopback addresses. TLS in turn enables HTTP authentication."""
     if config.insecure or config.tls is not None:
         return
     binds = [(f"peers[{n}].bind", peer.bind_address(peer.raft)) for n, peer in enumerate(config.peers) if peer.bind]
@@ -166,8 +164,8 @@ def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for queue, rule in config.queues.items():
         try:
             check_queue_rule(rule)
-        except InvalidIslandRuleError as bad:
-            yield config.source.problem(f"queues.{queue}.{bad.field}", str(bad), "see docs/guide/islands.md")
+        except InvalidIslandRuleError as error:
+            yield config.source.problem(f"queues.{queue}.{error.field}", str(error), "see docs/guide/islands.md")
 
 
 def _warn_even_voters(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -183,19 +181,21 @@ def _warn_single_peer(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 
 def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    times = config.timeouts
-    least_s = times.session_renew_s + 2 * times.election_max_ms / 1000
-    if times.session_ttl_s <= least_s:
-        message = f"got {times.session_ttl_s:g}, which an election may outlast (renewal and two elections: {least_s:g})"
+    timeouts = config.timeouts
+    minimum_s = timeouts.session_renew_s + 2 * timeouts.election_max_ms / 1000
+    if timeouts.session_ttl_s <= minimum_s:
+        message = (
+            f"got {timeouts.session_ttl_s:g}, which an election may outlast (renewal and two elections: {minimum_s:g})"
+        )
         fix = "raise it above that; otherwise a change of leader can take running tasks from live peers"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 
 
 def _warn_narrow_election_range(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    times = config.timeouts
-    if times.election_min_ms < times.election_max_ms < 1.5 * times.election_min_ms:
-        message = f"got {times.election_max_ms}, close to election_min_ms ({times.election_min_ms})"
-        fix = f"raise it, best to {2 * times.election_min_ms}; peers that campaign at once split the votes"
+    timeouts = config.timeouts
+    if timeouts.election_min_ms < timeouts.election_max_ms < 1.5 * timeouts.election_min_ms:
+        message = f"got {timeouts.election_max_ms}, close to election_min_ms ({timeouts.election_min_ms})"
+        fix = f"raise it, best to {2 * timeouts.election_min_ms}; peers that campaign at once split the votes"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
 
 
@@ -253,11 +253,11 @@ _WARNING_CHECKS: tuple[ConfigCheck, ...] = (
 
 
 def _addresses(config: ClusterConfig) -> Iterator[tuple[str, Address]]:
-    for number, peer in enumerate(config.peers):
-        yield f"peers[{number}].raft", peer.raft
-        yield f"peers[{number}].http", peer.http
+    for index, peer in enumerate(config.peers):
+        yield f"peers[{index}].raft", peer.raft
+        yield f"peers[{index}].http", peer.http
 
 
 def _canonical_path(path: Path) -> str:
-    """Without `..` and links, so that two spellings of one folder are seen as one."""
+    """Resolve `..` and symlinks so that equivalent paths compare equal."""
     return os.path.realpath(path)

@@ -1,6 +1,6 @@
-"""A cluster file from a configuration.
+"""Serialize a configuration as a cluster file, omitting default values.
 
-Law: what is written, `load` reads as the same configuration; what has its default is left out.
+Invariant: loading the output yields the same configuration.
 """
 
 import re
@@ -13,7 +13,7 @@ from quorate.node.config.loader import INTERNAL_FIELDS
 from quorate.node.config.model import Address, ClusterConfig
 
 _UNQUOTED = re.compile(r"[A-Za-z/][A-Za-z0-9/._-]*")
-"""Needs no quotes. Beyond these words the two versions of YAML differ about what is a text."""
+"""Strings outside this pattern are always quoted, because YAML 1.1 and 1.2 may parse them differently."""
 
 
 class _Dumper(yaml.SafeDumper):

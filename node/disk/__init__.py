@@ -1,0 +1,1 @@
+"""Durable writes to the data directory, its lock, and pluggable storage backends."""

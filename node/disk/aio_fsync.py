@@ -1,12 +1,11 @@
-"""Flushing a file without a thread: the kernel does it and rings an eventfd.
+"""Asynchronous fdatasync through Linux AIO, with completion signalled on an eventfd.
 
-Law: one flush at a time; its result is asked once, after the bell. Where the kernel, the machine type or a sandbox
-does not offer it, `open` says None and a thread does the work.
+A thread that returns from fdatasync must reacquire the GIL. A busy event loop releases the GIL only briefly, so the
+thread can starve for seconds (CPython issue 7946) and delay every acknowledgement. io_submit(2) with IOCB_CMD_FDSYNC
+(Linux 4.18) avoids this and saves two context switches. Where it is unavailable, `open` returns None and the caller
+falls back to a thread.
 
-Why: a thread that comes back from fdatasync must win the interpreter back from the loop. When the loop is never idle,
-and gives the interpreter away for moments only (each socket call does), a waiting thread can lose that race for
-seconds (CPython issue 7946); a flush, and with it every acknowledgement of this peer, would then wait as long.
-io_submit(2) with IOCB_CMD_FDSYNC (Linux 4.18) needs no race, and is two thread switches faster when idle.
+Invariant: at most one flush is in flight, and its result is read once, after the eventfd becomes readable.
 """
 
 import ctypes
@@ -21,7 +20,7 @@ _NOTIFY_EVENTFD = 1  # IOCB_FLAG_RESFD
 
 
 class _SyscallNumbers(NamedTuple):
-    """Numbers of the system calls, for which there are no functions in the C library."""
+    """Numbers of the AIO system calls, which have no libc wrappers."""
 
     setup: int
     destroy: int
@@ -36,7 +35,7 @@ _SYSCALLS = {
 
 
 class _Iocb(ctypes.Structure):
-    """struct iocb of linux/aio_abi.h on a little-endian machine."""
+    """The little-endian layout of `struct iocb` from linux/aio_abi.h."""
 
     _fields_ = (
         ("data", ctypes.c_uint64),
@@ -55,7 +54,7 @@ class _Iocb(ctypes.Structure):
 
 
 class _IoEvent(ctypes.Structure):
-    """struct io_event."""
+    """The layout of `struct io_event` from linux/aio_abi.h."""
 
     _fields_ = (
         ("data", ctypes.c_uint64),
@@ -66,12 +65,12 @@ class _IoEvent(ctypes.Structure):
 
 
 class AioFsync:
-    """`bell`: a descriptor that becomes readable when the flush is done."""
+    """An AIO context for flushes. `eventfd` becomes readable when a flush completes."""
 
     def __init__(self, calls: _SyscallNumbers) -> None:
-        """Raises OSError if the kernel refuses."""
+        """Create the AIO context. Raises OSError if the kernel does not allow it."""
         self._calls = calls
-        # PyDLL keeps the interpreter during the call, which is right here: none of these calls ever waits.
+        # PyDLL holds the GIL during calls, which is safe because none of them blocks.
         self._syscall = ctypes.PyDLL(None, use_errno=True).syscall
         self._syscall.restype = ctypes.c_long
         self._context = ctypes.c_ulong(0)
@@ -92,7 +91,7 @@ class AioFsync:
             return None
 
     def start(self, descriptor: int) -> bool:
-        """Begin to make the file's data durable, as fdatasync(2). False: not now, do it otherwise."""
+        """Start an fdatasync. Return False if it could not be submitted and the caller must flush instead."""
         self._request.descriptor = descriptor
         try:
             return self._call(self._calls.submit, self._context, ctypes.c_long(1), self._requests) == 1
@@ -100,9 +99,9 @@ class AioFsync:
             return False
 
     def result(self) -> int:
-        """After the bell: 0, or the errno of the failure."""
+        """Return 0 or the errno of the completed flush. Call this only after `eventfd` is readable."""
         os.eventfd_read(self.eventfd)
-        got = self._call(
+        count = self._call(
             self._calls.getevents,
             self._context,
             ctypes.c_long(1),
@@ -110,12 +109,12 @@ class AioFsync:
             self._events,
             ctypes.c_void_p(None),
         )
-        if got != 1:
+        if count != 1:
             return errno.EIO
         return -min(0, int(self._events[0].result))
 
     def wait(self) -> int:
-        """Block until the flush that was started is done; its result."""
+        """Block until the flush completes and return its result."""
         select.select([self.eventfd], [], [])
         return self.result()
 
@@ -124,8 +123,8 @@ class AioFsync:
         os.close(self.eventfd)
 
     def _call(self, number: int, *arguments: object) -> int:
-        returned = int(self._syscall(ctypes.c_long(number), *arguments))
-        if returned < 0:
+        result = int(self._syscall(ctypes.c_long(number), *arguments))
+        if result < 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
-        return returned
+        return result

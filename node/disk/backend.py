@@ -1,7 +1,8 @@
-"""Where a peer keeps its log and its snapshots: in its data folder, or wherever a plug-in puts them.
+"""Select the storage backend for the WAL and snapshots: the data directory or a plugin.
 
-Law: a storage is `ports.Disk` and nothing more. What it reports as flushed must outlive a loss of power: the whole
-cluster's promises stand on that. The history of ended tasks stays in the folder, in SQLite.
+Task history always stays in SQLite in the data directory.
+
+Invariant: data that a backend reports as flushed must survive power loss. The durability guarantee depends on this.
 """
 
 import asyncio
@@ -16,15 +17,15 @@ from quorate.node.disk.directory import open_disk
 
 class Storage(Disk, Protocol):
     def close(self) -> None:
-        """Nothing is reported any more; what was submitted may or may not be durable."""
+        """Stop invoking callbacks. Batches that were not yet reported may or may not be durable."""
 
 
 class StorageFactory(Protocol):
-    """The plug-in: called once, on the loop, when the peer starts. Raises OSError."""
+    """A storage plugin. It is called once on the event loop at startup and may raise OSError."""
 
     def __call__(
         self,
-        folder: Path,
+        directory: Path,
         loop: asyncio.AbstractEventLoop,
         on_flushed: Callable[[list[int]], None],
         on_failed: Callable[[OSError], None],
@@ -33,7 +34,7 @@ class StorageFactory(Protocol):
 
 
 def resolve_storage(config: ClusterConfig, installed: Mapping[str, StorageFactory]) -> StorageFactory:
-    """What the file names, or the folder. Raises ConfigError if it is not installed."""
+    """Return the configured backend, or the default one. Raises ConfigError if the plugin is not installed."""
     if config.storage is None:
         return open_disk
     found = installed.get(config.storage)

@@ -1,16 +1,16 @@
-"""The data folder, and the order in which it is written.
+"""Ordered, asynchronous writes to the data directory.
 
-Law: batches are executed one after the other in the order they were submitted, and a ticket is reported only when
-everything in its batch, and in every batch before it, is durable. The first error ends it: it is reported once,
-nothing is executed afterwards, and no flush is ever tried again (after a failed fsync the kernel may have dropped the
-pages it could not write, and a second one would lie).
+One flush is in flight at a time, and batches submitted in the meantime wait for the next. Most writes are small appends
+to an open file. The event loop copies those into the page cache and has the kernel flush them (see `aio_fsync`). A
+flusher thread executes everything else.
 
-Theory of operation. One flight at a time; what is submitted meanwhile waits for the next. A small append to an open
-file, which is nearly everything a peer writes, is copied into the page cache by the loop thread itself (microseconds)
-and flushed by the kernel, which rings when it is done (`kernel_flush` says why). Everything else goes to a thread.
-Batches that wait together are merged when all of them only write to one and the same file; their writes are then
-flushed together, in no order among themselves, so a crash may leave a later one without an earlier one, exactly as it
-may with two pages of one write.
+Pending batches that only write to the same file are merged into one flush. Their writes may reach the disk in any
+order, so a crash can keep a later write and lose an earlier one, as it can with two pages of a single write.
+
+Invariants:
+- Batches execute in submission order. A ticket is reported only when its batch and all earlier batches are durable.
+- The first error is fatal. It is reported once, and nothing is executed afterwards.
+- A failed fsync is never retried. The kernel may have dropped the dirty pages, so a retry could falsely succeed.
 """
 
 import asyncio
@@ -31,18 +31,20 @@ from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter, DiskBatch, FileSystem, OsFileSystem
 
 MAX_PENDING_BYTES = 256 * 1024 * 1024
-"""Submitted and not yet durable. A peer bounds its own batches far below; beyond this the disk has stopped keeping
-up."""
+"""Limit on bytes submitted but not yet durable.
+
+Normal operation stays far below it, so reaching it is a disk failure.
+"""
 MAX_MERGED_BYTES = 8 * 1024 * 1024
 MAX_LOOP_WRITE_BYTES = 512 * 1024
-"""What the loop thread may copy into the page cache at once (about 0.1 ms)."""
+"""Largest write that the event loop copies into the page cache itself, which takes about 0.1 ms."""
 FREE_SPACE_CACHE_S = 1.0
 
-_RESERVED_NAMES = (LOCK_NAME, "history.sqlite")  # kept in the same folder by other parts of `node`
+_RESERVED_NAMES = (LOCK_NAME, "history.sqlite")  # Files that other components own.
 
 
 class AsyncFlush(Protocol):
-    """As `KernelFlush`."""
+    """The interface of `AioFsync`, which tests replace."""
 
     eventfd: int
 
@@ -53,36 +55,36 @@ class AsyncFlush(Protocol):
 
 
 def open_disk(
-    folder: Path,
+    directory: Path,
     loop: asyncio.AbstractEventLoop,
     on_flushed: Callable[[list[int]], None],
     on_failed: Callable[[OSError], None],
 ) -> "DirectoryDisk":
-    """The real disk, in the fastest way this machine offers. Raises FolderInUseError or OSError."""
-    return DirectoryDisk(folder, loop, on_flushed, on_failed, OsFileSystem(), AioFsync.open())
+    """Open the data directory with the fastest available flush method. Raises DirectoryInUseError or OSError."""
+    return DirectoryDisk(directory, loop, on_flushed, on_failed, OsFileSystem(), AioFsync.open())
 
 
 class DirectoryDisk:
-    """`ports.Disk` on one folder, which it locks for this process.
+    """A `ports.Disk` backed by an exclusively locked directory.
 
-    `on_flushed(tickets)` and `on_failed(error)` are called on the loop, never from inside `submit`; the tickets of one
-    flight come as one list. `on_failed` comes at most once, and no ticket after it. `kernel`: None if the thread is to
-    flush.
+    `on_flushed` and `on_failed` run on the event loop, never inside `submit`. All tickets of a flush are reported in
+    one call. `on_failed` is called at most once, and no ticket follows it. If `kernel` is None, the flusher thread
+    performs all flushes.
     """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         loop: asyncio.AbstractEventLoop,
         on_flushed: Callable[[list[int]], None],
         on_failed: Callable[[OSError], None],
         files: FileSystem,
         kernel: AsyncFlush | None,
     ) -> None:
-        """Raises FolderInUseError, or OSError when the folder cannot be made or written."""
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._lock = DirectoryLock(folder)
-        self._directory = folder
+        """Create and lock the directory. Raises DirectoryInUseError or OSError."""
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._lock = DirectoryLock(directory)
+        self._directory = directory
         self._loop = loop
         self._on_flushed = on_flushed
         self._on_failed = on_failed
@@ -94,7 +96,7 @@ class DirectoryDisk:
         self._closed = False
         self._free_bytes = 0
         self._free_cached_until = 0.0
-        self._writer = DirectoryWriter(folder, files, set(self.names()))
+        self._writer = DirectoryWriter(directory, files, set(self.names()))
         self._kernel = kernel
         if kernel is not None:
             loop.add_reader(kernel.eventfd, self._on_eventfd)
@@ -102,10 +104,10 @@ class DirectoryDisk:
         self._thread = threading.Thread(target=self._run, name="quorate-flusher", daemon=True)
         self._thread.start()
 
-    # --- what the peer calls, on the loop thread ---------------------------------------------------------------------
+    # --- ports.Disk (event-loop thread) ---
 
     def names(self) -> list[str]:
-        """The files here, sorted, without those other parts keep here."""
+        """Return the sorted file names, excluding the lock file and the history database."""
         with os.scandir(self._directory) as entries:
             return sorted(e.name for e in entries if e.is_file() and not e.name.startswith(_RESERVED_NAMES))
 
@@ -120,7 +122,7 @@ class DirectoryDisk:
             os.close(descriptor)
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
-        """Hand a batch over; returns at once. Raises ValueError for a name that is not a plain file name."""
+        """Queue a batch without blocking. Raises ValueError if an operation has an invalid file name."""
         batch = _build_batch(ticket, ops)
         if self._failure is not None or self._closed:
             return
@@ -128,13 +130,13 @@ class DirectoryDisk:
         self._pending_bytes += batch.size_bytes
         if self._pending_bytes > MAX_PENDING_BYTES:
             waiting, limit = self._pending_bytes >> 20, MAX_PENDING_BYTES >> 20
-            words = f"the disk does not keep up: {waiting} MiB wait to be flushed (limit {limit} MiB)"
-            self._fail(OSError(errno.EBUSY, words, str(self._directory)))
+            message = f"the disk does not keep up: {waiting} MiB wait to be flushed (limit {limit} MiB)"
+            self._fail(OSError(errno.EBUSY, message, str(self._directory)))
         elif not self._in_flight:
             self._start_flush()
 
     def pending_bytes(self) -> int:
-        """Submitted and not yet reported as flushed."""
+        """Return the number of bytes submitted but not yet reported as flushed."""
         return self._pending_bytes
 
     def free_bytes(self) -> int:
@@ -146,8 +148,7 @@ class DirectoryDisk:
         return self._free_bytes
 
     def close(self) -> None:
-        """Execute what was submitted, stop the thread, give the folder back. Blocks until then; no callback comes
-        afterwards."""
+        """Write pending batches, stop the flusher and unlock the directory. No callback runs after this returns."""
         if self._closed:
             return
         self._closed = True
@@ -163,10 +164,9 @@ class DirectoryDisk:
         self._writer.close()
         self._lock.release()
 
-    # --- one flight, on the loop thread -----------------------------------------------------------------------------
+    # --- Flushing (event-loop thread) ---
 
     def _start_flush(self) -> None:
-        """Begin to execute what waits, as much of it as may go together."""
         first = self._pending[0]
         small = self._kernel is not None and first.appends_to != "" and self._writer.can_write_inline(first.appends_to)
         self._in_flight = self._take_mergeable(MAX_LOOP_WRITE_BYTES if small else MAX_MERGED_BYTES)
@@ -180,19 +180,19 @@ class DirectoryDisk:
             return
         self._in_kernel = self._kernel is not None and self._kernel.start(descriptor)
         if not self._in_kernel:
-            self._work.put(self._in_flight)  # the same bytes once more, and no flush was tried yet
+            self._work.put(self._in_flight)  # No fsync was attempted, so the thread can safely repeat the write.
 
     def _take_mergeable(self, limit_bytes: int) -> list[DiskBatch]:
-        """The first waiting batch, and those after it that may be merged with it."""
-        together = [self._pending.popleft()]
-        name = together[0].appends_to
-        size_bytes = together[0].size_bytes
+        """Dequeue the first pending batch and the following batches that can be merged with it."""
+        batches = [self._pending.popleft()]
+        name = batches[0].appends_to
+        size_bytes = batches[0].size_bytes
         while name and self._pending and self._pending[0].appends_to == name:
             size_bytes += self._pending[0].size_bytes
             if size_bytes > limit_bytes:
                 break
-            together.append(self._pending.popleft())
-        return together
+            batches.append(self._pending.popleft())
+        return batches
 
     def _on_eventfd(self) -> None:
         assert self._kernel is not None
@@ -204,20 +204,20 @@ class DirectoryDisk:
             self._fail(self._writer.flush_error(self._in_flight, code))
 
     def _complete_flush(self) -> None:
-        landed, self._in_flight = self._in_flight, []
+        completed, self._in_flight = self._in_flight, []
         if self._failure is not None or self._closed:
             return
-        self._pending_bytes -= sum(batch.size_bytes for batch in landed)
+        self._pending_bytes -= sum(batch.size_bytes for batch in completed)
         if self._pending:
             self._start_flush()
-        self._on_flushed([batch.ticket for batch in landed])
+        self._on_flushed([batch.ticket for batch in completed])
 
     def _fail(self, error: OSError) -> None:
         if self._failure is None:
             self._failure = error
             self._loop.call_soon(self._on_failed, error)
 
-    # --- the flusher thread -----------------------------------------------------------------------------------------
+    # --- Flusher thread ---
 
     def _run(self) -> None:
         while (batches := self._work.get()) is not None:
@@ -227,7 +227,7 @@ class DirectoryDisk:
             except OSError as error:
                 self._call_on_loop(self._fail, error)
                 return
-            except Exception as error:  # noqa: BLE001 - a flusher that dies silently would leave its peer waiting
+            except Exception as error:  # noqa: BLE001 - otherwise the peer would wait forever for the flush
                 self._call_on_loop(
                     self._fail, OSError(errno.EIO, f"the flusher failed: {error!r}", str(self._directory))
                 )
@@ -235,12 +235,12 @@ class DirectoryDisk:
             self._call_on_loop(self._complete_flush)
 
     def _call_on_loop(self, callback: Callable[..., None], *values: object) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody is left to tell
+        with contextlib.suppress(RuntimeError):  # The event loop is already closed.
             self._loop.call_soon_threadsafe(callback, *values)
 
 
 def _group_mergeable(batches: list[DiskBatch]) -> list[list[DiskBatch]]:
-    """As they came if they were gathered for one flight; else (the last ones, at the end) one by one."""
+    """Return one group if all batches write to the same file, otherwise one group per batch."""
     name = batches[0].appends_to
     if name and all(batch.appends_to == name for batch in batches):
         return [batches]
@@ -263,7 +263,7 @@ def _build_batch(ticket: int, ops: Sequence[DiskOp]) -> DiskBatch:
 
 
 def _appends_to(ops: Sequence[DiskOp]) -> str:
-    """The file, if the batch is writes to one file and nothing else but a Sync of it as the last word."""
+    """Return the file name if `ops` are writes to one file with an optional final sync, otherwise ""."""
     if not ops or not isinstance(ops[0], Write):
         return ""
     name = ops[0].name

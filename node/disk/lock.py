@@ -1,7 +1,7 @@
-"""One process per data folder.
+"""An exclusive lock on a data directory.
 
-Law: whoever holds the lock is the only process that writes in the folder. The kernel gives the lock back when the
-process ends, however it ends; children that were forked do not hold on to it.
+Invariant: only the lock holder writes to the directory. The kernel releases the lock when the process exits for any
+reason, and forked children do not retain it.
 """
 
 import fcntl
@@ -14,7 +14,7 @@ _held: set[int] = set()
 
 
 def _close_in_child() -> None:
-    """A forked child shares the lock; it lets go, or a worker that outlives its peer would keep the folder shut."""
+    """Close inherited locks after a fork, so that a child that outlives the peer cannot block a restart."""
     for descriptor in _held:
         os.close(descriptor)
     _held.clear()
@@ -24,24 +24,24 @@ os.register_at_fork(after_in_child=_close_in_child)
 
 
 class DirectoryInUseError(Exception):
-    """Another living process holds the folder."""
+    """Another process has locked the data directory."""
 
 
 class DirectoryLock:
-    """An exclusive lock on a folder, held from construction to `release()`."""
+    """An exclusive lock on a directory, held from construction until `release()`."""
 
-    def __init__(self, folder: Path) -> None:
-        """Raises FolderInUseError naming the other process, or OSError when the folder cannot be written."""
-        self._directory = folder
-        self._descriptor = os.open(folder / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    def __init__(self, directory: Path) -> None:
+        """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
+        self._directory = directory
+        self._descriptor = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip()
             os.close(self._descriptor)
-            who = f"process {holder}" if holder else "another process"
+            owner = f"process {holder}" if holder else "another process"
             raise DirectoryInUseError(
-                f"data folder {folder} is in use by {who}: one folder belongs to one running peer. "
+                f"data folder {directory} is in use by {owner}: one folder belongs to one running peer. "
                 "Stop that process, or give this peer a folder of its own"
             ) from None
         except OSError:
@@ -52,7 +52,7 @@ class DirectoryLock:
         os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
-        """Give the folder back. The file stays: removing it would open a race between two that start."""
+        """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
         if self._descriptor in _held:
             _held.discard(self._descriptor)
             os.close(self._descriptor)

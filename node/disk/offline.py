@@ -1,6 +1,6 @@
-"""A data folder while no peer has it: for operators' commands that read or make one.
+"""Synchronous access to the data directory of a stopped peer, for recovery and restore commands.
 
-Law: it is locked as by a peer, so that no peer starts in it meanwhile; what was carried out is durable on return.
+Invariant: the directory is locked so that no peer can start in it, and all writes are durable when `execute` returns.
 """
 
 import os
@@ -14,10 +14,10 @@ from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 
 
 class OfflineDirectory:
-    """`ports.Disk`, as far as it reads, and `carry_out`."""
+    """The read methods of `ports.Disk`, plus a blocking `execute` for writes."""
 
-    def __init__(self, folder: Path) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
 
     def names(self) -> list[str]:
         return sorted(entry.name for entry in self._directory.iterdir() if entry.is_file() and entry.name != LOCK_NAME)
@@ -38,14 +38,14 @@ class OfflineDirectory:
         return space.f_bavail * space.f_frsize
 
     def execute(self, ops: Sequence[DiskOp]) -> None:
-        """In order. Raises OSError."""
+        """Execute the operations in order and sync the directory. Raises OSError on failure."""
         for op in ops:
             self._execute_op(op)
-        folder = os.open(self._directory, os.O_RDONLY)
+        directory = os.open(self._directory, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            os.fsync(directory)
         finally:
-            os.close(folder)
+            os.close(directory)
 
     def _execute_op(self, op: DiskOp) -> None:
         match op:
@@ -69,11 +69,16 @@ class OfflineDirectory:
 
 
 @contextmanager
-def open_offline(folder: Path) -> Iterator[OfflineDirectory]:
-    """Made if it is missing. Raises FolderInUseError while a peer has it, OSError."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    lock = DirectoryLock(folder)
+def open_offline(directory: Path) -> Iterator[OfflineDirectory]:
+    """Lock a data directory, creating it if necessary.
+
+    Raises:
+        DirectoryInUseError: A running peer holds the directory.
+        OSError: The directory cannot be created or locked.
+    """
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    lock = DirectoryLock(directory)
     try:
-        yield OfflineDirectory(folder)
+        yield OfflineDirectory(directory)
     finally:
         lock.release()

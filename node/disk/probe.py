@@ -1,7 +1,7 @@
-"""How long a disk takes to make a small write durable.
+"""Measure a disk's fsync latency.
 
-Law: the same calls as the log makes (append, then fdatasync), bounded in number and time; the file is gone
-afterwards.
+The probe makes the same system calls as the WAL (append, then fdatasync), is bounded in count and time, and leaves no
+file behind.
 """
 
 import os
@@ -23,25 +23,25 @@ class FlushLatency(msgspec.Struct, frozen=True):
     flushes: int
 
 
-def measure_flush_latency(folder: Path) -> FlushLatency:
-    """Measured in a nameless file in `folder`. Raises OSError if nothing can be written there."""
+def measure_flush_latency(directory: Path) -> FlushLatency:
+    """Measure fsync latency with a temporary file. Raises OSError if the directory is not writable."""
     block = os.urandom(WRITE_BYTES)
-    took_ms: list[float] = []
-    began = time.perf_counter()
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as stream:
-        # As in the log, the file has its size beforehand: a flush then carries data and no new length.
+    samples_ms: list[float] = []
+    started = time.perf_counter()
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as stream:
+        # Preallocate like the WAL does, so that a flush does not have to update the file size.
         os.posix_fallocate(stream.fileno(), 0, WRITE_BYTES * MAX_FLUSHES)
         os.fsync(stream.fileno())
-        while len(took_ms) < MAX_FLUSHES:
+        while len(samples_ms) < MAX_FLUSHES:
             start = time.perf_counter()
-            if start - began > MAX_DURATION_S and len(took_ms) >= MIN_FLUSHES:
+            if start - started > MAX_DURATION_S and len(samples_ms) >= MIN_FLUSHES:
                 break
             stream.write(block)
             os.fdatasync(stream.fileno())
-            took_ms.append((time.perf_counter() - start) * 1000)
-    took_ms.sort()
+            samples_ms.append((time.perf_counter() - start) * 1000)
+    samples_ms.sort()
     return FlushLatency(
-        p50_ms=took_ms[len(took_ms) // 2],
-        p99_ms=took_ms[min(len(took_ms) - 1, len(took_ms) * 99 // 100)],
-        flushes=len(took_ms),
+        p50_ms=samples_ms[len(samples_ms) // 2],
+        p99_ms=samples_ms[min(len(samples_ms) - 1, len(samples_ms) * 99 // 100)],
+        flushes=len(samples_ms),
     )

@@ -1,7 +1,7 @@
-"""Executing batches on one folder, durably.
+"""Execute batches of disk operations durably.
 
-Law: when `execute` returns, every operation of its batches is durable; when it raises, nothing may be assumed and the
-writer is not used again.
+Invariant: when `execute` returns, all of its operations are durable. If it raises, the state on disk is unknown and the
+writer must not be used again.
 """
 
 import errno
@@ -19,11 +19,11 @@ from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Syn
 MAX_OPEN_FILES = 64
 
 _ZEROS = bytes(1024 * 1024)
-_MAX_BUFFERS = 512  # of one pwritev; the kernel's limit is 1,024
+_MAX_BUFFERS = 512  # Per pwritev() call. The kernel's limit is 1,024.
 
 
 class FileSystem(Protocol):
-    """The part of `os` the flusher uses, so that tests can make it fail."""
+    """The system calls that the writer uses. Tests replace them to inject errors."""
 
     def open(self, path: str, flags: int, mode: int, /) -> int: ...
     def close(self, fd: int, /) -> None: ...
@@ -36,7 +36,7 @@ class FileSystem(Protocol):
 
 
 class OsFileSystem:
-    """The real ones."""
+    """The `FileSystem` implementation that calls `os`."""
 
     def open(self, path: str, flags: int, mode: int, /) -> int:
         return os.open(path, flags, mode)
@@ -59,25 +59,25 @@ class DiskBatch(msgspec.Struct, frozen=True):
     ops: tuple[DiskOp, ...]
     size_bytes: int
     appends_to: str
-    """The one file this batch does nothing but write to, or ""."""
+    """The file name if the batch only writes to a single file, otherwise ""."""
 
 
 class DirectoryWriter:
-    """Executes batches on a folder and makes them durable. Not thread-safe: it belongs to the flusher."""
+    """Executes batches in a directory and syncs them. This class is not thread-safe."""
 
-    def __init__(self, folder: Path, files: FileSystem, known: set[str]) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path, files: FileSystem, known: set[str]) -> None:
+        self._directory = directory
         self._files = files
         self._known = known
-        """Names that are durably in the folder."""
+        """Names of existing files. Opening any other name requires a directory sync."""
         self._open: OrderedDict[str, int] = OrderedDict()
         self._dirty: dict[str, None] = {}
         self._directory_dirty = False
-        self._directory_descriptor = files.open(str(folder), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
+        self._directory_descriptor = files.open(str(directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
         self._dsync_flag = getattr(os, "RWF_DSYNC", 0)
 
     def execute(self, batches: Sequence[DiskBatch]) -> None:
-        """All of it durable on return. Raises OSError naming the file and what was tried."""
+        """Execute and sync the batches. Raises an OSError that names the file and the operation."""
         ops = [op for batch in batches for op in batch.ops]
         if batches[0].appends_to:
             self._append(batches[0].appends_to, [op for op in ops if type(op) is Write])
@@ -97,11 +97,11 @@ class DirectoryWriter:
         self._open.clear()
 
     def can_write_inline(self, name: str) -> bool:
-        """Is the file open, so that writing to it touches nothing else?"""
+        """Return whether the file is open and a write to it needs no directory sync."""
         return name in self._open and not self._directory_dirty
 
     def write(self, batches: Sequence[DiskBatch]) -> int:
-        """Only write batches that append to one file; the descriptor to flush. Raises OSError."""
+        """Write batches to their single file without syncing, and return the descriptor to flush."""
         name = batches[0].appends_to
         for batch in batches:
             for op in batch.ops:
@@ -111,13 +111,13 @@ class DirectoryWriter:
         return self._descriptor(name)
 
     def flush_error(self, batches: Sequence[DiskBatch], code: int) -> OSError:
-        """How to tell that the flush of what `write` wrote failed."""
+        """Build the error for a failed asynchronous flush."""
         return self._wrap_error(OSError(code, os.strerror(code)), "flushing", batches[0].appends_to)
 
     def _append(self, name: str, writes: list[Write]) -> None:
-        """Writes to one file; in one system call with the flush if they follow each other."""
-        follow = all(before.offset + len(before.data) == after.offset for before, after in pairwise(writes))
-        if not follow or not self._dsync_flag:
+        """Write to one file. Contiguous writes are written and synced in a single system call."""
+        contiguous = all(before.offset + len(before.data) == after.offset for before, after in pairwise(writes))
+        if not contiguous or not self._dsync_flag:
             for write in writes:
                 self._write(name, write.offset, write.data)
             return
@@ -125,7 +125,7 @@ class DirectoryWriter:
         if len(buffers) > _MAX_BUFFERS:
             buffers = [b"".join(buffers)]
         offset = writes[0].offset
-        wanted = sum(map(len, buffers))
+        total_bytes = sum(map(len, buffers))
         descriptor = self._descriptor(name)
         try:
             written = self._files.pwritev(descriptor, buffers, offset, self._dsync_flag)
@@ -134,7 +134,7 @@ class DirectoryWriter:
                 raise self._wrap_error(error, "writing", name) from error
             self._dsync_flag = 0
             written = 0
-        if written < wanted:
+        if written < total_bytes:
             self._write(name, offset + written, b"".join(buffers)[written:])
 
     def _execute_op(self, op: DiskOp) -> None:
@@ -167,7 +167,7 @@ class DirectoryWriter:
             raise self._wrap_error(error, "writing", name) from error
 
     def _create(self, name: str, size: int) -> None:
-        """Real zeros, not a hole: a later write then changes no metadata, and its flush is one disk write."""
+        """Preallocate a file by writing zeros, so that later flushes need no metadata update."""
         self._close_file(name)
         self._open_file(name, os.O_TRUNC)
         offset = 0
@@ -178,7 +178,7 @@ class DirectoryWriter:
         self._dirty[name] = None
 
     def _rename(self, old: str, new: str) -> None:
-        if old in self._dirty:  # a name must never point at bytes that are not there yet
+        if old in self._dirty:  # The data must be durable before the new name refers to it.
             self._sync(old)
         try:
             self._files.rename(str(self._directory / old), str(self._directory / new))
@@ -242,7 +242,7 @@ class DirectoryWriter:
         if descriptor is not None:
             self._files.close(descriptor)
 
-    def _wrap_error(self, error: OSError, doing: str, name: str) -> OSError:
+    def _wrap_error(self, error: OSError, action: str, name: str) -> OSError:
         reason = error.strerror or str(error)
-        advice = "; free some space and start the peer again" if error.errno in (errno.ENOSPC, errno.EDQUOT) else ""
-        return OSError(error.errno, f"{doing} failed: {reason}{advice}", str(self._directory / name))
+        hint = "; free some space and start the peer again" if error.errno in (errno.ENOSPC, errno.EDQUOT) else ""
+        return OSError(error.errno, f"{action} failed: {reason}{hint}", str(self._directory / name))

@@ -1,0 +1,1 @@
+"""The handler runtime: the registry, the handler context with its staged effects, and built-in handlers."""

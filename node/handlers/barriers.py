@@ -1,6 +1,7 @@
-"""Arrivals that an attempt stages: `quorate.current().arrive("step", 3)`.
+"""Build the staged effects for `Context.arrive` and `Context.count_down`.
 
-Law: checked by the rules of a request over HTTP. It hangs on nothing: the attempt has ended when it comes about.
+Arguments are validated like an HTTP request. No session owns a staged arrival, because the attempt has already finished
+when the arrival commits.
 """
 
 from collections.abc import Mapping
@@ -13,41 +14,49 @@ from quorate.scheduling.model.effects import StagedArrival
 from quorate.scheduling.model.task import Attempt
 
 
-def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, said: Mapping[str, Any]) -> StagedArrival:
-    """Raises StagingRefused."""
+def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
+    """Build a staged barrier arrival. Raises InvalidEffectError for invalid arguments."""
     from quorate.node.wire.gathering_model import BarrierArriveRequest
 
-    asked = _validate(name, {**said, "party": said["party"] or attempt.task}, BarrierArriveRequest)
-    if asked.style == "double":
+    request = _validate(name, {**fields, "party": fields["party"] or attempt.task}, BarrierArriveRequest)
+    if request.style == "double":
         raise InvalidEffectError(
             "style", "who enters a double barrier has to leave it, and the attempt has ended by then"
         )
-    timeout_ms, kept_ms = round(asked.timeout * 1000), round(asked.keep * 1000)
+    timeout_ms, retention_ms = round(request.timeout * 1000), round(request.keep * 1000)
     return StagedArrival(
-        "barrier", namespace, name, asked.party, asked.parties, timeout_ms, asked.on_death, asked.style, kept_ms
+        "barrier",
+        namespace,
+        name,
+        request.party,
+        request.parties,
+        timeout_ms,
+        request.on_death,
+        request.style,
+        retention_ms,
     )
 
 
 def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int, party: str) -> StagedArrival:
-    """Raises StagingRefused."""
+    """Build a staged latch countdown. Raises InvalidEffectError for invalid arguments."""
     from quorate.node.wire.gathering_model import LatchCountDownRequest
 
-    asked = _validate(name, {"count": count, "party": party or attempt.task}, LatchCountDownRequest)
-    lasts_ms, kept_ms = round(asked.lasts * 1000), round(asked.keep * 1000)
+    request = _validate(name, {"count": count, "party": party or attempt.task}, LatchCountDownRequest)
+    timeout_ms, retention_ms = round(request.lasts * 1000), round(request.keep * 1000)
     return StagedArrival(
-        "latch", namespace, name, party or attempt.task, asked.count, lasts_ms, "shrink", "once", kept_ms
+        "latch", namespace, name, party or attempt.task, request.count, timeout_ms, "shrink", "once", retention_ms
     )
 
 
-def _validate(name: str, said: Mapping[str, Any], form: type[Any]) -> Any:
-    # Loaded by the first attempt that arrives somewhere: a peer has it already.
+def _validate(name: str, fields: Mapping[str, Any], request_type: type[Any]) -> Any:
+    # Imported lazily to keep child process startup fast.
     from quorate.node.admission.decode import decode
     from quorate.node.admission.errors import ProblemError
     from quorate.node.wire.lock_model import PrimitiveName
 
     try:
         msgspec.convert(name, PrimitiveName)
-        return decode(msgspec.json.encode(said), form)
+        return decode(msgspec.json.encode(fields), request_type)
     except msgspec.ValidationError:
         raise InvalidEffectError(
             "name", f"got {str(name)[:100]!r}, expected 1 to 256 characters, none of control"

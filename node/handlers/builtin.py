@@ -1,7 +1,7 @@
-"""The handlers that are always there, for trying out and for tests.
+"""Built-in handlers, available on every peer.
 
-Law: they promise what the contract says and reach the outside world only where the cluster file allows it:
-`builtin.http` calls what is on its list, `builtin.shell` exists only where it is switched on.
+Invariant: they have external effects only where the cluster file allows it. `builtin.http` calls only URLs in
+`http_allow`, and `builtin.shell` is registered only if `builtin_shell` is true.
 """
 
 import math
@@ -18,12 +18,12 @@ from quorate.node.handlers.context import current
 from quorate.scheduling.model.handler import Handler
 
 OUTPUT_MAX_BYTES = 64 * 1024
-"""Of each stream of a shell command; the end is kept, where the error is."""
+"""Limit for each output stream of a shell command. The tail is kept because it usually contains the error."""
 SHELL_POLL_S = 0.1
 
 
 class ShellCommandError(Exception):
-    """A shell command ended with something else than 0. `code`: its exit code, negative for a signal."""
+    """A shell command failed. `code` is its exit code, or the negated signal number."""
 
     def __init__(self, code: int, stderr: str) -> None:
         super().__init__(stderr or f"exit code {code}")
@@ -40,26 +40,25 @@ def builtin_handlers(config: ClusterConfig) -> Iterator[Handler]:
         yield Handler("builtin.shell", run_command)
 
 
-def echo(*_positions: Any, **_keywords: Any) -> Any:
-    """Its arguments, as they came."""
+def echo(*_args: Any, **_kwargs: Any) -> Any:
+    """Return the task's arguments unchanged."""
     return current().args
 
 
-def noop(*_positions: Any, **_keywords: Any) -> None:
-    """Nothing, for any arguments."""
+def noop(*_args: Any, **_kwargs: Any) -> None:
+    """Accept any arguments and do nothing."""
 
 
 def sleep(seconds: object) -> None:
-    """Wakes at once when it is cancelled. Fails with ValueError on what is no length of time."""
+    """Sleep for `seconds`, or until the attempt is cancelled. Raises ValueError for an invalid duration."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not math.isfinite(seconds) or seconds < 0:
         raise ValueError(f"seconds: got {seconds!r}, expected a number from 0 up")
     if not current().sleep(seconds):
         raise InterruptedError(f"told to stop: {current().stop_reason}")
 
 
-def fail(message: str = "failed on request", type: str = "Failure", times: object = None) -> dict[str, int]:  # noqa: A002 - the contract's name
-    """Fails the first `times` attempts (left out: every attempt) with an error of that type and message, then
-    succeeds."""
+def fail(message: str = "failed on request", type: str = "Failure", times: object = None) -> dict[str, int]:  # noqa: A002 - public argument name
+    """Fail the first `times` attempts (all attempts by default) with the given error type and message."""
     attempt = current().attempt
     if times is not None and (isinstance(times, bool) or not isinstance(times, int)):
         raise ValueError(f"times: got {times!r}, expected a whole number")
@@ -75,10 +74,9 @@ def _error_class(name: object) -> type[Exception]:
 
 
 def run_command(command: str) -> dict[str, Any]:
-    """`/bin/sh -c command` in a process group of its own, which is killed when the task is cancelled or out of time."""
+    """Run `/bin/sh -c command` in a new process group, which is killed on cancellation or timeout."""
     context = current()
-    # Files, not pipes: what the command prints beyond the limit costs disk, not memory, and its children cannot hold us
-    # up.
+    # Use files instead of pipes: excess output consumes no memory, and background children cannot block the read.
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         process = subprocess.Popen(
             ["/bin/sh", "-c", command], stdin=subprocess.DEVNULL, stdout=out, stderr=err, start_new_session=True
@@ -96,7 +94,7 @@ def run_command(command: str) -> dict[str, Any]:
 
 
 def _wait(process: "subprocess.Popen[bytes]") -> int | None:
-    """Its exit code; None when the attempt was told to stop."""
+    """Return the exit code, or None if the attempt must stop first."""
     while True:
         try:
             return process.wait(SHELL_POLL_S)
@@ -106,7 +104,7 @@ def _wait(process: "subprocess.Popen[bytes]") -> int | None:
 
 
 def _kill_group(process: "subprocess.Popen[bytes]") -> None:
-    """Also what the command left running."""
+    """Kill the command and any processes that it left running."""
     try:
         os.killpg(process.pid, signal.SIGKILL)
     except ProcessLookupError:

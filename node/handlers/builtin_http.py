@@ -1,9 +1,9 @@
-"""`builtin.http`: calls a URL that the cluster file allows.
+"""The `builtin.http` handler, which calls URLs on an allow-list.
 
-Laws:
-- Nothing is called that is not under an allowed prefix, compared after parsing and by whole path segments; redirects
-  are answers, never followed.
-- The call ends with the attempt: the limit counts for the whole exchange, and a told stop closes the connection.
+Invariants:
+- A URL must be under an allowed prefix. URLs are compared after parsing, by whole path segments. Redirects are
+  returned, never followed.
+- The request ends with the attempt: the timeout covers the whole exchange, and cancellation closes the connection.
 """
 
 import http.client
@@ -19,10 +19,10 @@ import msgspec
 from quorate.node.handlers.context import Context, current
 
 BODY_MAX_BYTES = 192 * 1024
-"""Of an answer: what fits a result, with its headers, as JSON text."""
+"""Maximum response body size. It leaves space for headers and JSON escaping within the result size limit."""
 CHUNK_BYTES = 16 * 1024
 MAX_SOCKET_TIMEOUT_S = 300.0
-"""For an attempt that has no timeout: a call has one all the same."""
+"""Socket timeout that applies even if the attempt has no timeout."""
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 PORTS = {"http": 80, "https": 443}
 
@@ -32,7 +32,7 @@ class UrlNotAllowedError(Exception):
 
 
 class HttpError(Exception):
-    """The answer's status is 400 or more. `code`: the status."""
+    """The response status is 400 or higher. `code` is the status."""
 
     def __init__(self, status: int, body: str) -> None:
         super().__init__(f"status {status}: {body[:500]}")
@@ -40,7 +40,7 @@ class HttpError(Exception):
 
 
 class ResponseTooLargeError(Exception):
-    """The body is longer than a result may be."""
+    """The response body does not fit into a task result."""
 
 
 class ParsedUrl(NamedTuple):
@@ -52,29 +52,43 @@ class ParsedUrl(NamedTuple):
 
 class HttpCaller:
     def __init__(self, allow: Sequence[str]) -> None:
-        """allow: URL prefixes, e.g. `https://api.example.com/v1/`. Raises ValueError for one that is none."""
+        """Parse the allowed URL prefixes, such as `https://api.example.com/v1/`.
+
+        Raises ValueError if one is invalid.
+        """
         self._allow = [_parse_url(prefix) for prefix in allow]
 
     def call(
         self, url: str, method: str = "GET", headers: Mapping[str, str] | None = None, body: Any = None
     ) -> dict[str, Any]:
-        """body: text as it is, anything else as JSON. Gives `{status, headers, body}`, the body parsed if it says it is
-        JSON.
+        """Send an HTTP request.
 
-        Sends the task's id as Idempotency-Key unless there is one in `headers`, since an attempt may be repeated. Fails
-        with UrlNotAllowed, HttpError (code: the status), AnswerTooLarge, or the socket's own error.
+        Args:
+            url: Target URL.
+            method: HTTP method.
+            headers: Request headers. `Idempotency-Key` defaults to the task ID, because attempts may be repeated.
+            body: A string is sent unchanged. Any other value is encoded as JSON.
+
+        Returns:
+            A dict with `status`, `headers` and `body`. A JSON body is decoded.
+
+        Raises:
+            UrlNotAllowedError: The URL is not on the allow-list.
+            HttpError: The response status is 400 or higher.
+            ResponseTooLargeError: The response body exceeds the size limit.
+            OSError: The connection failed.
         """
         target = self._check_allowed(url)
         if method not in METHODS:
             raise ValueError(f"method: got {method!r}, expected one of {sorted(METHODS)}")
         context = current()
-        sent = {"Idempotency-Key": context.task, "User-Agent": "quorate", **(headers or {})}
+        request_headers = {"Idempotency-Key": context.task, "User-Agent": "quorate", **(headers or {})}
         payload = body.encode() if isinstance(body, str) else None if body is None else msgspec.json.encode(body)
         if body is not None and not isinstance(body, str):
-            sent = {"Content-Type": "application/json", **sent}
+            request_headers = {"Content-Type": "application/json", **request_headers}
         query = urlsplit(url).query
         path = f"{target.path}?{query}" if query else target.path
-        return _send_request(context, target, (method, path, payload, sent))
+        return _send_request(context, target, (method, path, payload, request_headers))
 
     def _check_allowed(self, url: str) -> ParsedUrl:
         target = _parse_url(url)
@@ -87,13 +101,13 @@ class HttpCaller:
 def _send_request(
     context: Context, target: ParsedUrl, request: tuple[str, str, bytes | None, dict[str, str]]
 ) -> dict[str, Any]:
-    limit_s = min(context.deadline.remaining_s, MAX_SOCKET_TIMEOUT_S)
-    connection = _create_connection(target, limit_s)
+    timeout_s = min(context.deadline.remaining_s, MAX_SOCKET_TIMEOUT_S)
+    connection = _create_connection(target, timeout_s)
     try:
         connection.connect()
-        stop = connection.sock
-        # Shutting down, not closing: it wakes the read, and the descriptor stays ours until that read has ended.
-        context.notifier.set_listener(lambda: _shut_down(stop))
+        sock = connection.sock
+        # shutdown() wakes a blocked read. Unlike close(), it keeps the descriptor valid until the read returns.
+        context.notifier.set_listener(lambda: _shut_down(sock))
         method, path, payload, headers = request
         connection.request(method, path, payload, headers)
         response = connection.getresponse()
@@ -109,11 +123,11 @@ def _send_request(
     return {"status": response.status, "headers": {k.lower(): v for k, v in response.getheaders()}, "body": parsed}
 
 
-def _create_connection(target: ParsedUrl, limit_s: float) -> http.client.HTTPConnection:
+def _create_connection(target: ParsedUrl, timeout_s: float) -> http.client.HTTPConnection:
     if target.scheme == "https":
         tls = ssl.create_default_context()
-        return http.client.HTTPSConnection(target.host, target.port, timeout=limit_s, context=tls)
-    return http.client.HTTPConnection(target.host, target.port, timeout=limit_s)
+        return http.client.HTTPSConnection(target.host, target.port, timeout=timeout_s, context=tls)
+    return http.client.HTTPConnection(target.host, target.port, timeout=timeout_s)
 
 
 def _shut_down(sock: socket.socket) -> None:
@@ -122,12 +136,12 @@ def _shut_down(sock: socket.socket) -> None:
 
 
 def _read_body(context: Context, response: http.client.HTTPResponse) -> bytes:
-    """A server that sends a byte now and then does not get more time than one that sends nothing."""
+    """Read the body, checking the deadline after each chunk so that a slow server cannot extend it."""
     parts: list[bytes] = []
     size = 0
-    while piece := response.read1(CHUNK_BYTES):
-        parts.append(piece)
-        size += len(piece)
+    while chunk := response.read1(CHUNK_BYTES):
+        parts.append(chunk)
+        size += len(chunk)
         if size > BODY_MAX_BYTES:
             raise ResponseTooLargeError(f"the answer is longer than {BODY_MAX_BYTES} bytes")
         if context.stop_reason or context.deadline.remaining_s == 0:
@@ -136,7 +150,7 @@ def _read_body(context: Context, response: http.client.HTTPResponse) -> bytes:
 
 
 def _parse_url(url: str) -> ParsedUrl:
-    """Raises ValueError on what a strict reader and a lenient one might take for different places."""
+    """Parse a URL. Raises ValueError if different parsers could resolve it to different targets."""
     if not isinstance(url, str):
         raise ValueError(f"url: got {url!r}, expected text")
     if any(ord(character) <= 32 or ord(character) == 127 for character in url) or "\\" in url or "#" in url:

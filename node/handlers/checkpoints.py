@@ -1,7 +1,7 @@
-"""Where an attempt begins: the newest checkpoint that is sound.
+"""Choose the checkpoint that an attempt resumes from.
 
-Law: a checkpoint counts only if its checksum is right and the user's check, if there is one, says yes; otherwise the
-one before it is looked at, and the timeline tells why. A check that raises fails the attempt and rejects nothing.
+Invariant: a checkpoint is used only if its checksum matches and the user's validator, if any, accepts it. Otherwise it
+is rejected and the previous one is tried. A validator that raises fails the attempt without rejecting the checkpoint.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,22 +15,22 @@ CheckpointValidator = Callable[[Any], bool]
 
 
 class ValidCheckpoint(msgspec.Struct, frozen=True):
-    """number: of the checkpoint. state: decoded."""
+    """A checkpoint's number and decoded state."""
 
     number: int
     state: Any
 
 
 def latest_valid_checkpoint(
-    saved: Sequence[SavedCheckpoint], check: CheckpointValidator | None, reject: Callable[[int, str], None]
+    checkpoints: Sequence[SavedCheckpoint], check: CheckpointValidator | None, reject: Callable[[int, str], None]
 ) -> ValidCheckpoint | None:
-    """`saved`: the best first. `reject` is told the number of each that was passed over, and why."""
-    for one in saved:
-        if checksum_of(one.state) != one.checksum:
-            reject(one.number, "checksum")
+    """Return the first valid checkpoint, calling `reject(number, reason)` for each invalid one before it."""
+    for checkpoint in checkpoints:
+        if checksum_of(checkpoint.state) != checkpoint.checksum:
+            reject(checkpoint.number, "checksum")
             continue
-        state = msgspec.json.decode(one.state)
+        state = msgspec.json.decode(checkpoint.state)
         if check is None or check(state):
-            return ValidCheckpoint(one.number, state)
-        reject(one.number, f"refused by {getattr(check, '__qualname__', 'its check')}")
+            return ValidCheckpoint(checkpoint.number, state)
+        reject(checkpoint.number, f"refused by {getattr(check, '__qualname__', 'its check')}")
     return None

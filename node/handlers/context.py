@@ -1,8 +1,9 @@
-"""What a handler sees of the attempt it runs: `quorate.current()`.
+"""The handler context returned by `quorate.current()`.
 
-Law: a context belongs to one attempt and is true for that attempt only. What is submitted through it is collected, not
-sent: it comes about with the attempt's success or not at all. The same class serves threads, `async def` handlers and
-child processes.
+The same class serves threaded handlers, `async def` handlers and handlers in child processes.
+
+Invariant: a context belongs to one attempt. Effects staged through it commit atomically with that attempt's result, or
+not at all.
 """
 
 import asyncio
@@ -42,22 +43,34 @@ NULL_CHANNEL = NullChannel()
 
 
 class NoContextError(RuntimeError):
-    """There is no attempt here: the code does not run inside a handler."""
+    """`quorate.current()` was called outside a handler."""
 
 
 class VersionedValue(NamedTuple):
-    """`value` is None, with version 0, where nothing is kept."""
+    """An entry read from the key-value store.
+
+    Attributes:
+        value: The decoded value, or None if the key does not exist.
+        version: The entry's version, or 0 if the key does not exist.
+    """
 
     value: Any
     version: int
 
 
 class Context:
-    """One attempt, from inside. Made by the workers; handlers get theirs from `quorate.current()`.
+    """Information about the running attempt, and its access to the cluster.
 
-    cancelled: told when the task was cancelled, the attempt ran out of time or the peer stops (`.reason`); lost: told
-    when the peer can no longer vouch that the attempt is still its own, so that outside effects need the fence. Both:
-    `if ctx.lost:`, `ctx.lost.wait(1.0)`.
+    A handler gets its context from `quorate.current()`.
+
+    Methods that *stage* an effect, such as `submit` and `put`, only record it. Staged effects commit atomically with
+    the handler's result and are discarded if the attempt does not succeed.
+
+    Attributes:
+        args: The handler's arguments, with `$result` references resolved.
+        cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
+        lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
+            writes need the fencing token.
     """
 
     __slots__ = (
@@ -81,12 +94,12 @@ class Context:
     )
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
-    """Makes the event loop of an `async def` handler; None: asyncio's own."""
+    """Event loop factory for `async def` handlers. None selects the asyncio default."""
 
-    def __init__(self, attempt: Attempt, rules: StagingSettings, clock: Clock = THREAD_CLOCK) -> None:
+    def __init__(self, attempt: Attempt, settings: StagingSettings, clock: Clock = THREAD_CLOCK) -> None:
         self._attempt = attempt
         self._clock = clock
-        self._settings = rules
+        self._settings = settings
         self._deadline: Deadline | None = None
         self._log: structlog.stdlib.BoundLogger | None = None
         self._results: dict[TaskId, Any] | None = None
@@ -95,104 +108,120 @@ class Context:
         self._restored: Any = None
         self._saved_at: float | None = None
         self.channel: RpcChannel = NULL_CHANNEL
-        """To the peer; set by the workers."""
+        """Internal RPC channel to the peer, set by the worker pool."""
         self.definition: Handler | None = None
-        """What the handler's author said of it; set when it is called."""
+        """The handler's `@quorate.task` definition, set just before the handler is called."""
         self.notifier = SignalNotifier()
         self.cancelled = CancellationSignal(self.notifier)
         self.lost = CancellationSignal(self.notifier)
         self.started_at = clock.monotonic()
         self.args: Arguments = {}
-        """The arguments as called, results of dependencies filled in."""
 
     @property
     def task(self) -> TaskId:
+        """The task ID."""
         return self._attempt.task
 
     @property
     def handler(self) -> str:
+        """The handler name."""
         return self._attempt.handler
 
     @property
     def attempt(self) -> int:
-        """1 for the first."""
+        """The attempt number, starting at 1."""
         return self._attempt.attempt
 
     @property
     def fence(self) -> int | None:
-        """Strictly rising per task: whoever is shown a lower one than before may refuse it as stale. None: the attempt
-        was begun on an island, where nobody could give it one; every guard refuses that."""
+        """The attempt's fencing token, which is higher than that of any earlier attempt of the task.
+
+        It is None if the attempt started in a minority partition. `quorate.guards` rejects such attempts.
+        """
         return self._attempt.fence or None
 
     @property
     def raw_fence(self) -> int:
-        """The same as the cluster counts it, 0 without one."""
+        """The fencing token as used in commands, with 0 in place of None."""
         return self._attempt.fence
 
     @property
     def phase(self) -> str:
-        """`main`, or `failure`: the task has failed, and this is an attempt of its failure handler."""
+        """The phase of the task: "failure" inside its `on_failure` handler, otherwise "main"."""
         return "main" if self._attempt.failure is None else "failure"
 
     @property
     def failure(self) -> TaskError | None:
-        """In the failure handler: the error the task has failed with (`type`, `message`, `code`, `traceback`)."""
+        """The error that failed the task, inside an `on_failure` handler. Otherwise None."""
         return self._attempt.failure
 
     @property
     def namespace(self) -> str:
+        """The task's namespace."""
         return self._attempt.namespace
 
     @property
     def queue(self) -> str:
+        """The task's queue."""
         return self._attempt.queue
 
     @property
     def principal(self) -> str:
+        """The name of the principal that submitted the task."""
         return self._attempt.principal
 
     @property
     def labels(self) -> Mapping[str, str]:
+        """The task's labels."""
         return self._attempt.labels
 
     @property
     def trace(self) -> str:
-        """W3C traceparent of the submitter, "" if there was none."""
+        """The submitter's W3C `traceparent` header, or "" if there was none."""
         return self._attempt.trace
 
     def flag(self, name: str) -> bool:
-        """Whether that feature is on for this task: a rollout of the kind `flag` says for which (`quorate rollouts`).
-        One that nobody has rolled out is off."""
+        """Check whether a feature flag is enabled for this task.
+
+        Args:
+            name: Name of a rollout of kind "flag".
+
+        Returns:
+            True if the rollout includes this task. An unknown flag is disabled.
+        """
         return name in self._attempt.trials
 
     @property
     def schedule(self) -> str:
-        """The recurring task whose occasion this is, as `namespace/name`; "" if it is none."""
+        """The schedule that created this task, as `namespace/name`, or "" if there is none."""
         return self._attempt.schedule
 
     @property
     def occurrence(self) -> datetime | None:
-        """The time of the recurring task that this is for, the same in every attempt and however late it runs: jitter
-        and waiting are not in it. In UTC; None for no occasion, or one that somebody triggered."""
+        """The scheduled time of this run in UTC, or None if the task was submitted or triggered manually.
+
+        The value excludes jitter and queueing delay and is the same for every attempt.
+        """
         at_ms = self._attempt.occasion_ms
         return datetime.fromtimestamp(at_ms / 1000, UTC) if at_ms else None
 
     @property
     def deadline(self) -> Deadline:
+        """The time by which this attempt must finish."""
         if self._deadline is None:
             self._deadline = Deadline(self._attempt, self.started_at, self._clock)
         return self._deadline
 
     @property
     def results(self) -> Mapping[TaskId, Any]:
-        """Results of the tasks named in `after`, by id."""
+        """The results of the tasks listed in `after`, keyed by task ID."""
         if self._results is None:
             self._results = {task: msgspec.json.decode(result) for task, result in self._attempt.results.items()}
         return self._results
 
     @property
     def log(self) -> "structlog.stdlib.BoundLogger":
-        """A structured logger that already says which task, attempt and handler speaks."""
+        """A structlog logger bound to the task ID, attempt, fencing token, handler and namespace."""
         if self._log is None:
             self._log = structlog.get_logger("quorate.handler").bind(
                 task=self.task, attempt=self.attempt, fence=self.fence, handler=self.handler, namespace=self.namespace
@@ -201,58 +230,114 @@ class Context:
 
     @property
     def elapsed_ms(self) -> int:
+        """Milliseconds since the attempt started."""
         return round((self._clock.monotonic() - self.started_at) * 1000)
 
     @property
     def stop_reason(self) -> str:
-        """The reason, "" as long as the attempt may go on: one that is lost may, if its task says `on_partition:
-        finish` or `continue`."""
+        """The reason why the handler should stop, or "" if it may continue.
+
+        A lost lease counts only if the task's `on_partition` option is "stop".
+        """
         return self.cancelled.reason or (self.lost.reason if self._attempt.on_partition == "stop" else "")
 
     def sleep(self, seconds: float) -> bool:
-        """Whether the whole time passed: False, early, when the attempt was cancelled or lost."""
+        """Sleep, but wake up early if the handler should stop.
+
+        Args:
+            seconds: Time to sleep.
+
+        Returns:
+            True if the full time elapsed, or False if `stop_reason` is set.
+        """
         return not self.notifier.wait_until(lambda: self.stop_reason != "", seconds)
 
     def submit(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
-        """Submit a task together with this attempt's success: all or nothing.
+        """Stage a new task. If the current task belongs to a group, the new task joins it.
 
-        handler: a name, or what `@quorate.task` made of a function (`charge`, or `charge.options(priority=5)`). Raises
-        `StagingRefused` (a ValueError) naming the field when form or size is wrong.
+        Args:
+            handler: A handler name or a `@quorate.task` function, optionally with options, as in
+                `charge.options(priority=5)`.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle with the new task's ID, which other staged tasks can list in `after`.
+
+        Raises:
+            InvalidEffectError: The task is invalid, too large or not permitted.
         """
         return StagedHandle(self._effect_buffer().add(handler, args, kwargs))
 
     def event(self, name: str, data: Any = None) -> None:
-        """Tell something on the task's timeline and in the event stream, together with this attempt's success.
+        """Stage a custom event for the task's timeline and the event stream.
 
-        data: small, and JSON. Raises StagingRefused.
+        Args:
+            name: Event name.
+            data: JSON-serializable payload of at most 1 KiB.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the attempt has already staged 16 events.
         """
         self._effect_buffer().event(name, data)
 
-    # --- locks
+    # --- Locks ---
 
-    def lock(self, *names: str, namespace: str | None = None, **terms: Unpack[LockOptions]) -> AttemptLock:
-        """`with context.lock("door") as held:` holds it until the block ends, or this attempt. Several names are taken
-        together, or none. Raises StagingRefused.
+    def lock(self, *names: str, namespace: str | None = None, **options: Unpack[LockOptions]) -> AttemptLock:
+        """Create a distributed lock that this attempt owns.
+
+        Use it as `with context.lock("ledger") as held:`. The lock is released when the block or the attempt ends.
+
+        Args:
+            *names: Lock names. Several locks are acquired atomically.
+            namespace: Namespace of the locks. Defaults to the task's namespace.
+            **options: See `LockOptions`.
+
+        Returns:
+            A context manager that acquires the lock.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
         """
-        return self._create_lock("lock", names, namespace, terms)
+        return self._create_lock("lock", names, namespace, options)
 
-    def semaphore(self, name: str, *, namespace: str | None = None, **terms: Unpack[SemaphoreOptions]) -> AttemptLock:
-        """So many `permits` of the `limit` that all who use it share, and all have to name alike. Else as `lock`."""
-        return self._create_lock("semaphore", (name,), namespace, terms)
+    def semaphore(self, name: str, *, namespace: str | None = None, **options: Unpack[SemaphoreOptions]) -> AttemptLock:
+        """Create a distributed semaphore whose permits this attempt owns.
+
+        Args:
+            name: Semaphore name.
+            namespace: Namespace of the semaphore. Defaults to the task's namespace.
+            **options: See `SemaphoreOptions`. `limit` is required.
+
+        Returns:
+            A context manager that acquires the permits.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
+        """
+        return self._create_lock("semaphore", (name,), namespace, options)
 
     def _create_lock(
-        self, kind: PrimitiveKind, names: tuple[str, ...], where: str | None, terms: Mapping[str, Any]
+        self, kind: PrimitiveKind, names: tuple[str, ...], scope: str | None, options: Mapping[str, Any]
     ) -> AttemptLock:
-        check_identifier("namespace", namespace := where or self.namespace)
+        check_identifier("namespace", namespace := scope or self.namespace)
         self._effect_buffer().check_permission("submit", namespace)
-        return AttemptLock(self, build_acquire(kind, names, namespace, self._attempt, terms))
+        return AttemptLock(self, build_acquire(kind, names, namespace, self._attempt, options))
 
     def release(self, held: HeldLock) -> None:
-        """Let go together with this attempt's success. If it was taken away before, nothing of this attempt is
-        committed and it has failed with `StagedRefused`: what it did was not done under the lock."""
+        """Stage the release of a lock, so that the result commits only if the lock is still held.
+
+        If the lock was revoked in the meantime, the attempt fails and none of its effects commit.
+
+        Args:
+            held: The lock or semaphore to release.
+
+        Raises:
+            InvalidEffectError: The attempt has staged too many effects.
+        """
         self._effect_buffer().release(held.stage_release())
 
-    # --- barriers
+    # --- Barriers ---
 
     def arrive(
         self,
@@ -265,106 +350,176 @@ class Context:
         style: BarrierStyle = "again",
         namespace: str | None = None,
     ) -> None:
-        """Be at a barrier together with this attempt's success, without waiting there. party: the task, if it is not
-        said. Else as `quorate.Client.barrier`. Raises StagingRefused."""
-        check_identifier("namespace", where := namespace or self.namespace)
-        said = {"parties": parties, "party": party, "timeout": timeout, "on_death": on_death, "style": style}
-        self._effect_buffer().arrive(build_barrier_arrival(self._attempt, where, name, said))
+        """Stage an arrival at a barrier. The handler does not wait for the other parties.
+
+        Args:
+            name: Barrier name.
+            parties: Number of parties that must arrive.
+            party: Name of this party. Defaults to the task ID.
+            timeout: Seconds that the barrier waits for all parties.
+            on_death: What the barrier does if a waiting party fails. See `Client.barrier`.
+            style: Barrier style. See `Client.barrier`. "double" is not supported here.
+            namespace: Namespace of the barrier. Defaults to the task's namespace.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
+        """
+        check_identifier("namespace", scope := namespace or self.namespace)
+        fields = {"parties": parties, "party": party, "timeout": timeout, "on_death": on_death, "style": style}
+        self._effect_buffer().arrive(build_barrier_arrival(self._attempt, scope, name, fields))
 
     def count_down(self, name: str, count: int, *, party: str = "", namespace: str | None = None) -> None:
-        """Count a latch down together with this attempt's success. As `arrive`."""
-        check_identifier("namespace", where := namespace or self.namespace)
-        self._effect_buffer().arrive(build_latch_arrival(self._attempt, where, name, count, party))
+        """Stage one countdown of a latch.
 
-    # --- kept values
+        Args:
+            name: Latch name.
+            count: Number of countdowns that open the latch.
+            party: Name of this party. Defaults to the task ID.
+            namespace: Namespace of the latch. Defaults to the task's namespace.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
+        """
+        check_identifier("namespace", scope := namespace or self.namespace)
+        self._effect_buffer().arrive(build_latch_arrival(self._attempt, scope, name, count, party))
+
+    # --- Key-value store ---
 
     def get(self, key: str, *, namespace: str | None = None) -> VersionedValue:
-        """What is kept under `key`, as the cluster has it now; what this attempt has staged is not yet among it.
+        """Read a key from the key-value store. Writes staged by this attempt are not visible.
 
-        Waits for the answer, in `async def` handlers too (`await asyncio.to_thread(context.get, key)` does not hold
-        the loop up). Raises StagingRefused for what is no key or not allowed, NoAnswer without a quorum.
+        This call blocks. In an `async def` handler, use `await asyncio.to_thread(context.get, key)`.
+
+        Args:
+            key: Key to read.
+            namespace: Namespace of the key. Defaults to the task's namespace.
+
+        Returns:
+            The value and its version, or `(None, 0)` if the key does not exist.
+
+        Raises:
+            InvalidEffectError: The key is invalid, or the namespace is not permitted.
+            OperationTimeoutError: No quorum responded in time.
         """
         check_key(key)
-        check_identifier("namespace", where := namespace or self.namespace)
-        self._effect_buffer().check_permission("read", where)
-        kept = expect_value(self.channel.call(GetValue(where, key)))
-        return VersionedValue(None if kept.value is None else msgspec.json.decode(kept.value), kept.version)
+        check_identifier("namespace", scope := namespace or self.namespace)
+        self._effect_buffer().check_permission("read", scope)
+        entry = expect_value(self.channel.call(GetValue(scope, key)))
+        return VersionedValue(None if entry.value is None else msgspec.json.decode(entry.value), entry.version)
 
     def put(self, key: str, value: Any, *, expect: int | None = None, namespace: str | None = None) -> None:
-        """Keep `value` under `key` together with this attempt's success.
+        """Stage a write to the key-value store.
 
-        expect: the version it must have then, as `get` gave it (0: there must be none); if it has another, nothing
-        of this attempt is committed and it has failed with `StagedRefused`. Raises StagingRefused.
+        Args:
+            key: Key to write.
+            value: JSON-serializable value.
+            expect: Version that the key must have at commit time, or 0 if it must not exist. On a mismatch, the attempt
+                fails and none of its effects commit.
+            namespace: Namespace of the key. Defaults to the task's namespace.
+
+        Raises:
+            InvalidEffectError: An argument is invalid or too large, or the namespace is not permitted.
         """
         self._effect_buffer().put(namespace or self.namespace, key, value, expect)
 
     def delete(self, key: str, *, expect: int | None = None, namespace: str | None = None) -> None:
-        """As `put`: keep nothing under `key`."""
+        """Stage the deletion of a key from the key-value store.
+
+        Args:
+            key: Key to delete.
+            expect: Version that the key must have at commit time, as in `put`.
+            namespace: Namespace of the key. Defaults to the task's namespace.
+
+        Raises:
+            InvalidEffectError: An argument is invalid, or the namespace is not permitted.
+        """
         self._effect_buffer().delete(namespace or self.namespace, key, expect)
 
-    # --- checkpoints
+    # --- Checkpoints ---
 
     def checkpoint(self, state: Any, *, final: bool = False) -> int:
-        """Save how far the task has come, for the next attempt; the number of the checkpoint.
+        """Save the task's progress so that a later attempt can resume from it.
 
-        Saved at once, whatever becomes of this attempt; or, if `final`, together with its success (then the number is
-        0: it has none yet). Raises StagingRefused for what is not JSON or too large, StaleFence if the task is no
-        longer this attempt's, NoAnswer without a quorum.
+        Args:
+            state: JSON-serializable state.
+            final: Stage the checkpoint with the result. By default, it is saved immediately and survives a failure of
+                this attempt.
+
+        Returns:
+            The checkpoint number, or 0 if `final` is true.
+
+        Raises:
+            InvalidEffectError: The state is too large or not JSON-serializable.
+            StaleFenceError: This attempt no longer owns the task.
+            OperationTimeoutError: No quorum responded in time.
         """
         if final:
             self._effect_buffer().checkpoint(state)
             return 0
-        made = self._effect_buffer().build_checkpoint(state)
-        (number,) = expect_success(self.channel.call(SaveCheckpoint(self.task, self.raw_fence, made)))
+        checkpoint = self._effect_buffer().build_checkpoint(state)
+        (number,) = expect_success(self.channel.call(SaveCheckpoint(self.task, self.raw_fence, checkpoint)))
         self._saved_at = self._clock.monotonic()
         return int(number)
 
     def work_items(self) -> Iterator[Any]:
-        """The items of the worker pool that this task belongs to, one after the other, as long as there may be any.
+        """Iterate over the shared work queue of this task's worker-pool group.
 
-        An item is done when the next is asked for, or when the handler returns; if the attempt ends in any other way
-        another worker is given it. Ends early when the attempt is told to stop. Raises NotDone outside a worker pool.
+        An item is acknowledged when the next one is requested or the handler returns. If the attempt ends in any other
+        way, another worker receives the item.
+
+        Returns:
+            An iterator that ends when the queue is closed and empty, or when the handler should stop.
+
+        Raises:
+            OperationFailedError: The task does not belong to a worker-pool group.
         """
         return iter_work_items(self)
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether the handler's `checkpoint_interval` has passed since the last one, or since the beginning."""
-        every_s = None if self.definition is None else self.definition.checkpoint_interval_s
+        """Whether `checkpoint_interval` has elapsed since the last checkpoint or the start of the attempt."""
+        interval_s = None if self.definition is None else self.definition.checkpoint_interval_s
         if self._attempt.checkpoint_interval_ms:
-            every_s = self._attempt.checkpoint_interval_ms / 1000
-        if every_s is None:
+            interval_s = self._attempt.checkpoint_interval_ms / 1000
+        if interval_s is None:
             return False
         since = self.started_at if self._saved_at is None else self._saved_at
-        return self._clock.monotonic() - since >= every_s
+        return self._clock.monotonic() - since >= interval_s
 
     @property
     def restored(self) -> Any:
-        """The state to begin from: of the last sound checkpoint; None at the very beginning. As `restore` with the
-        check that the handler was declared with."""
+        """The state of the latest valid checkpoint, or None. The first access calls `restore()`."""
         return self._restored if self._restore_done else self.restore(None)
 
     def restore(self, check: CheckpointValidator | None = None) -> Any:
-        """The state of the last checkpoint whose checksum is right and of which `check` says that it is usable; None if
-        there is none.
+        """Load the latest checkpoint that has a correct checksum and passes validation.
 
-        One that is passed over is never taken again, and stands on the timeline with the reason. What `check` raises
-        is raised, and rejects nothing. Raises StaleFence.
+        A skipped checkpoint is rejected permanently, and the task's timeline records the reason.
+
+        Args:
+            check: Function that returns whether a state is usable. Defaults to the handler's `checkpoint_check`. If it
+                raises, the exception propagates and the checkpoint is not rejected.
+
+        Returns:
+            The saved state, or None if there is no valid checkpoint.
+
+        Raises:
+            StaleFenceError: This attempt no longer owns the task.
         """
         if check is None and self.definition is not None:
             check = self.definition.checkpoint_check
-        sound = latest_valid_checkpoint(self._attempt.saved, check, self._reject_checkpoint)
-        self._restore_done, self._restored = True, None if sound is None else sound.state
+        latest = latest_valid_checkpoint(self._attempt.saved, check, self._reject_checkpoint)
+        self._restore_done, self._restored = True, None if latest is None else latest.state
         return self._restored
 
-    def _reject_checkpoint(self, number: int, why: str) -> None:
+    def _reject_checkpoint(self, number: int, reason: str) -> None:
         try:
-            expect_success(self.channel.call(RejectCheckpoint(self.task, self.raw_fence, number, why)))
+            expect_success(self.channel.call(RejectCheckpoint(self.task, self.raw_fence, number, reason)))
         except OperationTimeoutError:
-            # The record of it is lost, the decision is not: a later attempt looks at it again.
-            self.log.warning("checkpoint_rejection_not_recorded", checkpoint=number, why=why)
+            # This is safe to ignore: a later attempt validates the checkpoint again.
+            self.log.warning("checkpoint_rejection_not_recorded", checkpoint=number, why=reason)
 
-    # --- for the workers
+    # --- Staged effects ---
 
     def _effect_buffer(self) -> EffectBuffer:
         if self._buffer is None:
@@ -372,15 +527,29 @@ class Context:
         return self._buffer
 
     def submit_detached(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
-        """As `submit`, but the task does not join the group that this one belongs to."""
+        """Stage a new task that does not join the current task's group.
+
+        Args:
+            handler: A handler name or a `@quorate.task` function, as in `submit`.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle with the new task's ID.
+
+        Raises:
+            InvalidEffectError: The task is invalid, too large or not permitted.
+        """
         return StagedHandle(self._effect_buffer().add_detached(handler, args, kwargs))
 
     @property
     def staged(self) -> tuple[NewTask, ...]:
+        """The tasks staged so far."""
         return () if self._buffer is None else tuple(self._buffer.tasks)
 
     @property
     def effects(self) -> tuple[Effect, ...]:
+        """The effects other than tasks that have been staged so far."""
         return () if self._buffer is None else tuple(self._buffer.effects)
 
 
@@ -391,10 +560,16 @@ reset_current = _CURRENT.reset
 
 
 def current() -> Context:
-    """The context of the attempt this code runs in.
+    """Get the context of the running attempt.
 
-    Threads that a handler starts by itself do not inherit it: run them with `contextvars.copy_context().run`. Raises
-    NoContext.
+    Threads started by a handler do not inherit the context. Pass it to them, or run them with
+    `contextvars.copy_context().run`.
+
+    Returns:
+        The attempt's context.
+
+    Raises:
+        NoContextError: The caller is not running inside a handler.
     """
     context = _CURRENT.get(None)
     if context is None:

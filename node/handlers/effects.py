@@ -1,10 +1,10 @@
-"""What a handler holds of a task that it has submitted with its own success.
+"""Validate and buffer the effects that a handler stages, which commit with its result.
 
-What an attempt stages: checked when it is staged, sent with its success.
-
-Laws: what is staged is valid in form and size, by the same rules as a request over HTTP, and within the rights of the
-task's principal, or refused to the handler at once with the field named. Ids of tasks derive from (task, sequence): no
-attempt can stage twice. A staged task belongs to its submitter's principal and, unless it says otherwise, namespace.
+Invariants:
+- Effects are validated like HTTP requests and checked against the permissions of the task's principal. An invalid
+  effect raises immediately and names the field.
+- The ID of a staged task derives from the parent's ID and a sequence number, so a retry cannot create duplicates.
+- A staged task inherits the parent's principal and, by default, its namespace.
 """
 
 import itertools
@@ -32,7 +32,11 @@ from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
 
 
 class StagedHandle:
-    """A task that will exist when the attempt that submitted it has succeeded."""
+    """A reference to a staged task, which is created when the submitting attempt succeeds.
+
+    Attributes:
+        id: The ID that the task will have.
+    """
 
     __slots__ = ("id",)
 
@@ -40,8 +44,14 @@ class StagedHandle:
         self.id = task
 
     def result(self, timeout: float | None = None) -> Any:
-        """Raises RuntimeError at once: the task does not exist before this attempt has ended, so waiting here could
-        never end."""
+        """Fail immediately, because waiting for a staged task would deadlock.
+
+        Args:
+            timeout: Accepted for compatibility with `Handle.result`.
+
+        Raises:
+            RuntimeError: Always. The task does not exist until the current attempt has finished.
+        """
         raise RuntimeError(
             f"task {self.id} is submitted with the success of the attempt that asked for it: its result cannot be"
             f" awaited inside (asked to wait {timeout} s); return first, or let a further task come `after` it"
@@ -52,11 +62,11 @@ class StagedHandle:
 
 
 STAGED_MAX = 10_000
-"""Operations one attempt may stage: as many as one request may submit tasks atomically."""
+"""Maximum number of effects per attempt, equal to the default batch limit of an HTTP request."""
 STAGED_MAX_BYTES = 4 * 1024 * 1024
-"""All of them together, as they go to the log: the limit of one request too."""
+"""Maximum encoded size of an attempt's effects, equal to the default size limit of an HTTP request."""
 EVENTS_MAX = 16
-"""A quarter of what a timeline keeps."""
+"""Maximum custom events per attempt, a quarter of a timeline's capacity."""
 EVENT_MAX_BYTES = 1_024
 
 KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
@@ -66,27 +76,31 @@ IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning w
 
 
 class StagingSettings(msgspec.Struct, frozen=True):
-    """From the cluster file: what a request over HTTP is held to as well."""
+    """The limits and defaults from the cluster file that apply to staged effects."""
 
     args_max_bytes: int = 256 * 1024
     attempt_timeout_ms: int = 300_000
-    """Of tasks that name none; 0: none."""
+    """Default attempt timeout. 0 disables it."""
     value_max_bytes: int = 256 * 1024
     checkpoint_max_bytes: int = 256 * 1024
     principals: dict[str, Permissions] = {}
     retry: Retry | None = None
-    """Of tasks for which neither they themselves, nor their handler, nor their namespace say anything."""
+    """Retry policy used when the task, its handler and its namespace set none."""
     queues: dict[str, IslandRule] = {}
-    """What becomes of tasks where no majority is reached, by queue."""
+    """Default behavior in a minority partition, by queue name."""
 
 
 DEFAULT_STAGING = StagingSettings()
 NO_DEFAULTS = DefaultsReply(None, None, None)
-"""By a peer that answers nothing any more: what is staged then will not be taken either."""
+"""Fallback for when the peer does not respond. Such a peer cannot commit the staged task either."""
 
 
 class InvalidEffectError(ValueError):
-    """It cannot be staged as asked. `field`: which part of it."""
+    """A `Context` method received an argument that is invalid, too large or not permitted.
+
+    Attributes:
+        field: Name of the offending argument or task field.
+    """
 
     def __init__(self, field: str, problem: str) -> None:
         super().__init__(f"{field}: {problem}" if field else problem)
@@ -94,33 +108,36 @@ class InvalidEffectError(ValueError):
 
 
 class TaskRequestBuilder(Protocol):
-    """What knows how to ask for a task: a function under `@quorate.task`, perhaps with options."""
+    """A `@quorate.task` function, or the result of calling its `options` method."""
 
     def request(self, *args: Any, **kwargs: Any) -> dict[str, Any]: ...
 
 
 class EffectBuffer:
-    """What one attempt has asked for so far. Every call raises StagingRefused; nothing is staged then."""
+    """The effects that one attempt has staged. An invalid call raises InvalidEffectError and stages nothing."""
 
-    def __init__(self, attempt: Attempt, rules: StagingSettings, ask: Callable[[GetDefaults], RpcResponse]) -> None:
-        """ask: the attempt's peer."""
+    def __init__(
+        self, attempt: Attempt, settings: StagingSettings, call_peer: Callable[[GetDefaults], RpcResponse]
+    ) -> None:
         self.tasks: list[NewTask] = []
         self.effects: list[Effect] = []
         self._attempt = attempt
-        self._settings = rules
-        self._call_peer = ask
+        self._settings = settings
+        self._call_peer = call_peer
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
-        self._permissions = permissions_for(rules.principals, attempt.principal) if rules.principals else UNRESTRICTED
+        self._permissions = (
+            permissions_for(settings.principals, attempt.principal) if settings.principals else UNRESTRICTED
+        )
         self._size_bytes = 0
         self._events = 0
         self._sequence = itertools.count()
 
     def add(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """A task; its id to be. It joins the group of the task that submits it, if that has one."""
+        """Stage a task in the parent's group, if any, and return its ID."""
         return self._add(handler, args, kwargs, self._attempt.group)
 
     def add_detached(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """A task that belongs to no group; its id to be."""
+        """Stage a task outside any group and return its ID."""
         return self._add(handler, args, kwargs, "")
 
     def _add(
@@ -129,11 +146,11 @@ class EffectBuffer:
         if isinstance(handler, str):
             if args and kwargs:
                 raise InvalidEffectError("args", "a task carries positions or keywords, not both; use keywords")
-            asked: dict[str, Any] = {"handler": handler, "args": list(args) if args else dict(kwargs)}
+            request: dict[str, Any] = {"handler": handler, "args": list(args) if args else dict(kwargs)}
         else:
-            asked = handler.request(*args, **kwargs)
+            request = handler.request(*args, **kwargs)
         self._check_count("tasks")
-        task = self._build_task(_encode_request(asked, self._attempt.namespace), group)
+        task = self._build_task(_encode_request(request, self._attempt.namespace), group)
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
         self.tasks.append(task)
         return task.id
@@ -153,9 +170,9 @@ class EffectBuffer:
         self._stage(change, "values", size + len(change.key))
 
     def checkpoint(self, state: Any) -> None:
-        """The last one of the attempt; of several the last counts."""
-        made = self.build_checkpoint(state)
-        self._stage(made, "state", len(made.state))
+        """Stage the final checkpoint. If this is called repeatedly, the last call wins."""
+        checkpoint = self.build_checkpoint(state)
+        self._stage(checkpoint, "state", len(checkpoint.state))
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
         encoded = encode_json("state", state, self._settings.checkpoint_max_bytes)
@@ -169,18 +186,18 @@ class EffectBuffer:
         self._stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
         self._events += 1
 
-    def release(self, places: Sequence[StagedRelease]) -> None:
-        for place in places:
-            self._stage(place, "locks", len(place.name))
+    def release(self, releases: Sequence[StagedRelease]) -> None:
+        for release in releases:
+            self._stage(release, "locks", len(release.name))
 
-    def arrive(self, wanted: StagedArrival) -> None:
-        self.check_permission("submit", wanted.namespace)
-        self._stage(wanted, "barriers", len(wanted.name))
+    def arrive(self, arrival: StagedArrival) -> None:
+        self.check_permission("submit", arrival.namespace)
+        self._stage(arrival, "barriers", len(arrival.name))
 
-    def check_permission(self, verb: Permission, namespace: str) -> None:
-        refusal = self._permissions.denial_reason(self._attempt.principal, verb, namespace)
-        if refusal:
-            raise InvalidEffectError("namespace", refusal)
+    def check_permission(self, permission: Permission, namespace: str) -> None:
+        denial = self._permissions.denial_reason(self._attempt.principal, permission, namespace)
+        if denial:
+            raise InvalidEffectError("namespace", denial)
 
     def _stage(self, effect: Effect, field: str, size: int) -> None:
         self._check_count(field)
@@ -197,7 +214,7 @@ class EffectBuffer:
         self._size_bytes += size
 
     def _build_task(self, body: bytes, group: str) -> NewTask:
-        # Loaded by the first attempt that stages: a peer has it already, and in a child process few handlers need it.
+        # Imported lazily to keep child process startup fast.
         from quorate.node.admission.decode import decode
         from quorate.node.admission.defaults import TaskDefaults, apply_config
         from quorate.node.admission.errors import ProblemError
@@ -205,37 +222,41 @@ class EffectBuffer:
         from quorate.node.admission.tasks import SubmissionContext, admit_task
         from quorate.node.wire.model import TaskRequest
 
-        attempt, rules = self._attempt, self._settings
+        attempt, settings = self._attempt, self._settings
         try:
-            asked = decode(body, TaskRequest)
-            followed = attempt.config if group else ""
-            found = self._get_defaults(GetDefaults(asked.handler, asked.namespace, asked.config or followed))
-            by = SubmissionContext(
+            request = decode(body, TaskRequest)
+            group_config = attempt.config if group else ""
+            defaults = self._get_defaults(
+                GetDefaults(request.handler, request.namespace, request.config or group_config)
+            )
+            submitter = SubmissionContext(
                 attempt.principal,
                 attempt.trace,
-                rules.attempt_timeout_ms,
-                rules.args_max_bytes,
+                settings.attempt_timeout_ms,
+                settings.args_max_bytes,
                 self._permissions,
-                configs={} if found.configured is None else {found.configured.name: found.configured},
-                defaults=TaskDefaults(lambda _: found.declared, lambda _: found.retry, rules.retry, rules.queues),
+                configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
+                defaults=TaskDefaults(
+                    lambda _: defaults.declared, lambda _: defaults.retry, settings.retry, settings.queues
+                ),
             )
-            if asked.ref is not None:
+            if request.ref is not None:
                 raise InvalidEffectError("ref", "tasks submitted one by one are named by `handle.id`")
             if not group:
-                return admit_task(asked, "", by, {}, self._next_id)
-            if asked.config is None and found.configured is not None and found.configured.config.active:
-                # Not recorded with its version: that it changes meanwhile is to cost no attempt its result.
-                asked = apply_config(asked, found.configured)
-            return build_child_task(TaskId(group), attempt.mode, asked, by, self._next_id)
+                return admit_task(request, "", submitter, {}, self._next_id)
+            if request.config is None and defaults.configured is not None and defaults.configured.config.active:
+                # Do not pin the config version: a concurrent update must not invalidate the result.
+                request = apply_config(request, defaults.configured)
+            return build_child_task(TaskId(group), attempt.mode, request, submitter, self._next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None
 
-    def _get_defaults(self, question: GetDefaults) -> DefaultsReply:
-        """Asked once by an attempt, so that all it stages alike is filled in alike."""
-        if question not in self._defaults_cache:
-            answer = self._call_peer(question)
-            self._defaults_cache[question] = answer if isinstance(answer, DefaultsReply) else NO_DEFAULTS
-        return self._defaults_cache[question]
+    def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
+        """Fetch task defaults once per attempt, so that identical tasks receive identical options."""
+        if request not in self._defaults_cache:
+            response = self._call_peer(request)
+            self._defaults_cache[request] = response if isinstance(response, DefaultsReply) else NO_DEFAULTS
+        return self._defaults_cache[request]
 
     def _next_id(self) -> TaskId:
         return ulid.derive(self._attempt.task, next(self._sequence))
@@ -256,9 +277,9 @@ def check_key(key: Any) -> None:
         raise InvalidEffectError("key", f"got {str(key)[:100]!r}, expected {KEY_DESCRIPTION}")
 
 
-def check_identifier(field: str, word: Any) -> None:
-    if not isinstance(word, str) or not IDENTIFIER_PATTERN.fullmatch(word):
-        raise InvalidEffectError(field, f"got {str(word)[:100]!r}, expected {IDENTIFIER_DESCRIPTION}")
+def check_identifier(field: str, value: Any) -> None:
+    if not isinstance(value, str) or not IDENTIFIER_PATTERN.fullmatch(value):
+        raise InvalidEffectError(field, f"got {str(value)[:100]!r}, expected {IDENTIFIER_DESCRIPTION}")
 
 
 def check_version(expect: Any) -> None:
@@ -268,32 +289,32 @@ def check_version(expect: Any) -> None:
         )
 
 
-def _encode_request(asked: dict[str, Any], namespace: str) -> bytes:
-    """As any other client would send it. What stands for a task in `after` becomes its id."""
-    sent = {"namespace": namespace, **asked}
-    if "after" in sent:
-        sent["after"] = [getattr(name, "id", name) for name in sent["after"]]
+def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
+    """Encode a task as an HTTP request body, replacing handles in `after` with their IDs."""
+    body = {"namespace": namespace, **request}
+    if "after" in body:
+        body["after"] = [getattr(name, "id", name) for name in body["after"]]
     try:
-        return msgspec.json.encode(sent)
+        return msgspec.json.encode(body)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError("args", f"not JSON: {error}") from error
 
 
 def verify_child_effects(
-    attempt: Attempt, rules: StagingSettings, tasks: Sequence[NewTask], effects: Sequence[Effect]
+    attempt: Attempt, settings: StagingSettings, tasks: Sequence[NewTask], effects: Sequence[Effect]
 ) -> str:
-    """What a child process says that was staged, looked at again by its peer: why it is refused, "" if it is not."""
-    again = EffectBuffer(attempt, rules, lambda _: NO_DEFAULTS)
+    """Recheck the permissions of effects from an untrusted child process. Return an error message, or ""."""
+    buffer = EffectBuffer(attempt, settings, lambda _: NO_DEFAULTS)
     try:
         for task in tasks:
             if task.principal != attempt.principal:
                 raise InvalidEffectError("principal", f"got {task.principal!r}, expected {attempt.principal!r}")
             if task.options is not None and task.options.group not in ("", attempt.group):
                 raise InvalidEffectError("group", f"got {task.options.group!r}, expected {attempt.group!r} or none")
-            again.check_permission("submit", task.namespace)
+            buffer.check_permission("submit", task.namespace)
         for effect in effects:
             if isinstance(effect, PutValue | DeleteValue | StagedArrival):
-                again.check_permission("submit", effect.namespace)
-    except InvalidEffectError as refused:
-        return str(refused)
+                buffer.check_permission("submit", effect.namespace)
+    except InvalidEffectError as error:
+        return str(error)
     return ""

@@ -1,7 +1,8 @@
-"""Locks, semaphores and elections inside a handler: `quorate.current().lock("door")`.
+"""Locks and semaphores held by a running handler.
 
-Laws: what an attempt holds hangs on the attempt, and goes with it however that ends. A release may be staged: it then
-comes about with the result, and neither does if the lock was taken away before.
+Invariants:
+- The attempt owns its locks. The cluster releases them when the attempt ends, whatever the outcome.
+- A staged release commits atomically with the result. If the lock was revoked earlier, neither commits.
 """
 
 import contextlib
@@ -26,7 +27,7 @@ _request_numbers = itertools.count(1)
 
 
 class LockContext(Protocol):
-    """What is needed of a context."""
+    """The part of `Context` that locks use."""
 
     channel: RpcChannel
     lost: CancellationSignal
@@ -36,8 +37,14 @@ class LockContext(Protocol):
 
 
 class LockOptions(TypedDict, total=False):
-    """wait: seconds, None for as long as the attempt may run. shared: beside others who only read. delay: if the
-    attempt is lost, nobody gets it for so many seconds more."""
+    """Options of `Context.lock`.
+
+    Attributes:
+        wait: Maximum seconds to wait. By default, waits for as long as the attempt may run.
+        shared: Acquire the lock in shared (read) mode.
+        priority: Waiters with a higher priority are served first.
+        delay: Seconds for which the lock stays unavailable if the attempt is lost while holding it.
+    """
 
     wait: float | None
     shared: bool
@@ -46,6 +53,15 @@ class LockOptions(TypedDict, total=False):
 
 
 class SemaphoreOptions(TypedDict, total=False):
+    """Options of `Context.semaphore`.
+
+    Attributes:
+        limit: Total number of permits. All users of the semaphore must pass the same value.
+        permits: Number of permits to acquire. Defaults to 1.
+        wait: Maximum seconds to wait. By default, waits for as long as the attempt may run.
+        priority: Waiters with a higher priority are served first.
+    """
+
     limit: Required[int]
     permits: int
     wait: float | None
@@ -53,47 +69,59 @@ class SemaphoreOptions(TypedDict, total=False):
 
 
 class HeldLock:
-    """`fences`: by name. Greater than all before: hand it to the resource, which refuses whoever comes with a smaller
-    one."""
+    """A lock or semaphore that the current attempt holds.
 
-    def __init__(self, attempt: LockContext, asked: Acquire, fences: Mapping[str, int]) -> None:
-        self.command = asked
+    Attributes:
+        fences: Fencing token for each lock name. Pass the token to the protected resource, which should reject any
+            token lower than the highest it has seen.
+    """
+
+    def __init__(self, context: LockContext, command: Acquire, fences: Mapping[str, int]) -> None:
+        self.command = command
         self.fences = fences
-        self._context = attempt
+        self._context = context
         self._is_released = False
         self._is_staged = False
 
     @property
     def fence(self) -> int:
-        """Of several names that of the first."""
+        """The fencing token.
+
+        If several locks were acquired together, this is the token of the first in sorted order.
+        """
         return self.fences[self.command.names[0]]
 
     @property
     def lost(self) -> bool:
-        """Whether another may have it by now: the peer can no longer vouch for this attempt."""
+        """Whether the lock was released or the peer's lease expired, so that another holder may exist."""
         return self._is_released or bool(self._context.lost)
 
     def release(self) -> None:
-        """Now, whatever becomes of the attempt. Raises NotDone if it was taken away before. Released again, or staged,
-        nothing happens."""
+        """Release the lock now, regardless of the attempt's outcome.
+
+        Does nothing if the lock is already released or its release is staged.
+
+        Raises:
+            OperationFailedError: The lock had been revoked.
+        """
         if self._is_released or self._is_staged:
             return
         self._is_released = True
-        asked = self.command
-        taken_away: OperationFailedError | None = None
+        command = self.command
+        revoked: OperationFailedError | None = None
         for name, fence in self.fences.items():
-            release = Release(asked.kind, asked.namespace, name, asked.lease, asked.owner, fence, asked.key)
+            release = Release(command.kind, command.namespace, name, command.lease, command.owner, fence, command.key)
             try:
                 expect_success(self._context.channel.call(release))
             except OperationTimeoutError:
-                continue  # it goes with the attempt
+                continue  # The cluster releases the lock when the attempt ends.
             except OperationFailedError as error:
-                taken_away = error  # the others are still to be let go
-        if taken_away is not None:
-            raise taken_away
+                revoked = error  # Release the remaining locks first.
+        if revoked is not None:
+            raise revoked
 
     def stage_release(self) -> list[StagedRelease]:
-        """Its release is for the attempt's result."""
+        """Mark the release as staged and return its effects. Handlers call `Context.release` instead."""
         self._is_staged = True
         return [
             StagedRelease(self.command.kind, self.command.namespace, name, fence) for name, fence in self.fences.items()
@@ -104,48 +132,54 @@ class HeldLock:
 
 
 class AttemptLock:
-    """A context manager; nothing is asked before it is entered, or `acquire`d."""
+    """A lock or semaphore request. Use it as a context manager or call `acquire`."""
 
-    def __init__(self, attempt: LockContext, wanted: Acquire) -> None:
-        self._context = attempt
-        self._command = wanted
+    def __init__(self, context: LockContext, command: Acquire) -> None:
+        self._context = context
+        self._command = command
         self._entered: list[HeldLock] = []
 
     def acquire(self) -> HeldLock:
-        """Blocks until it is held (in `async def` handlers: `await asyncio.to_thread(lock.acquire)`).
+        """Block until the lock is granted.
 
-        Raises NotDone: `reason` is `held` if it was not free in time, `deadlock` if it never would be, or a notice that
-        told the attempt to stop.
+        In an `async def` handler, use `await asyncio.to_thread(lock.acquire)`.
+
+        Returns:
+            The held lock.
+
+        Raises:
+            OperationFailedError: The lock was not granted. `reason` is "held" if the wait timed out, "deadlock" if
+                waiting would deadlock, or the attempt's `stop_reason`.
         """
-        asked = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
+        command = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
         request, fences = 0, list[str]()
         while not fences:
             if self._context.stop_reason:
-                self._withdraw(asked)
-                detail = f"the attempt is to stop, and waits no longer for {asked.kind} {asked.names[0]!r}"
+                self._withdraw(command)
+                detail = f"the attempt is to stop, and waits no longer for {command.kind} {command.names[0]!r}"
                 raise OperationFailedError(self._context.stop_reason, detail)
-            with contextlib.suppress(OperationTimeoutError):  # the same question again is the same request
+            with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.
                 if request:
-                    fences = self._await_grant(asked, request)
+                    fences = self._await_grant(command, request)
                 else:
-                    number, *fences = expect_success(self._context.channel.call(asked))
+                    number, *fences = expect_success(self._context.channel.call(command))
                     request = int(number)
-        return HeldLock(self._context, asked, dict(zip(asked.names, map(int, fences), strict=True)))
+        return HeldLock(self._context, command, dict(zip(command.names, map(int, fences), strict=True)))
 
-    def _await_grant(self, asked: Acquire, request: int) -> list[str]:
-        """Its fences, [] if it still waits."""
+    def _await_grant(self, command: Acquire, request: int) -> list[str]:
+        """Return the fencing tokens, or an empty list if the request is still waiting."""
         try:
             return expect_success(self._context.channel.call(AwaitGrant(request)))
-        except OperationFailedError as ended:
-            if ended.reason == "given_up":
+        except OperationFailedError as error:
+            if error.reason == "given_up":
                 raise OperationFailedError(
-                    "held", f"{asked.kind} {asked.names[0]!r} was not free before the wait was over"
+                    "held", f"{command.kind} {command.names[0]!r} was not free before the wait was over"
                 ) from None
             raise
 
-    def _withdraw(self, asked: Acquire) -> None:
-        """Whether or not anybody answers: it goes with the attempt."""
-        withdraw = Withdraw(asked.kind, asked.namespace, asked.names, asked.lease, asked.owner, asked.key)
+    def _withdraw(self, command: Acquire) -> None:
+        """Leave the wait queue. Errors are ignored because the request also expires with the attempt."""
+        withdraw = Withdraw(command.kind, command.namespace, command.names, command.lease, command.owner, command.key)
         self._context.channel.call(withdraw)
 
     def __enter__(self) -> HeldLock:
@@ -155,7 +189,7 @@ class AttemptLock:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Raises NotDone if it was taken away before, unless something else went wrong already."""
+        """Release the lock. Raises OperationFailedError if it was revoked, unless the block already raised."""
         try:
             self._entered.pop().release()
         except OperationFailedError:
@@ -164,25 +198,27 @@ class AttemptLock:
 
 
 def build_acquire(
-    kind: PrimitiveKind, names: tuple[str, ...], namespace: str, by: Granted, terms: Mapping[str, Any]
+    kind: PrimitiveKind, names: tuple[str, ...], namespace: str, attempt: Granted, options: Mapping[str, Any]
 ) -> Acquire:
-    """By the rules of a request over HTTP. by: the attempt. Raises StagingRefused."""
-    # Loaded by the first attempt that locks something: a peer has it already.
+    """Validate lock options like an HTTP request and build the command. Raises InvalidEffectError."""
+    # Imported lazily to keep child process startup fast.
     from quorate.node.admission.errors import ProblemError
     from quorate.node.http.coordination.acquire import build_acquire, parse_acquire
     from quorate.node.wire.lock_model import PrimitiveName
 
-    first, *also = sorted(set(names)) or [""]
-    said = dict(terms) | ({"also": also} if also else {})
-    if said.get("wait") is None:
-        said["wait"] = UNLIMITED_WAIT_S
+    first, *others = sorted(set(names)) or [""]
+    fields = dict(options) | ({"also": others} if others else {})
+    if fields.get("wait") is None:
+        fields["wait"] = UNLIMITED_WAIT_S
     try:
         msgspec.convert(first, PrimitiveName)
-        asked, known = parse_acquire(kind, msgspec.json.encode(said))
+        request, parsed = parse_acquire(kind, msgspec.json.encode(fields))
     except msgspec.ValidationError:
         raise InvalidEffectError(
             "name", f"got {first[:100]!r}, expected 1 to 256 characters, none of control"
         ) from None
     except ProblemError as problem:
         raise InvalidEffectError(problem.field, problem.detail) from None
-    return build_acquire(kind, (kind, namespace, first), asked, known, (by.owner_id, ""), "-", by.principal)
+    return build_acquire(
+        kind, (kind, namespace, first), request, parsed, (attempt.owner_id, ""), "-", attempt.principal
+    )

@@ -1,7 +1,8 @@
-"""The handlers one peer serves: found in the modules of its cluster file, or given by the program that embeds it.
+"""The handlers that a peer serves, loaded from the cluster file's `modules` or passed by an application.
 
-Law: a name and a version mean one handler. A module that does not load, or that has nothing to serve, stops the start
-with the place named; a peer never comes up with fewer handlers than its file says.
+Invariants:
+- Each name and version identifies one handler.
+- A module that fails to import or has no handlers prevents startup, so a peer never runs with handlers missing.
 """
 
 import importlib
@@ -16,48 +17,57 @@ from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 
 _PACKAGE_ROOT = str(Path(__file__).parents[2])
-"""The folder of this package; a user's module is never in it."""
+"""Traceback frames under this directory belong to Quorate, not to user code."""
 
 
 class HandlerModuleError(Exception):
-    """A module with handlers cannot be used. `module`, and the place of the fault where there is one."""
+    """A handler module cannot be imported or has no handlers. `file` and `line` locate the error, if known."""
 
     def __init__(self, module: str, problem: str, file: str = "", line: int = 0) -> None:
-        place = f" ({file}, line {line})" if file else ""
-        super().__init__(f"handlers of module {module!r}: {problem}{place}")
+        location = f" ({file}, line {line})" if file else ""
+        super().__init__(f"handlers of module {module!r}: {problem}{location}")
         self.module = module
         self.file = file
         self.line = line
 
 
 class DuplicateHandlerError(ValueError):
-    """Two handlers under one name and version."""
+    """Two handlers have the same name and version."""
 
 
 class HandlerRegistry:
     def __init__(self, handlers: Iterable[Handler | HandlerDefinition] = ()) -> None:
         self._handlers: dict[str, dict[str, Handler]] = {}
-        """By name, then by version."""
+        """Handlers by name and then by version."""
         for handler in handlers:
             self.add(handler)
 
     def add(self, handler: Handler | HandlerDefinition) -> None:
-        """Adding the very same handler again changes nothing. Raises DuplicateHandler naming both places,
-        ValueError, TypeError for what is no handler."""
+        """Register a handler. Registering the same object twice has no effect.
+
+        Raises:
+            DuplicateHandlerError: Another handler has the same name and version.
+            ValueError: The handler uses process isolation but is not importable.
+            TypeError: The object is not a handler.
+        """
         added = handler.handler if isinstance(handler, HandlerDefinition) else handler
         if not isinstance(added, Handler):
             raise TypeError(f"got {added!r}, expected a function under `@quorate.task(...)`")
         _check_importable(added)
-        known = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
-        if known is not added:
+        existing = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
+        if existing is not added:
             raise DuplicateHandlerError(
-                f"two handlers are named {added.name!r}: at {known.source_location} and at {added.source_location}; rename one of them, or"
+                f"two handlers are named {added.name!r}: at {existing.source_location} and at {added.source_location}; rename one of them, or"
                 " give it another `version`"
             )
 
     def load(self, module: str) -> None:
-        """Import `module` and serve every handler it, or a submodule it imported, holds. Raises UnusableModule,
-        DuplicateHandler."""
+        """Import a module and register the handlers in it and in the submodules that it imports.
+
+        Raises:
+            HandlerModuleError: The import failed, or no handlers were found.
+            DuplicateHandlerError: Two handlers have the same name and version.
+        """
         found = list(_find_handlers(_import_module(module)))
         if not found:
             raise HandlerModuleError(
@@ -67,22 +77,22 @@ class HandlerRegistry:
             self.add(declared)
 
     def get(self, name: str, version: str = "") -> Handler | None:
-        """version: "" for the oldest there is."""
+        """Look up a handler. An empty `version` selects the oldest registered version."""
         versions = self._handlers.get(name)
         return None if versions is None else versions.get(version or oldest_version(versions))
 
     def names(self) -> tuple[str, ...]:
-        """Sorted, as a peer tells them to the others."""
+        """Return the sorted handler names."""
         return tuple(sorted(self._handlers))
 
     def declarations(self) -> tuple[Declaration, ...]:
-        """What their authors said, as a peer tells the others."""
+        """Return the declared options of each handler's oldest version, which the peer advertises."""
         return tuple(declare(versions[oldest_version(versions)]) for _, versions in sorted(self._handlers.items()))
 
     def versions(self) -> dict[str, tuple[str, ...]]:
-        """Of the handlers that have others than the first."""
-        told = {name: tuple(sorted(self._handlers[name])) for name in self.names()}
-        return {name: versions for name, versions in told.items() if versions != (FIRST_VERSION,)}
+        """Return the versions of each handler, omitting handlers that have only the default version."""
+        by_name = {name: tuple(sorted(self._handlers[name])) for name in self.names()}
+        return {name: versions for name, versions in by_name.items() if versions != (FIRST_VERSION,)}
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())
@@ -92,7 +102,7 @@ class HandlerRegistry:
 
 
 def _check_importable(handler: Handler) -> None:
-    """A child process imports the handler's module and finds it there by name."""
+    """Check that a child process can import a handler that uses process isolation."""
     if handler.isolation != "process":
         return
     function = handler.function
@@ -106,7 +116,7 @@ def _check_importable(handler: Handler) -> None:
 def _import_module(module: str) -> ModuleType:
     try:
         return importlib.import_module(module)
-    # The module is a user's: whatever it raises is reported with its place, `sys.exit()` in a script included.
+    # Report any failure in user code with its location, including a call to `sys.exit()`.
     except (Exception, SystemExit) as error:
         raise _module_error(module, error) from error
 
@@ -126,17 +136,17 @@ def _module_error(module: str, error: BaseException) -> HandlerModuleError:
         for frame in traceback.extract_tb(error.__traceback__)
         if not frame.filename.startswith("<frozen importlib")
     ]
-    # The place to look at is in the user's code, not where this package refused it, nor where importlib was called.
-    foreign = [frame for frame in frames if not frame.filename.startswith((_PACKAGE_ROOT, importlib.__file__))]
-    if not foreign:
+    # Point to the last frame in user code, skipping Quorate and importlib.
+    user_frames = [frame for frame in frames if not frame.filename.startswith((_PACKAGE_ROOT, importlib.__file__))]
+    if not user_frames:
         return HandlerModuleError(module, problem)
-    return HandlerModuleError(module, problem, foreign[-1].filename, foreign[-1].lineno or 0)
+    return HandlerModuleError(module, problem, user_frames[-1].filename, user_frames[-1].lineno or 0)
 
 
 def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition]:
-    inside = f"{module.__name__}."
+    prefix = f"{module.__name__}."
     for name, loaded in sorted(sys.modules.items()):
-        if name != module.__name__ and not name.startswith(inside):
+        if name != module.__name__ and not name.startswith(prefix):
             continue
         for value in vars(loaded).values():
             if isinstance(value, HandlerDefinition):

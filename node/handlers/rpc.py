@@ -1,7 +1,8 @@
-"""From a handler to its peer and back, while the handler runs.
+"""Blocking calls from a running handler to its peer.
 
-Law: whoever asks waits for one answer, which comes within a bounded time; that none came is an answer too. The peer is
-only ever touched on its own thread.
+Invariants:
+- Every call returns one response within a bounded time. A timeout is reported as an unknown outcome.
+- The peer is accessed only on its event-loop thread.
 """
 
 import asyncio
@@ -13,18 +14,22 @@ from quorate.consensus.protocol.commands import Done, Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse, ValueReply
 
 GRACE_S = 2.0
-"""After the peer's own deadline, before we give up on the peer."""
+"""Extra time to wait for a response after the peer's own deadline."""
 
 RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 
 
 class RpcChannel(Protocol):
-    def call(self, question: RpcRequest) -> RpcResponse:
-        """Waits for the answer. Called by the handler's own code."""
+    def call(self, request: RpcRequest) -> RpcResponse:
+        """Send a request from the handler's thread and wait for the response."""
 
 
 class OperationFailedError(RuntimeError):
-    """What a handler asked of the cluster was not done. `reason`: a stable word."""
+    """A cluster operation that a handler requested did not complete.
+
+    Attributes:
+        reason: A stable, machine-readable error code.
+    """
 
     def __init__(self, reason: str, detail: str) -> None:
         super().__init__(detail or reason.replace("_", " "))
@@ -32,60 +37,60 @@ class OperationFailedError(RuntimeError):
 
 
 class StaleFenceError(OperationFailedError):
-    """The attempt is no longer the current one: another has the task, or it was cancelled. Stop."""
+    """The attempt no longer owns its task, which was reassigned or cancelled. The handler should stop."""
 
 
 class OperationTimeoutError(OperationFailedError):
-    """The cluster did not answer in time; it may or may not have been done, and asking again is safe."""
+    """The cluster did not respond in time. The operation may have been applied, and it is safe to retry."""
 
 
 class NullChannel:
-    """Where no peer listens."""
+    """The channel of a context that is not attached to a peer."""
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        return Unknown(f"no peer listens to {type(question).__name__} here")
+    def call(self, request: RpcRequest) -> RpcResponse:
+        return Unknown(f"no peer listens to {type(request).__name__} here")
 
 
-def null_listener(question: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-    """Where no peer listens."""
-    reply(NullChannel().call(question))
+def null_listener(request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+    """Reply with an unknown outcome. This is the default until a peer registers its listener."""
+    reply(NullChannel().call(request))
 
 
 class EventLoopChannel:
-    """For the threads of a peer whose loop runs in another thread."""
+    """A channel from worker threads to the peer's event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.listener: RpcListener = null_listener
-        """Called on the loop's thread."""
+        """Handles each request on the event-loop thread."""
         self._loop = loop
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        answer: Future[RpcResponse] = Future()
+    def call(self, request: RpcRequest) -> RpcResponse:
+        response: Future[RpcResponse] = Future()
         try:
-            self._loop.call_soon_threadsafe(self.listener, question, answer.set_result)
-            return answer.result(RPC_TIMEOUT_S + GRACE_S)
+            self._loop.call_soon_threadsafe(self.listener, request, response.set_result)
+            return response.result(RPC_TIMEOUT_S + GRACE_S)
         except TimeoutError:
             return Unknown("the peer did not answer in time")
         except RuntimeError:
             return Unknown("the peer has stopped")
 
 
-def expect_value(answer: RpcResponse) -> ValueReply:
-    """Raises NotDone."""
-    if isinstance(answer, ValueReply):
-        return answer
-    raise to_error(answer)
+def expect_value(response: RpcResponse) -> ValueReply:
+    """Return the result of a key-value read, or raise OperationFailedError."""
+    if isinstance(response, ValueReply):
+        return response
+    raise to_error(response)
 
 
-def expect_success(answer: RpcResponse) -> list[str]:
-    """Raises NotDone."""
-    if isinstance(answer, Done):
-        return answer.value
-    raise to_error(answer)
+def expect_success(response: RpcResponse) -> list[str]:
+    """Return the values of a successful command, or raise OperationFailedError."""
+    if isinstance(response, Done):
+        return response.value
+    raise to_error(response)
 
 
-def to_error(answer: RpcResponse) -> OperationFailedError:
-    match answer:
+def to_error(response: RpcResponse) -> OperationFailedError:
+    match response:
         case Refused("stale_fence", detail):
             return StaleFenceError("stale_fence", detail)
         case Refused(reason, detail) if reason in _TRANSIENT_REASONS:
@@ -94,7 +99,7 @@ def to_error(answer: RpcResponse) -> OperationFailedError:
             return OperationFailedError(reason, detail)
         case Unknown(detail):
             return OperationTimeoutError("unknown", detail or "no answer from the cluster in time")
-    return OperationFailedError("malformed", f"got {type(answer).__name__}, expected another kind of answer")
+    return OperationFailedError("malformed", f"got {type(response).__name__}, expected another kind of answer")
 
 
 _TRANSIENT_REASONS = frozenset({"no_quorum", "overloaded", "window", "quarantined", "superseded"})

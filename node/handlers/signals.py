@@ -1,10 +1,9 @@
-"""How long an attempt still has.
+"""Deadlines and cancellation signals for running handlers.
 
-Law: counted by the monotonic clock; the wall clock is looked at once, when it is first asked for.
-
-What a running handler can be told: that its task was cancelled, that its peer can no longer vouch for it.
-
-Law: told once, by the loop thread, seen by any thread, never taken back. Telling never blocks.
+Invariants:
+- Remaining time is measured with the monotonic clock. The wall clock is read once, when the deadline is created.
+- The event-loop thread sets a signal at most once and never clears it. Setting it does not block, and any thread can
+  read it.
 """
 
 import threading
@@ -18,32 +17,32 @@ NO_LIMIT_S = float("inf")
 
 
 class Deadline:
-    """When the attempt must have ended: the earlier of its own timeout and the deadline of its task."""
+    """The time by which an attempt must finish: the earlier of the attempt timeout and the task deadline."""
 
     __slots__ = ("_clock", "_ends_at", "_ends_wall_ms")
 
-    def __init__(self, attempt: Attempt, began_at: float, clock: Clock) -> None:
+    def __init__(self, attempt: Attempt, started_at: float, clock: Clock) -> None:
         wall_ms, now = clock.wall_ms(), clock.monotonic()
         limits_ms = [attempt.timeout_ms] if attempt.timeout_ms else []
         if attempt.deadline_ms:
-            limits_ms.append(attempt.deadline_ms - wall_ms + round((now - began_at) * 1000))
-        self._ends_at = began_at + min(limits_ms) / 1000 if limits_ms else NO_LIMIT_S
+            limits_ms.append(attempt.deadline_ms - wall_ms + round((now - started_at) * 1000))
+        self._ends_at = started_at + min(limits_ms) / 1000 if limits_ms else NO_LIMIT_S
         self._ends_wall_ms = wall_ms + (self._ends_at - now) * 1000
         self._clock = clock
 
     @property
     def remaining_s(self) -> float:
-        """Seconds left by the monotonic clock, never below 0; `inf` without a limit."""
+        """Seconds remaining. The value is never negative, and is `inf` if there is no limit."""
         return max(0.0, self._ends_at - self._clock.monotonic())
 
     @property
     def at(self) -> datetime | None:
-        """The same by this machine's wall clock as it stood at the start; None without a limit."""
+        """The deadline in UTC according to this host's clock, or None if there is no limit."""
         return None if self._ends_at == NO_LIMIT_S else datetime.fromtimestamp(self._ends_wall_ms / 1000, UTC)
 
 
 class SignalNotifier:
-    """Wakes whoever waits on the notices of one attempt; costs one lock until somebody waits."""
+    """Wakes threads that wait for an attempt's signals. The condition variable is created on first use."""
 
     __slots__ = ("_condition", "_listener", "lock")
 
@@ -53,7 +52,7 @@ class SignalNotifier:
         self._listener: Callable[[], None] | None = None
 
     def notify(self) -> None:
-        """With `lock` held."""
+        """Wake all waiters and call the listener. The caller must hold `lock`."""
         if self._condition is not None:
             self._condition.notify_all()
         if self._listener is not None:
@@ -66,39 +65,49 @@ class SignalNotifier:
             return self._condition.wait_for(predicate, timeout_s)
 
     def set_listener(self, listener: Callable[[], None]) -> None:
-        """`listener` is called at each ring, under the lock and on the teller's thread: it may neither block nor
-        tell."""
+        """Register a callback for signals. It runs under the lock, so it must not block or set a signal."""
         with self.lock:
             self._listener = listener
 
     def clear_listener(self) -> None:
-        """When this returns the listener is not running and will not be called again."""
+        """Remove the listener. When this returns, the listener is not running and will not run again."""
         with self.lock:
             self._listener = None
 
 
 class CancellationSignal:
-    """Reads like an event: false until told. `reason`: a stable word (`cancelled`, `timeout`, `draining`, `lost`), ""
-    until told."""
+    """A one-time signal similar to `threading.Event`. It is truthy once set.
+
+    Attributes:
+        reason: "cancelled", "timeout", "draining" or "lost". Empty until the signal is set.
+    """
 
     __slots__ = ("_notifier", "reason")
 
-    def __init__(self, bell: SignalNotifier) -> None:
-        self._notifier = bell
+    def __init__(self, notifier: SignalNotifier) -> None:
+        self._notifier = notifier
         self.reason = ""
 
     def __bool__(self) -> bool:
         return self.reason != ""
 
     def is_set(self) -> bool:
+        """Return whether the signal is set."""
         return self.reason != ""
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Blocks for up to `timeout` seconds (None: for ever); whether it was told."""
+        """Block until the signal is set.
+
+        Args:
+            timeout: Maximum seconds to wait. None waits indefinitely.
+
+        Returns:
+            True if the signal is set, or False on timeout.
+        """
         return self._notifier.wait_until(self.is_set, timeout)
 
     def set(self, reason: str) -> None:
-        """The first reason stays."""
+        """Set the signal, unless it is already set. The worker pool calls this method."""
         with self._notifier.lock:
             if self.reason:
                 return

@@ -1,7 +1,9 @@
-"""The items that a worker of a pool works through.
+"""Iterate over the shared work queue of a worker-pool group.
 
-Law: what is asked for names the attempt's fence, so an attempt that is no longer the current one is given nothing.
-While the bag is empty the worker asks again, ever more slowly, and its own peer answers without troubling the cluster.
+While the queue is empty, the worker polls with exponential backoff. The local peer answers those polls without writing
+to the log.
+
+Invariant: every request carries the attempt's fencing token, so a stale attempt receives no items.
 """
 
 from collections.abc import Iterator
@@ -18,7 +20,7 @@ MAX_BACKOFF_S = 0.5
 
 
 class WorkQueueContext(Protocol):
-    """What a worker needs of its context."""
+    """The part of `Context` that the work queue uses."""
 
     channel: RpcChannel
 
@@ -31,26 +33,26 @@ class WorkQueueContext(Protocol):
 
 
 def iter_work_items(context: WorkQueueContext) -> Iterator[Any]:
-    """Raises NotDone when there is no bag, or the attempt is not the current one any more."""
-    finished, pause_s = 0, MIN_BACKOFF_S
+    """Yield work items. Raises OperationFailedError if the task has no work queue or the attempt is stale."""
+    finished, backoff_s = 0, MIN_BACKOFF_S
     while True:
         number, value = _take_item(context, finished)
         if number:
             yield msgspec.json.decode(value)
-            finished, pause_s = int(number), MIN_BACKOFF_S
+            finished, backoff_s = int(number), MIN_BACKOFF_S
             continue
         finished = 0
-        if value == "closed" or not context.sleep(pause_s):
+        if value == "closed" or not context.sleep(backoff_s):
             return
-        pause_s = min(2 * pause_s, MAX_BACKOFF_S)
+        backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
 
 
 def _take_item(context: WorkQueueContext, finished: int) -> tuple[str, str]:
-    """Asked until there is an answer: repeated, the same item is given."""
+    """Take the next item, retrying unknown outcomes. A repeated request returns the same item."""
     while True:
-        answer = context.channel.call(TakeItem(context.task, context.raw_fence, finished))
-        if not isinstance(answer, Unknown):
-            number, value = expect_success(answer)
+        response = context.channel.call(TakeItem(context.task, context.raw_fence, finished))
+        if not isinstance(response, Unknown):
+            number, value = expect_success(response)
             return number, value
         if not context.sleep(MAX_BACKOFF_S):
             raise OperationFailedError("stopped", "the attempt was told to stop while it waited for an item")

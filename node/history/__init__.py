@@ -1,4 +1,4 @@
-"""Ended tasks in an SQLite file per peer: `SqliteHistory` is `ports.History`."""
+"""Task history: each peer stores finished tasks in a local SQLite database."""
 
 from quorate.node.history.database import FILE_NAME, HistoryError
 from quorate.node.history.store import RetentionFloor, SqliteHistory

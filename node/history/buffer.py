@@ -1,6 +1,6 @@
-"""Rows that are readable and not yet durable.
+"""An in-memory buffer of history rows that are readable but not yet durable.
 
-Law: a row is found here until the file has it for certain, so at every moment one of the two has it.
+Invariant: a row stays in the buffer until its transaction commits, so it is always in the buffer or in the database.
 """
 
 from collections.abc import Iterable, Sequence
@@ -11,7 +11,7 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 class WriteBuffer:
-    """Changed on the loop thread only; `rows()` may be asked from any."""
+    """Buffered rows. Only the event loop modifies them, but any thread may call `rows()`."""
 
     def __init__(self) -> None:
         self._by_end: dict[int, Task] = {}
@@ -27,7 +27,6 @@ class WriteBuffer:
             self._index_if_newer(row)
 
     def remove(self, rows: Sequence[Task]) -> None:
-        """The file has them."""
         for row in rows:
             self._by_end.pop(row.end_seq, None)
             if self._by_id.get(row.id) is row:
@@ -36,13 +35,12 @@ class WriteBuffer:
                 del self._by_key[(row.namespace, row.key)]
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Ends that are not to be found any more, though the file may have them. They may be far more than there are
-        rows, or one each time."""
-        ends: Iterable[int] = chain.from_iterable(range(first, last + 1) for first, last in spans)
+        """Drop the rows in these `end_seq` ranges, iterating over the ranges or the buffer, whichever is smaller."""
+        end_seqs: Iterable[int] = chain.from_iterable(range(first, last + 1) for first, last in spans)
         if sum(last - first + 1 for first, last in spans) > len(self._by_end):
-            gone = Spans(list(spans))
-            ends = [end for end in self._by_end if end in gone]
-        self.remove([self._by_end[end] for end in ends if end in self._by_end])
+            purged = Spans(list(spans))
+            end_seqs = [end for end in self._by_end if end in purged]
+        self.remove([self._by_end[end] for end in end_seqs if end in self._by_end])
 
     def find(self, task: TaskId) -> Task | None:
         return self._by_id.get(task)
@@ -51,15 +49,15 @@ class WriteBuffer:
         return self._by_key.get((namespace, key))
 
     def rows(self) -> list[Task]:
-        """One per task, the newest."""
-        return list(self._by_id.values())  # one step of the interpreter: the loop cannot change it meanwhile
+        """Return the newest row of each task."""
+        return list(self._by_id.values())  # The copy is atomic under the GIL.
 
     def _index_if_newer(self, row: Task) -> None:
-        known = self._by_id.get(row.id)
-        if known is None or row.end_seq > known.end_seq:
+        same_id = self._by_id.get(row.id)
+        if same_id is None or row.end_seq > same_id.end_seq:
             self._by_id[row.id] = row
         if not row.key:
             return
-        named = self._by_key.get((row.namespace, row.key))
-        if named is None or (row.seq, row.end_seq) > (named.seq, named.end_seq):
+        same_key = self._by_key.get((row.namespace, row.key))
+        if same_key is None or (row.seq, row.end_seq) > (same_key.seq, same_key.end_seq):
             self._by_key[(row.namespace, row.key)] = row

@@ -1,8 +1,9 @@
-"""The file of ended tasks: its tables, how it is opened, and what is said when it cannot be used.
+"""The schema of the history database, and functions to open it.
 
-Law: a missing file is made anew, because that is how a damaged one is mended; one of an earlier format is taken over;
-a damaged, foreign or newer one is refused with its name and the way out, and never replaced. Nothing is written outside
-its folder.
+Invariants:
+- A missing database is recreated, so an operator can repair a corrupt one by deleting it.
+- A database that is corrupt, has another format or belongs to another application is rejected and never replaced.
+- Nothing is written outside the data directory.
 """
 
 import sqlite3
@@ -13,8 +14,8 @@ from quorate.node.history.migrating import migrate
 FILE_NAME = "history.sqlite"
 FORMAT = 2
 
-_APPLICATION_ID = 0x51554F52  # "QUOR", in the file's header
-_MIN_SQLITE = (3, 35, 0)  # more than one ON CONFLICT clause
+_APPLICATION_ID = 0x51554F52  # "QUOR", stored in the database header.
+_MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
 
 _ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
 
@@ -48,7 +49,7 @@ CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
 """
-"""Whatever it is changed to has to follow from `record` (`migrating.py`), and is another format."""
+"""All columns are derived from `record`. Increase `FORMAT` when the schema changes."""
 _SCHEMA = f"""{_ROWS_SCHEMA}
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
@@ -56,18 +57,18 @@ CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 
 
 class HistoryError(Exception):
-    """The history file cannot be used any more; the words name it and say what to do."""
+    """The history database is unusable. The message names the file and explains how to recover."""
 
 
-def corruption_error(path: Path, finding: object) -> HistoryError:
+def corruption_error(path: Path, detail: object) -> HistoryError:
     return HistoryError(
-        f"{path} is damaged ({finding}): stop this peer, delete {path.name}, {path.name}-wal and {path.name}-shm, "
+        f"{path} is damaged ({detail}): stop this peer, delete {path.name}, {path.name}-wal and {path.name}-shm, "
         f"and start it again; it then fetches the history from another peer"
     )
 
 
 def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
-    """What to say of an error SQLite reported."""
+    """Convert an SQLite error into a HistoryError with recovery instructions."""
     if isinstance(error, sqlite3.OperationalError) and "full" in str(error):
         return HistoryError(f"{path}: {error}; free some space and start the peer again")
     if isinstance(error, sqlite3.OperationalError) and any(word in str(error) for word in _ENVIRONMENT_ERRORS):
@@ -78,7 +79,7 @@ def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
 
 
 def open_for_writing(path: Path) -> sqlite3.Connection:
-    """Made if it is missing, brought to today's format if it has an earlier one. Raises HistoryError."""
+    """Open the database, creating it if necessary. Raises HistoryError."""
     if sqlite3.sqlite_version_info < _MIN_SQLITE:
         raise HistoryError(
             f"SQLite {sqlite3.sqlite_version} is too old, Quorate needs 3.35 or newer: update Python's sqlite3"
@@ -87,7 +88,7 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
     try:
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = FULL")
-        connection.execute("PRAGMA wal_autocheckpoint = 4000")  # pages: fewer, larger check points
+        connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
         if _query_int(connection, "PRAGMA schema_version") == 0:
             connection.executescript(
                 f"BEGIN; {_SCHEMA} PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT}; COMMIT;"
@@ -104,7 +105,7 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
 
 
 def open_for_reading(path: Path) -> sqlite3.Connection:
-    """A further connection to a file that was opened for writing; used from any thread, one at a time."""
+    """Open a read-only connection to an existing database. Only one thread may use it at a time."""
     connection = _connect(path)
     connection.execute("PRAGMA query_only = ON")
     return connection
@@ -113,7 +114,7 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
 def _connect(path: Path) -> sqlite3.Connection:
     try:
         connection = sqlite3.connect(path, timeout=5, isolation_level=None, check_same_thread=False)
-        # Otherwise each large batch spills records into a file in the machine's temporary folder.
+        # Keep large batches from spilling task data into the system's temporary directory.
         connection.execute("PRAGMA temp_store = MEMORY")
         return connection
     except sqlite3.Error as error:
@@ -125,14 +126,14 @@ def _check_format(connection: sqlite3.Connection, path: Path) -> None:
         raise HistoryError(
             f"{path} is an SQLite file of another program: move it away, Quorate keeps its history there"
         )
-    found = abs(_query_int(connection, "PRAGMA user_version"))
-    if found > FORMAT:
+    version = abs(_query_int(connection, "PRAGMA user_version"))
+    if version > FORMAT:
         raise HistoryError(
-            f"{path} was written by a newer version of Quorate (format {found}, this one knows up to {FORMAT}): start "
+            f"{path} was written by a newer version of Quorate (format {version}, this one knows up to {FORMAT}): start "
             f"that version again; or delete {path.name}, {path.name}-wal and {path.name}-shm, and this peer fetches "
             f"the history from another one"
         )
 
 
-def _query_int(connection: sqlite3.Connection, question: str) -> int:
-    return int(connection.execute(question).fetchone()[0])
+def _query_int(connection: sqlite3.Connection, sql: str) -> int:
+    return int(connection.execute(sql).fetchone()[0])

@@ -1,6 +1,7 @@
-"""Questions to the file.
+"""Read finished tasks from the history database.
 
-Law: a record is given out only if its checksum is right. Every question ends its read transaction before it returns.
+Invariant: a record is returned only if its checksum matches, and every query ends its read transaction before
+returning.
 """
 
 import sqlite3
@@ -25,7 +26,7 @@ _decode = msgspec.msgpack.Decoder(Task).decode
 
 
 class HistoryReader:
-    """One reading connection, used by one thread at a time. Everything raises HistoryError."""
+    """A read connection, used by one thread at a time. Any query can raise HistoryError."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -42,8 +43,10 @@ class HistoryReader:
         return str(found[0][0]) if found else None
 
     def between(self, after_end: int, upto_end: int, limit_bytes: int) -> tuple[list[Task], int]:
-        """Lowest first, up to about `limit_bytes` of record, at least one row if there is any; and how far that
-        looked."""
+        """Return rows in ascending `end_seq` order, and the last `end_seq` that the scan covered.
+
+        The scan stops after about `limit_bytes`, but returns at least one row if any exists.
+        """
         rows: list[Task] = []
         while after_end < upto_end:
             page = self._execute(_BETWEEN, (after_end, upto_end, _PAGE_ROWS))
@@ -58,28 +61,28 @@ class HistoryReader:
                 break
         return rows, upto_end
 
-    def query(self, wanted: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
-        """At most `limit` rows above `floor` (end_seq, wall ms), in the order of the window."""
-        return self._fetch_tasks(*build_list_query(wanted, window, limit, floor))
+    def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
+        """Return up to `limit` matching rows above the retention floor, in the window's order."""
+        return self._fetch_tasks(*build_list_query(task_filter, window, limit, floor))
 
     def check_integrity(self) -> str | None:
-        """Reads the whole file; what is wrong with it, if anything."""
+        """Scan the whole database and return the first integrity error, or None."""
         found = str(self._execute("PRAGMA quick_check(1)", ())[0][0])
         return None if found == "ok" else found
 
     def interrupt(self) -> None:
-        """End a long question of another thread with an error."""
+        """Abort a query that is running in another thread."""
         self._connection.interrupt()
 
     def close(self) -> None:
         self._connection.close()
 
-    def _fetch_tasks(self, question: str, values: tuple[object, ...] | Mapping[str, object]) -> list[Task]:
-        return [self._decode_record(crc, record) for crc, record in self._execute(question, values)]
+    def _fetch_tasks(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[Task]:
+        return [self._decode_record(crc, record) for crc, record in self._execute(sql, values)]
 
-    def _execute(self, question: str, values: tuple[object, ...] | Mapping[str, object]) -> list[tuple[int, bytes]]:
+    def _execute(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[tuple[int, bytes]]:
         try:
-            return self._connection.execute(question, values).fetchall()
+            return self._connection.execute(sql, values).fetchall()
         except sqlite3.Error as error:
             raise translate_error(self._path, error) from error
 

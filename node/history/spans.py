@@ -1,7 +1,7 @@
-"""Which ends are here: a set of numbers kept as a few spans.
+"""A set of integers stored as inclusive ranges. History uses it to track which `end_seq` values it has.
 
-Law: spans are sorted, do not touch, and hold `first <= last`. There is one, except after an installed snapshot until
-its gap is filled.
+Invariant: the ranges are sorted, non-empty and not adjacent. History has a single range, except between a snapshot
+install and the end of the backfill.
 """
 
 from bisect import bisect_right
@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 
 class Spans:
     def __init__(self, spans: list[tuple[int, int]]) -> None:
-        """`spans`: as `as_list` gave them."""
         self._spans = sorted(spans)
 
     def __contains__(self, number: int) -> bool:
@@ -19,7 +18,7 @@ class Spans:
         return any(first <= number <= last for first, last in candidates)
 
     def add(self, first: int, last: int) -> None:
-        """All numbers from `first` to `last`."""
+        """Add the inclusive range from `first` to `last`."""
         if not self._spans or first > self._spans[-1][1] + 1:
             self._spans.append((first, last))
             return
@@ -32,7 +31,7 @@ class Spans:
         self._spans = sorted([*kept, (first, last)])
 
     def add_all(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Many at once, in one pass."""
+        """Add several ranges in one pass."""
         merged: list[tuple[int, int]] = []
         for first, last in sorted([*self._spans, *spans]):
             if merged and first <= merged[-1][1] + 1:
@@ -42,7 +41,7 @@ class Spans:
         self._spans = merged
 
     def complete_to(self) -> int:
-        """The greatest number up to which every number from 1 on is here."""
+        """Return the largest n such that the set contains all of 1 to n."""
         return self._spans[0][1] if self._spans and self._spans[0][0] <= 1 else 0
 
     def as_list(self) -> list[tuple[int, int]]:
@@ -50,25 +49,25 @@ class Spans:
 
 
 def merge_spans(sets: Sequence[Spans]) -> Spans:
-    """What is in any of them."""
+    """Return the union of the sets."""
     union = Spans([])
-    union.add_all([span for one in sets for span in one.as_list()])
+    union.add_all([span for spans in sets for span in spans.as_list()])
     return union
 
 
-def chunk_spans(spans: Sequence[tuple[int, int]], numbers: int) -> Iterator[list[tuple[int, int]]]:
-    """The same, in lists of at most so many numbers each."""
-    part: list[tuple[int, int]] = []
-    left = numbers
+def chunk_spans(spans: Sequence[tuple[int, int]], size: int) -> Iterator[list[tuple[int, int]]]:
+    """Split ranges into chunks that each cover at most `size` integers."""
+    chunk: list[tuple[int, int]] = []
+    left = size
     for first, end in spans:
         start = first
         while start <= end:
             last = min(end, start + left - 1)
-            part.append((start, last))
+            chunk.append((start, last))
             left -= last - start + 1
             start = last + 1
             if not left:
-                yield part
-                part, left = [], numbers
-    if part:
-        yield part
+                yield chunk
+                chunk, left = [], size
+    if chunk:
+        yield chunk

@@ -1,7 +1,9 @@
-"""Ended tasks on this peer.
+"""The SQLite implementation of `ports.History`.
 
-Law: a row is readable from the moment it is appended, and `readable_index` and `last_end` never promise what a crash
-could take back or what is not here. One writer thread changes the file; reading never waits for it.
+Invariants:
+- A row is readable as soon as it is appended.
+- `readable_index` covers only durable rows, and `last_end` never skips a missing row.
+- A single writer thread modifies the database, and readers never wait for it.
 """
 
 import asyncio
@@ -28,22 +30,24 @@ from quorate.scheduling.model.task import Task, TaskId
 BATCH_ROWS = 2_000
 BATCH_WAIT_S = 0.1
 MAX_BACKLOG_ROWS = 500_000
-"""A peer stops applying long before (its own limit on `backlog()`); beyond this the disk has stopped."""
+"""A backlog of this size is treated as a disk failure. The peer applies backpressure long before reaching it."""
 PRUNE_PAUSE_S = 0.02
-"""Between two slices of pruning, so that it never takes more than a part of the disk."""
+"""Pause between pruning transactions, which limits their share of disk bandwidth."""
 
 PURGE_BATCH_ROWS = 500
-"""Ends that one transaction removes: the writer is never away for long."""
+"""Purges are split into chunks of this many rows."""
 
 T = TypeVar("T")
 
 RetentionFloor = tuple[int, int]
-"""What ended up to this (end_seq, wall ms) is no longer told. It comes from the replicated state: the same on every
-peer."""
+"""An `(end_seq, Unix milliseconds)` pair. Tasks at or below either value have expired.
+
+The floor comes from replicated state, so it is the same on every peer.
+"""
 
 
 class _PendingChange(msgspec.Struct):
-    """Rows and the span they make whole, or ends to be forgotten."""
+    """Either rows to insert and the `end_seq` range that they cover, or ranges to purge."""
 
     rows: Sequence[Task] = ()
     span: tuple[int, int] | None = None
@@ -52,17 +56,16 @@ class _PendingChange(msgspec.Struct):
 
 
 class SqliteHistory:
-    """`ports.History` in `folder`, and what HTTP needs beside it. All calls on the loop thread, except `list_ended`.
+    """Stores finished tasks. Call all methods except `list_ended` on the event-loop thread.
 
-    `on_failed(error)` is called once, on the loop, when the file cannot be written or turns out to be damaged;
-    nothing is written afterwards.
+    If the database is corrupt or a write fails, `on_failed` is called once on the event loop and writing stops.
     """
 
     def __init__(
-        self, folder: Path, loop: asyncio.AbstractEventLoop, on_failed: Callable[[HistoryError], None]
+        self, directory: Path, loop: asyncio.AbstractEventLoop, on_failed: Callable[[HistoryError], None]
     ) -> None:
-        """Raises HistoryError."""
-        self._path = folder / FILE_NAME
+        """Open the database and start the writer and integrity-check threads. Raises HistoryError."""
+        self._path = directory / FILE_NAME
         self._loop = loop
         self._on_failed = on_failed
         self._failure: HistoryError | None = None
@@ -70,7 +73,7 @@ class SqliteHistory:
         self._pending: deque[_PendingChange] = deque()
         self._pending_rows = 0
         self._pending_purges: deque[Spans] = deque()
-        """Ends that are forgotten and still in the file, as they were told."""
+        """Purged ranges that have not been deleted from the database yet, oldest first."""
         self._in_flight: HistoryBatch | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._floor: RetentionFloor | None = None
@@ -93,12 +96,13 @@ class SqliteHistory:
         for thread in self._threads:
             thread.start()
 
-    # --- ports.History ------------------------------------------------------------------------------------------------
+    # --- ports.History ---
 
-    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - progress comes with `advance`
-        """Rows that ended at log index `index`. What is here already (a replay after a restart) is skipped.
+    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - `advance` records the index
+        """Add the tasks that finished at log index `index`, skipping rows that a log replay repeats.
 
-        Raises HistoryError if such a replay shows that the file belongs to another cluster's log.
+        Raises:
+            HistoryError: The replay shows that the database belongs to another cluster's log.
         """
         new = [row for row in rows if row.end_seq not in self._spans]
         if len(new) < len(rows) and not self._replay_checked:
@@ -125,17 +129,17 @@ class SqliteHistory:
             return self._unless_purged(self._buffer.find(task) or self._loop_reader.find(task))
 
     def find_key(self, namespace: str, key: str) -> Task | None:
-        recent = self._unless_purged(self._buffer.find_key(namespace, key))
+        buffered = self._unless_purged(self._buffer.find_key(namespace, key))
         with self._report_errors():
             durable = self._unless_purged(self._loop_reader.find_key(namespace, key))
-        if recent is None or durable is None:
-            return recent or durable
-        return recent if (recent.seq, recent.end_seq) >= (durable.seq, durable.end_seq) else durable
+        if buffered is None or durable is None:
+            return buffered or durable
+        return buffered if (buffered.seq, buffered.end_seq) >= (durable.seq, durable.end_seq) else durable
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
         with self._report_errors():
-            durable, looked_to = self._loop_reader.between(after_end, upto_end, limit_bytes)
-        rows = {row.end_seq: row for row in self._buffer.rows() if after_end < row.end_seq <= looked_to}
+            durable, scanned_to = self._loop_reader.between(after_end, upto_end, limit_bytes)
+        rows = {row.end_seq: row for row in self._buffer.rows() if after_end < row.end_seq <= scanned_to}
         rows.update((row.end_seq, row) for row in durable)
         return [rows[end] for end in sorted(rows) if self._unless_purged(rows[end])]
 
@@ -143,13 +147,12 @@ class SqliteHistory:
         return self._spans.complete_to()
 
     def fill(self, rows: Sequence[Task]) -> None:
-        """The rows that follow `last_end()`, lowest first: what is missing between them is nowhere (pruned, or ended
-        again later)."""
+        """Backfill rows after `last_end()`, in ascending order. Gaps between them are pruned or superseded rows."""
         if rows:
             self._enqueue(_PendingChange(rows, (self.last_end() + 1, max(self.last_end() + 1, rows[-1].end_seq))))
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Found no more from now on; gone from the file soon, and counted as here."""
+        """Hide these rows now and delete them in the background. Their ranges no longer need a backfill."""
         self._spans.add_all(spans)
         for part in chunk_spans(spans, PURGE_BATCH_ROWS):
             self._pending_purges.append(Spans(part))
@@ -159,38 +162,37 @@ class SqliteHistory:
         self._schedule_write(BATCH_WAIT_S)
 
     def _unless_purged(self, row: Task | None) -> Task | None:
-        """None: it is forgotten."""
         if row is None or not self._pending_purges:
             return row
-        return None if any(row.end_seq in going for going in self._pending_purges) else row
+        return None if any(row.end_seq in spans for spans in self._pending_purges) else row
 
-    # --- lists and retention ------------------------------------------------------------------------------------------
+    # --- Listing and retention ---
 
-    def list_ended(self, wanted: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
-        """Ended tasks, in the order of the window. May take long: to be called in a thread. Raises HistoryError."""
-        # First what is on its way, then the file. So a row that comes to the file meanwhile is seen at least once, and
-        # one that was forgotten before is not seen: it is among `gone` until no later look at the file can find it.
-        gone = merge_spans(list(self._pending_purges))
-        recent = [row for row in self._buffer.rows() if _matches(row, wanted, window, floor)]
+    def list_ended(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
+        """List finished tasks in the window's order. This can be slow, so call it in a thread. Raises HistoryError."""
+        # Read the pending state before the database. A row that commits in between is then seen at least once, and a
+        # purged row is never seen, because its purge stays pending until the deletion has committed.
+        purged = merge_spans(list(self._pending_purges))
+        buffered = [row for row in self._buffer.rows() if _matches(row, task_filter, window, floor)]
         durable: list[Task] = []
-        with self._report_errors(), self._borrow_reader() as reading:
+        with self._report_errors(), self._borrow_reader() as reader:
             rest = window
             while len(durable) < limit:
-                page = reading.query(wanted, rest, limit, floor)
-                durable += [row for row in page if row.end_seq not in gone]
+                page = reader.query(task_filter, rest, limit, floor)
+                durable += [row for row in page if row.end_seq not in purged]
                 if len(page) < limit:
                     break
                 rest = rest.after(page[-1].seq)
-        last = {row.id: row for row in sorted([*durable, *recent], key=lambda row: row.end_seq)}
+        last = {row.id: row for row in sorted([*durable, *buffered], key=lambda row: row.end_seq)}
         return sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
 
     def prune(self, floor: RetentionFloor) -> None:
-        """Forget what ended up to `floor`, in small slices behind everything else."""
+        """Delete expired rows in small batches whenever no other writes are pending."""
         self._floor = floor
         self._schedule_write(PRUNE_PAUSE_S)
 
     def close(self) -> None:
-        """Write what waits, stop the threads, close the file. Blocks until then; again is harmless."""
+        """Write pending changes, stop the threads and close the database. This method is idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -202,27 +204,27 @@ class SqliteHistory:
         writer, checker = self._threads
         writer.join()
         while checker.is_alive():
-            self._integrity_reader.interrupt()  # again, if it had not yet begun to look
+            self._integrity_reader.interrupt()  # Repeat in case the check had not started yet.
             checker.join(0.05)
         while not self._idle_readers.empty():
             self._idle_readers.get().close()
         for connection in (self._loop_reader, self._integrity_reader, self._writer):
             connection.close()
 
-    # --- handing rows to the writer, on the loop ----------------------------------------------------------------------
+    # --- Batching (event-loop thread) ---
 
-    def _enqueue(self, piece: _PendingChange) -> None:
-        if len(self._buffer) + len(piece.rows) > MAX_BACKLOG_ROWS:
+    def _enqueue(self, change: _PendingChange) -> None:
+        if len(self._buffer) + len(change.rows) > MAX_BACKLOG_ROWS:
             self._fail(
                 HistoryError(f"{self._path}: {len(self._buffer)} rows wait to be written: the disk does not keep up")
             )
         if self._failure is not None:
             return
-        if piece.span is not None:
-            self._spans.add(*piece.span)
-        self._buffer.add(piece.rows)
-        self._pending.append(piece)
-        self._pending_rows += len(piece.rows)
+        if change.span is not None:
+            self._spans.add(*change.span)
+        self._buffer.add(change.rows)
+        self._pending.append(change)
+        self._pending_rows += len(change.rows)
         self._schedule_write(BATCH_WAIT_S)
 
     def _schedule_write(self, wait_s: float) -> None:
@@ -248,12 +250,12 @@ class SqliteHistory:
     def _take_batch(self) -> HistoryBatch:
         batch = HistoryBatch([], [], 0)
         while self._pending and len(batch.rows) + len(batch.purge) < BATCH_ROWS:
-            piece = self._pending.popleft()
-            batch.rows.extend(piece.rows)
-            batch.purge.extend(piece.purge)
-            batch.spans.extend(piece.purge if piece.span is None else [piece.span])
-            batch.purge_chunks += piece.span is None
-            batch.readable_index = max(batch.readable_index, piece.readable_index)
+            change = self._pending.popleft()
+            batch.rows.extend(change.rows)
+            batch.purge.extend(change.purge)
+            batch.spans.extend(change.purge if change.span is None else [change.span])
+            batch.purge_chunks += change.span is None
+            batch.readable_index = max(batch.readable_index, change.readable_index)
         self._pending_rows -= len(batch.rows) + len(batch.purge)
         return batch
 
@@ -276,16 +278,16 @@ class SqliteHistory:
             self._on_failed(error)
 
     def _check_replay(self, row: Task) -> None:
-        """Once in a life: a file left over from another cluster would hide the new tasks behind the old ones'
-        numbers."""
+        """Check once per start that the database matches the log. Rows from another cluster would hide new tasks."""
         self._replay_checked = True
-        there = self._loop_reader.id_at(row.end_seq)
-        if there is not None and there != row.id:
+        stored_id = self._loop_reader.id_at(row.end_seq)
+        if stored_id is not None and stored_id != row.id:
             raise corruption_error(
-                self._path, f"its row {row.end_seq} is task {there}, the log says {row.id}: it belongs to another log"
+                self._path,
+                f"its row {row.end_seq} is task {stored_id}, the log says {row.id}: it belongs to another log",
             )
 
-    # --- the threads --------------------------------------------------------------------------------------------------
+    # --- Background threads ---
 
     def _run_writer(self) -> None:
         while (batch := self._work.get()) is not None:
@@ -294,23 +296,23 @@ class SqliteHistory:
             except sqlite3.Error as error:
                 self._call_on_loop(self._fail, translate_error(self._path, error))
                 return
-            except Exception as error:  # noqa: BLE001 - a writer that dies silently would let the backlog grow for ever
+            except Exception as error:  # noqa: BLE001 - otherwise the backlog would grow without limit
                 self._call_on_loop(self._fail, HistoryError(f"{self._path}: the writer failed: {error!r}"))
                 return
             self._call_on_loop(self._on_written, batch)
 
     def _run_integrity_check(self) -> None:
         try:
-            flaw = self._integrity_reader.check_integrity()
+            problem = self._integrity_reader.check_integrity()
         except HistoryError as error:
             if not self._closed:
                 self._call_on_loop(self._fail, error)
             return
-        if flaw is not None:
-            self._call_on_loop(self._fail, corruption_error(self._path, flaw))
+        if problem is not None:
+            self._call_on_loop(self._fail, corruption_error(self._path, problem))
 
     def _call_on_loop(self, callback: Callable[[T], None], value: T) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody is left to tell
+        with contextlib.suppress(RuntimeError):  # The event loop is already closed.
             self._loop.call_soon_threadsafe(callback, value)
 
     @contextmanager
@@ -324,22 +326,22 @@ class SqliteHistory:
     @contextmanager
     def _borrow_reader(self) -> Iterator[HistoryReader]:
         try:
-            reading = self._idle_readers.get_nowait()
+            reader = self._idle_readers.get_nowait()
         except queue.Empty:
-            reading = HistoryReader(self._path)
+            reader = HistoryReader(self._path)
         try:
-            yield reading
+            yield reader
         except HistoryError:
-            reading.close()
+            reader.close()
             raise
-        self._idle_readers.put(reading)
+        self._idle_readers.put(reader)
 
 
-def _matches(row: Task, wanted: TaskFilter, window: SeqRange, floor: RetentionFloor) -> bool:
+def _matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor) -> bool:
     return (
         window.above < row.seq < window.below
         and row.end_seq > floor[0]
         and row.ended_stamp >> 16 > floor[1]
-        and wanted.reason in (None, row.reason)
-        and wanted.matches(row)
+        and task_filter.reason in (None, row.reason)
+        and task_filter.matches(row)
     )

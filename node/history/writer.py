@@ -1,8 +1,11 @@
-"""What the writer thread does to the file.
+"""Write batches of finished tasks to the history database.
 
-Law: rows, the spans they belong to and the progress they prove are one transaction. Of two rows of one task the one
-that ended later stays, in whatever order they come. SQLite is asked once for hundreds of rows, because each call
-gives the interpreter away and has to win it back from a busy loop.
+Each statement inserts up to hundreds of rows, because every SQLite call releases the GIL and must reacquire it from a
+busy event loop.
+
+Invariants:
+- Rows, their ranges and the readable index commit in one transaction.
+- If a task has two rows, the one with the higher `end_seq` wins regardless of arrival order.
 """
 
 import sqlite3
@@ -45,22 +48,22 @@ ColumnValue = int | str | bytes
 
 
 class HistoryBatch(msgspec.Struct):
-    """One transaction. `prune`: instead of writing, forget what ended up to (end_seq, wall ms)."""
+    """One transaction. If `prune` is set, it only deletes rows at or below that retention floor."""
 
     rows: list[Task]
     spans: list[tuple[int, int]]
     readable_index: int
     purge: list[tuple[int, int]] = []
-    """Ends that go, first and last."""
+    """Inclusive `end_seq` ranges to delete."""
     purge_chunks: int = 0
-    """Of the reader's queue, which are done with this."""
+    """Number of the store's pending purges that this batch completes."""
     prune: tuple[int, int] | None = None
     pruned: int = 0
-    """Told back."""
+    """Number of rows pruned, set by the writer."""
 
 
 class HistoryWriter:
-    """The writing connection. Belongs to the writer thread, once that runs."""
+    """The write connection. After startup, only the writer thread uses it."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
@@ -74,7 +77,7 @@ class HistoryWriter:
         return int(found[0][0]) if found else 0
 
     def execute(self, batch: HistoryBatch) -> None:
-        """Durable on return. Raises sqlite3.Error."""
+        """Commit a batch durably. Raises sqlite3.Error on failure."""
         self._connection.execute("BEGIN IMMEDIATE")
         if batch.prune is not None:
             batch.pruned = self._connection.execute(_PRUNE, (PRUNE_BATCH_ROWS, *batch.prune)).rowcount
@@ -102,16 +105,16 @@ class HistoryWriter:
             )
 
     def _insert(self, cells: Sequence[ColumnValue]) -> None:
-        at = 0
+        offset = 0
         for count in _ROWS_PER_CALL:
-            while at + count * _COLUMNS <= len(cells):
-                self._connection.execute(_STATEMENTS[count], cells[at : at + count * _COLUMNS])
-                at += count * _COLUMNS
+            while offset + count * _COLUMNS <= len(cells):
+                self._connection.execute(_STATEMENTS[count], cells[offset : offset + count * _COLUMNS])
+                offset += count * _COLUMNS
 
 
 def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
     record = _encode(row)
-    terms = row.options
+    options = row.options
     return (
         row.end_seq,
         row.id,
@@ -123,8 +126,8 @@ def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
         row.key,
         row.ended_stamp >> 16,
         row.submitted_stamp >> 16,
-        "" if terms is None else terms.group,
-        "" if terms is None else terms.schedule,
+        "" if options is None else options.group,
+        "" if options is None else options.schedule,
         "" if row.error is None else row.error.type,
         row.reason,
         1 if row.labels else 0,

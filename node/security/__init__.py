@@ -1,0 +1,1 @@
+"""TLS, the certificate authority, bearer tokens and authorization."""

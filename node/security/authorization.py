@@ -1,7 +1,9 @@
-"""What a principal may do, and in which namespaces.
+"""Permissions and namespace restrictions of principals.
 
-Laws: rights stand in the cluster file and are looked up by the peer that is asked, or that runs the task; `apply` never
-knows of them. Whoever is not named there has the rights under `"*"`, and all of them where there is no `"*"`.
+Invariants:
+- Permissions come from the cluster file and are checked by the peer that receives the request or runs the task. The
+  state machine never sees them.
+- An unlisted principal gets the permissions of `"*"`, or all permissions if there is no such entry.
 """
 
 from collections.abc import Mapping
@@ -10,14 +12,15 @@ from typing import Literal, get_args
 import msgspec
 
 Permission = Literal["submit", "read", "operate", "admin"]
-"""submit: new tasks and kept values. read: look at anything. operate: what changes tasks that are there (cancel, retry,
-pause ...). admin: the cluster itself."""
+"""`submit` creates tasks and writes keys, `read` allows queries, `operate` changes existing tasks (cancel, retry,
+pause), and `admin` manages the cluster.
+"""
 PERMISSIONS: frozenset[Permission] = frozenset(get_args(Permission))
 WILDCARD_PRINCIPAL = "*"
 
 
 class Permissions(msgspec.Struct, frozen=True):
-    """namespaces: None for all of them."""
+    """A principal's permissions. If `namespaces` is None, they apply to all namespaces."""
 
     namespaces: frozenset[str] | None = None
     granted: frozenset[Permission] = PERMISSIONS
@@ -26,15 +29,16 @@ class Permissions(msgspec.Struct, frozen=True):
     def is_namespace_scoped(self) -> bool:
         return self.namespaces is not None
 
-    def denial_reason(self, principal: str, verb: Permission, namespace: str | None = None) -> str:
-        """Why not, in words that name the right; "" if it may. namespace: None where no single one is meant."""
-        if verb not in self.granted:
-            return (
-                f"principal {principal!r} has not the right `{verb}`, only {', '.join(sorted(self.granted)) or 'none'}"
-            )
+    def denial_reason(self, principal: str, permission: Permission, namespace: str | None = None) -> str:
+        """Return an error message if access is denied, or "" if it is allowed.
+
+        A `namespace` of None is not checked.
+        """
+        if permission not in self.granted:
+            return f"principal {principal!r} has not the right `{permission}`, only {', '.join(sorted(self.granted)) or 'none'}"
         if self.namespaces is not None and namespace is not None and namespace not in self.namespaces:
-            own = ", ".join(sorted(self.namespaces)) or "none"
-            return f"principal {principal!r} may not {verb} in namespace {namespace!r}, only in {own}"
+            allowed = ", ".join(sorted(self.namespaces)) or "none"
+            return f"principal {principal!r} may not {permission} in namespace {namespace!r}, only in {allowed}"
         return ""
 
 
@@ -43,5 +47,5 @@ Principals = Mapping[str, Permissions]
 
 
 def permissions_for(principals: Principals, principal: str) -> Permissions:
-    """principal: as in `Task.principal`: the name of a token, `client/admin` of a certificate, `anonymous`."""
+    """Look up a principal: a token name, a certificate identity such as `client/admin`, or `anonymous`."""
     return principals.get(principal) or principals.get(WILDCARD_PRINCIPAL) or UNRESTRICTED

@@ -1,8 +1,10 @@
-"""A certificate authority for one cluster, and a certificate for each peer and one client: TLS by one command.
+"""A minimal certificate authority that issues certificates for a cluster's peers and one admin client.
 
-Law: nothing is ever overwritten by `create`; `rotate` replaces the certificates and keys of the same CA, each file
-atomically. Private keys are readable by their owner only, from the moment they exist. The CA's key is needed to make
-certificates and by no running peer: keep it off the peers.
+Peers do not need the CA key to run. Store it on a peer only if that peer should issue certificates to joining peers.
+
+Invariants:
+- `create` never overwrites a file. `rotate` keeps the CA and replaces each other file atomically.
+- Private keys are created with mode 0600.
 """
 
 import hashlib
@@ -26,111 +28,118 @@ from quorate.node.config.model import Address
 CA_DAYS = 3_650
 LEAF_DAYS = 365
 BACKDATED = timedelta(hours=1)
-"""Certificates begin this much in the past, since the clock of who checks one may be behind."""
+"""Certificates are backdated by this amount to tolerate clock skew."""
 
 ADMIN = "admin"
-"""Name of the client certificate that `create` makes."""
+"""Name of the client certificate that `create` issues."""
 
 
 class CertsError(Exception):
-    """Nothing was written. The message says what was found, what was expected and what to do."""
+    """Certificates could not be issued. No files were written."""
 
 
 def certificate_directory(config: ClusterConfig) -> Path:
-    """Where the cluster file expects its certificates: the folder of `tls.ca`, or `certs` beside the file.
+    """Return the directory of `tls.ca`, or `certs` next to the cluster file if TLS is not configured.
 
-    Raises ConfigError if the `tls` section names files in another layout than `create` makes.
+    Raises:
+        ConfigError: The `tls` section does not use the file layout that `create` writes.
     """
     if config.tls is None:
         return Path(config.source.file).absolute().parent / "certs"
-    folder = config.tls.ca.parent
-    if config.tls != default_paths(folder):
+    directory = config.tls.ca.parent
+    if config.tls != default_paths(directory):
         message = f"got ca {config.tls.ca}, cert {config.tls.cert}, key {config.tls.key}"
         fix = (
             "write ca: DIR/ca.pem, cert: DIR/{id}.pem, key: DIR/{id}.key, or make the certificates with your own tools"
         )
         raise ConfigError([config.source.problem("tls", message, fix)])
-    return folder
+    return directory
 
 
-def default_paths(folder: Path) -> TlsConfig:
-    """The `tls` section that fits what `create` writes into a folder."""
-    return TlsConfig(folder / "ca.pem", folder / "{id}.pem", folder / "{id}.key")
+def default_paths(directory: Path) -> TlsConfig:
+    """Return the `tls` section that matches the files that `create` writes into `directory`."""
+    return TlsConfig(directory / "ca.pem", directory / "{id}.pem", directory / "{id}.key")
 
 
-def create(config: ClusterConfig, folder: Path) -> list[Path]:
-    """A new CA (`ca.pem`, `ca.key`), `<id>.pem` and `<id>.key` for every peer, and the same for the client `admin`.
+def create(config: ClusterConfig, directory: Path) -> list[Path]:
+    """Create a CA, and a certificate and key for every peer and for the client `admin`. Return the new files.
 
-    Returns the files written. Raises CertsError, with nothing written, if one of them is there already.
+    Raises:
+        CertsError: One of the files already exists.
     """
     _check_names(config)
     ca_key = ec.generate_private_key(ec.SECP256R1())
     ca = _create_ca(config.cluster, ca_key)
-    files = {folder / "ca.pem": _pem(ca), folder / "ca.key": _key_pem(ca_key)}
-    files |= _issue_all(config, folder, ca, ca_key)
-    there = [path.name for path in files if path.exists()]
-    if there:
+    files = {directory / "ca.pem": _pem(ca), directory / "ca.key": _key_pem(ca_key)}
+    files |= _issue_all(config, directory, ca, ca_key)
+    existing = [path.name for path in files if path.exists()]
+    if existing:
         raise CertsError(
-            f"{folder} already holds {', '.join(there)}, and certificates are never overwritten;"
+            f"{directory} already holds {', '.join(existing)}, and certificates are never overwritten;"
             " use `quorate certs rotate` for new ones of the same CA, or another folder"
         )
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for path, content in files.items():
         _write_new(path, content)
     return list(files)
 
 
-def rotate(config: ClusterConfig, folder: Path) -> list[Path]:
-    """New certificates and keys of the CA in `folder`, for all peers and the client. Running peers notice.
+def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
+    """Reissue all certificates and keys with the existing CA, and return the files. Running peers reload them.
 
-    Returns the files written. Raises CertsError, with nothing written, if the CA is not there or not of this cluster.
+    Raises:
+        CertsError: The CA is missing or belongs to another cluster.
     """
     _check_names(config)
-    ca, ca_key = _read_ca(folder)
+    ca, ca_key = _read_ca(directory)
     if ca.subject != _ca_name(config.cluster):
         raise CertsError(
-            f"the CA in {folder} is {ca.subject.rfc4514_string()!r}, not that of the cluster {config.cluster!r};"
+            f"the CA in {directory} is {ca.subject.rfc4514_string()!r}, not that of the cluster {config.cluster!r};"
             " name the folder with this cluster's certificates"
         )
-    files = _issue_all(config, folder, ca, ca_key)
+    files = _issue_all(config, directory, ca, ca_key)
     for path, content in files.items():
-        fresh = path.with_name(path.name + ".new")
-        fresh.unlink(missing_ok=True)
-        _write_new(fresh, content)
-        fresh.replace(path)
+        temporary = path.with_name(path.name + ".new")
+        temporary.unlink(missing_ok=True)
+        _write_new(temporary, content)
+        temporary.replace(path)
     return list(files)
 
 
-def issue(cluster: str, folder: Path, peer_id: str, at: Iterable[Address], request: bytes) -> bytes:
-    """A certificate (PEM) for a peer that keeps its key to itself; `request`: a certificate signing request (PEM), of
-    which only the key counts. Raises CertsError."""
-    ca, ca_key = _read_ca(folder)
+def issue(cluster: str, directory: Path, peer_id: str, addresses: Iterable[Address], request: bytes) -> bytes:
+    """Issue a peer certificate for a PEM signing request. Only the request's public key is used.
+
+    Raises:
+        CertsError: The request or the CA is invalid.
+    """
+    ca, ca_key = _read_ca(directory)
     try:
-        wanted = x509.load_pem_x509_csr(request)
-        is_signed = wanted.is_signature_valid
-        key = wanted.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm) as bad:
-        raise CertsError("got no certificate signing request in PEM") from bad
+        csr = x509.load_pem_x509_csr(request)
+        is_signed = csr.is_signature_valid
+        key = csr.public_key()
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise CertsError("got no certificate signing request in PEM") from error
     if not is_signed or not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise CertsError("got a request without a valid signature by a P-256 key")
-    return _pem(_create_leaf(cluster, CertificateIdentity("peer", peer_id), subject_alt_names(at), key, ca, ca_key))
+    return _pem(
+        _create_leaf(cluster, CertificateIdentity("peer", peer_id), subject_alt_names(addresses), key, ca, ca_key)
+    )
 
 
-def has_ca_key(folder: Path) -> bool:
-    """Whether certificates can be made there."""
-    return (folder / "ca.key").exists()
+def has_ca_key(directory: Path) -> bool:
+    return (directory / "ca.key").exists()
 
 
 def create_signing_request() -> tuple[bytes, bytes]:
-    """(a new private key, a signing request for it), both in PEM."""
+    """Generate a private key and a signing request for it, both PEM-encoded."""
     key = ec.generate_private_key(ec.SECP256R1())
-    wanted = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    return _key_pem(key), wanted.public_bytes(serialization.Encoding.PEM)
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    return _key_pem(key), csr.public_bytes(serialization.Encoding.PEM)
 
 
 def fingerprint(authorities: bytes) -> str:
-    """Of the certificates in a file of authorities (PEM): SHA-256, in 43 characters. Raises ValueError at none."""
-    encoded = b"".join(_der(each) for each in x509.load_pem_x509_certificates(authorities))
+    """Return the base64url SHA-256 digest (43 characters) of a PEM CA bundle. Raises ValueError if it is empty."""
+    encoded = b"".join(_der(certificate) for certificate in x509.load_pem_x509_certificates(authorities))
     return urlsafe_b64encode(hashlib.sha256(encoded).digest()).decode().rstrip("=")
 
 
@@ -148,23 +157,23 @@ def _check_names(config: ClusterConfig) -> None:
 
 
 def _issue_all(
-    config: ClusterConfig, folder: Path, ca: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey
+    config: ClusterConfig, directory: Path, ca: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey
 ) -> dict[Path, bytes]:
-    wanted = [
+    subjects = [
         (CertificateIdentity("peer", peer.id), subject_alt_names((peer.raft, peer.http))) for peer in config.peers
     ]
-    wanted.append((CertificateIdentity("client", ADMIN), []))
+    subjects.append((CertificateIdentity("client", ADMIN), []))
     files: dict[Path, bytes] = {}
-    for identity, hosts in wanted:
+    for identity, hosts in subjects:
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = _create_leaf(config.cluster, identity, hosts, key.public_key(), ca, ca_key)
-        files[folder / f"{identity.id}.key"] = _key_pem(key)
-        files[folder / f"{identity.id}.pem"] = _pem(certificate)
+        files[directory / f"{identity.id}.key"] = _key_pem(key)
+        files[directory / f"{identity.id}.pem"] = _pem(certificate)
     return files
 
 
 def subject_alt_names(at: Iterable[Address]) -> list[x509.GeneralName]:
-    """The names clients check when they dial a peer; loopback addresses are interchangeable."""
+    """Return the host names for a peer's certificate. One loopback address implies all loopback names."""
     addresses = tuple(at)
     hosts = {address.host: None for address in addresses}
     if any(address.is_loopback for address in addresses):
@@ -243,18 +252,18 @@ def _create_leaf(
     )
 
 
-def _read_ca(folder: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
-        ca = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
-        key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
+        ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
+        key = serialization.load_pem_private_key((directory / "ca.key").read_bytes(), password=None)
     except OSError as failure:
         raise CertsError(
             f"{failure.filename} cannot be read: {failure.strerror}; name the folder that `certs create` wrote"
         ) from failure
-    except (ValueError, TypeError) as bad:
-        raise CertsError(f"ca.pem or ca.key in {folder} is damaged; restore them from a copy") from bad
+    except (ValueError, TypeError) as error:
+        raise CertsError(f"ca.pem or ca.key in {directory} is damaged; restore them from a copy") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or ca.public_key() != key.public_key():
-        raise CertsError(f"ca.key in {folder} does not belong to ca.pem; restore the two that were made together")
+        raise CertsError(f"ca.key in {directory} does not belong to ca.pem; restore the two that were made together")
     return ca, key
 
 

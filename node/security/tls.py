@@ -1,9 +1,10 @@
-"""TLS contexts of one peer, exchanged under way when the certificate files change.
+"""A peer's TLS contexts, which reload when the certificate files change.
 
-Law: TLS 1.3 at least; on the Raft port both sides show a certificate of this cluster's CA, and after the handshake
-`verify_peer` decides by role, id and cluster, never by host name. New files take effect for new connections within a
-second, a CA taken away included; open connections go on. Files that do not fit together are not taken: the last good
-ones stay in force, and it is logged.
+Invariants:
+- TLS 1.3 is required. On the Raft port, both sides present a certificate from the cluster's CA and are identified by
+  role, ID and cluster, never by host name.
+- Changed files, including a removed CA, apply to new connections within a second. Existing connections stay open.
+- Invalid files are logged and ignored, and the last valid ones remain in use.
 """
 
 import ssl
@@ -17,7 +18,7 @@ from quorate.node.config import ClusterConfig, TlsConfig, certificate
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError, parse_identity, parse_role
 
 RELOAD_INTERVAL_S = 1.0
-"""How often the files are looked at, at most, and only when a connection is made."""
+"""Minimum interval between checks for changed files. Checks happen only when a connection is opened."""
 
 log = structlog.get_logger(__name__)
 
@@ -25,12 +26,15 @@ FileVersions = tuple[tuple[int, int, int], ...]
 
 
 def verify_peer(connection: ssl.SSLObject | ssl.SSLSocket, cluster: str) -> CertificateIdentity:
-    """Who is at the other end, after the handshake. Raises Untrusted at no certificate, or another cluster's."""
+    """Return the remote identity after a handshake.
+
+    Raises UntrustedCertificateError if it is not from this cluster.
+    """
     return _certificate_identity(connection.getpeercert() or {}, cluster)
 
 
 def principal_of(certificate: Mapping[str, Any], cluster: str) -> str | None:
-    """Who asks over HTTP, as `client/admin` or `peer/a`, by what `getpeercert()` gave; None if it is a stranger's."""
+    """Map a `getpeercert()` result to a principal such as `client/admin`, or to None if it is untrusted."""
     try:
         identity = _certificate_identity(certificate, cluster)
     except UntrustedCertificateError:
@@ -39,7 +43,7 @@ def principal_of(certificate: Mapping[str, Any], cluster: str) -> str | None:
 
 
 def is_peer_certificate(certificate: Mapping[str, Any]) -> bool:
-    """By what `getpeercert()` gave, for whoever trusts the authority and does not know the cluster's name yet."""
+    """Return whether a `getpeercert()` result has the peer role, without checking the cluster name."""
     try:
         return parse_role(_uris(certificate)) == "peer"
     except UntrustedCertificateError:
@@ -64,14 +68,20 @@ class _Contexts(NamedTuple):
 
 
 class ReloadableTls:
-    """The contexts of one peer. Used from one thread.
+    """The TLS contexts of one peer. This class is not thread-safe.
 
-    `raft_server` and `http_server` may be given to a listener once and for all: each handshake is moved to the newest
-    contexts. `raft_client()` and `http_client()` are asked anew for each connection.
+    Listeners can keep `raft_server` and `http_server` because each handshake switches to the current context. Clients
+    must call `raft_client()` or `http_client()` for each connection.
     """
 
     def __init__(self, config: ClusterConfig, me: str, monotonic: Callable[[], float] = time.monotonic) -> None:
-        """Raises ValueError if the cluster has no TLS, Untrusted or OSError if the files cannot be used."""
+        """Load the peer's TLS files.
+
+        Raises:
+            ValueError: The cluster has no `tls` section.
+            UntrustedCertificateError: The files are missing or invalid.
+            OSError: OpenSSL cannot load the files.
+        """
         if config.tls is None:
             raise ValueError(f"the cluster {config.cluster!r} has no tls section")
         self._files = config.tls.for_peer(me)
@@ -83,23 +93,26 @@ class ReloadableTls:
         self._file_versions = _stat_files(self._files)
         self._validate_files()
         self._current = self._load()
-        doors = self._load()
-        doors.raft_server.sni_callback = self._use_current_raft_context
-        doors.http_server.sni_callback = self._use_current_http_context
-        self.raft_server = doors.raft_server
-        self.http_server = doors.http_server
+        listeners = self._load()
+        listeners.raft_server.sni_callback = self._use_current_raft_context
+        listeners.http_server.sni_callback = self._use_current_http_context
+        self.raft_server = listeners.raft_server
+        self.http_server = listeners.http_server
 
-    def allow_join_requests(self, may: bool) -> None:
-        """Over HTTP, from the next connection on: a newcomer has no certificate yet. It is decided there what for."""
-        self.http_server.verify_mode = ssl.CERT_OPTIONAL if may else self._client_certificate
+    def allow_join_requests(self, allowed: bool) -> None:
+        """Allow HTTPS connections without a client certificate, for joining peers.
+
+        Requests are still authenticated.
+        """
+        self.http_server.verify_mode = ssl.CERT_OPTIONAL if allowed else self._client_certificate
 
     def raft_client(self) -> ssl.SSLContext:
-        """For dialling a peer; the dialler then asks `verify_peer` whether it is the one that was meant."""
+        """Return the context for outbound Raft connections. The caller must check the identity with `verify_peer`."""
         self._reload_if_changed()
         return self._current.raft_client
 
     def peer_of(self, connection: ssl.SSLObject) -> str | None:
-        """After a handshake on the Raft port: the id of the peer at the other end; None for anybody else."""
+        """Return the remote peer's ID after a handshake, or None if it is not a peer of this cluster."""
         try:
             identity = verify_peer(connection, self._cluster)
         except UntrustedCertificateError:
@@ -107,7 +120,7 @@ class ReloadableTls:
         return identity.id if identity.role == "peer" else None
 
     def http_client(self) -> ssl.SSLContext:
-        """For dialling a peer's HTTP; HTTP libraries leave no room for `verify_peer`, so the host name counts."""
+        """Return the context for outbound HTTPS connections, which verifies the host name."""
         self._reload_if_changed()
         return self._current.http_client
 
@@ -124,14 +137,14 @@ class ReloadableTls:
         if now - self._checked_at < RELOAD_INTERVAL_S:
             return
         self._checked_at = now
-        seen = _stat_files(self._files)
-        if seen == self._file_versions:
+        versions = _stat_files(self._files)
+        if versions == self._file_versions:
             return
-        self._file_versions = seen
+        self._file_versions = versions
         try:
             self._validate_files()
             self._current = self._load()
-        except (OSError, UntrustedCertificateError) as failure:  # ssl.SSLError is an OSError
+        except (OSError, UntrustedCertificateError) as failure:  # Includes ssl.SSLError.
             log.warning("tls.new_files_refused", cert=str(self._files.cert), why=str(failure))
         else:
             log.info("tls.new_files_taken", cert=str(self._files.cert))
@@ -139,11 +152,11 @@ class ReloadableTls:
     def _validate_files(self) -> None:
         bundle = certificate.read_bundle(self._files.ca, self._files.cert, self._files.key)
         if isinstance(bundle, certificate.CertificateBundle):
-            flaws = certificate.validate_bundle(bundle, self._cluster, self._me, certificate.now_utc())
+            problems = certificate.validate_bundle(bundle, self._cluster, self._me, certificate.now_utc())
         else:
-            flaws = bundle
-        if flaws:
-            raise UntrustedCertificateError("; ".join(f"{flaw.field}: {flaw.message}" for flaw in flaws))
+            problems = bundle
+        if problems:
+            raise UntrustedCertificateError("; ".join(f"{problem.field}: {problem.message}" for problem in problems))
 
     def _load(self) -> _Contexts:
         raft_client = self._create_context(ssl.PROTOCOL_TLS_CLIENT)
@@ -164,23 +177,22 @@ class ReloadableTls:
         context.load_verify_locations(cafile=self._files.ca)
         context.load_cert_chain(self._files.cert, self._files.key)
         if protocol == ssl.PROTOCOL_TLS_SERVER:
-            context.num_tickets = 0  # a resumed session would skip the certificate, also one withdrawn since
+            context.num_tickets = 0  # Session resumption would bypass certificate verification.
         return context
 
 
 def _is_client_certificate_optional(config: ClusterConfig) -> bool:
-    """Where a token, or nothing, is asked of HTTP clients, the handshake lets them through without a certificate."""
     return config.tokens is not None or config.insecure
 
 
 def _stat_files(files: TlsConfig) -> FileVersions:
-    """What changes when a file is written or replaced; a missing one counts as such."""
-    marks = []
+    """Return the inode, modification time and size of each file, or zeros if it is missing."""
+    versions = []
     for path in (files.ca, files.cert, files.key):
         try:
             state = path.stat()
         except OSError:
-            marks.append((0, 0, 0))
+            versions.append((0, 0, 0))
         else:
-            marks.append((state.st_ino, state.st_mtime_ns, state.st_size))
-    return tuple(marks)
+            versions.append((state.st_ino, state.st_mtime_ns, state.st_size))
+    return tuple(versions)

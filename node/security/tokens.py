@@ -1,8 +1,8 @@
-"""Bearer tokens of HTTP clients: made once, shown once, stored as a hash.
+"""Create and verify bearer tokens for the HTTP API.
 
-Law: the file holds the name and the sha256 of each token, never a token; a token is 256 bits of chance, so a plain hash
-keeps it safe. A changed file takes effect within a second; one that cannot be read or understood is not taken, and the
-tokens known before stay in force.
+Invariants:
+- The token file stores only SHA-256 hashes. Tokens have 256 random bits, so an unsalted hash is sufficient.
+- Changes to the file apply within a second. An invalid file is ignored, and the previous tokens remain valid.
 """
 
 import hashlib
@@ -20,29 +20,31 @@ from quorate.node.config.tokens_file import NAME_PATTERN, load
 
 RELOAD_INTERVAL_S = 1.0
 PREFIX = "quorate_"
-"""So that secret scanners, and people, know a token when they see one."""
+"""Makes tokens recognizable to people and secret scanners."""
 
 log = structlog.get_logger(__name__)
 
 
 class TokensError(Exception):
-    """No token was made. The message says what was found and what to do."""
+    """A token could not be created."""
 
 
 def create(file: Path, name: str) -> str:
-    """A new token for `name`, added to the file (made if it is not there, mode 0600). The token is told this once only.
+    """Generate a token, add its hash to the file (mode 0600) and return it. It cannot be retrieved later.
 
-    Raises TokensError if the name is taken or not 1 to 31 of a-z, 0-9 and `-`; ConfigError if the file is damaged.
+    Raises:
+        TokensError: The name is invalid or already in use.
+        ConfigError: The existing file is invalid.
     """
     if not NAME_PATTERN.fullmatch(name):
         raise TokensError(f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`; choose such a name")
-    # The file under its next name is also the lock between two that write at once.
-    fresh = file.with_name(file.name + ".new")
+    # The temporary file also acts as a lock against concurrent writers.
+    temporary = file.with_name(file.name + ".new")
     file.parent.mkdir(parents=True, exist_ok=True)
     try:
-        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
-        raise TokensError(f"{fresh} exists: somebody else is adding a token; remove it if nobody is") from None
+        raise TokensError(f"{temporary} exists: somebody else is adding a token; remove it if nobody is") from None
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
             names = {known: digest for digest, known in load(file).items()} if file.exists() else {}
@@ -53,9 +55,9 @@ def create(file: Path, name: str) -> str:
             stream.writelines(f"{known}: {digest}\n" for known, digest in {**names, name: hash_token(token)}.items())
             stream.flush()
             os.fsync(descriptor)
-        fresh.replace(file)
+        temporary.replace(file)
     finally:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     return token
 
 
@@ -64,10 +66,10 @@ def hash_token(token: str) -> str:
 
 
 class ReloadableTokens(Mapping[str, str]):
-    """sha256 (hex, lower case) -> name, as the file has it now. Used from one thread."""
+    """A mapping from hex digest to token name that follows changes to the file. It is not thread-safe."""
 
     def __init__(self, file: Path, monotonic: Callable[[], float] = time.monotonic) -> None:
-        """Raises ConfigError if the file cannot be read or understood."""
+        """Load the token file. Raises ConfigError if it is unreadable or invalid."""
         self._file = file
         self._monotonic = monotonic
         self._checked_at = monotonic()
@@ -75,7 +77,7 @@ class ReloadableTokens(Mapping[str, str]):
         self._tokens = load(file)
 
     def name_of(self, token: str) -> str | None:
-        """Whose token it is. Takes equally long wherever, and whether, a token matches."""
+        """Return the token's name, or None if it is unknown. The comparison takes constant time."""
         digest = hash_token(token)
         found: str | None = None
         for known, name in self._current().items():
@@ -100,14 +102,14 @@ class ReloadableTokens(Mapping[str, str]):
         return self._tokens
 
     def _reload_if_changed(self) -> None:
-        seen = _stat_file(self._file)
-        if seen == self._file_version:
+        version = _stat_file(self._file)
+        if version == self._file_version:
             return
-        self._file_version = seen
+        self._file_version = version
         try:
             self._tokens = load(self._file)
-        except ConfigError as bad:
-            log.warning("tokens.new_file_refused", file=str(self._file), why=str(bad))
+        except ConfigError as error:
+            log.warning("tokens.new_file_refused", file=str(self._file), why=str(error))
         else:
             log.info("tokens.new_file_taken", file=str(self._file), tokens=len(self._tokens))
 

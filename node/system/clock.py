@@ -1,36 +1,36 @@
-"""The real clock and the real source of chance.
+"""The system clock and random number generator.
 
-Law: this is where a peer's time and randomness come from; nothing above `node` asks the machine for either.
+Invariant: a peer gets time and randomness only from here. The layers below `node` never read them from the OS.
 """
 
 import random
 import time
 
-# Linux only: goes on while the machine sleeps, so that a laptop that slept an hour knows its sessions are gone.
+# Linux only. This clock advances during suspend, so a resumed host knows that its sessions have expired.
 _BOOT_CLOCK = time.CLOCK_BOOTTIME
 
 
 class BootClock:
-    """`ports.Clock` by CLOCK_BOOTTIME and the wall clock."""
+    """A `ports.Clock` based on CLOCK_BOOTTIME."""
 
     def monotonic(self) -> float:
-        """Seconds since the machine started, sleep included; never steps."""
+        """Return the seconds since boot, including time spent suspended."""
         return time.clock_gettime(_BOOT_CLOCK)
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970; may step either way."""
+        """Return Unix time in milliseconds. It may jump in either direction."""
         return time.time_ns() // 1_000_000
 
 
 class ThreadClock:
-    """`ports.Clock` by which threads wait and time out: CLOCK_MONOTONIC and the wall clock."""
+    """A `ports.Clock` based on CLOCK_MONOTONIC, the clock that thread timeouts use."""
 
     def monotonic(self) -> float:
-        """Seconds; stands still while the machine sleeps."""
+        """Return monotonic seconds, excluding time spent suspended."""
         return time.monotonic()
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970; may step either way."""
+        """Return Unix time in milliseconds. It may jump in either direction."""
         return time.time_ns() // 1_000_000
 
 
@@ -38,8 +38,8 @@ THREAD_CLOCK = ThreadClock()
 
 
 def seeded_entropy() -> random.Random:
-    """`ports.Entropy`: a generator of its own, seeded by the operating system.
+    """Return a new random generator seeded by the OS.
 
-    Not for secrets: it decides election timeouts, jitter and ids, which must differ between peers, not be unguessable.
+    It is used for election timeouts, jitter and IDs. It is not suitable for secrets.
     """
     return random.Random(random.SystemRandom().getrandbits(256))

@@ -1,19 +1,19 @@
-"""Python's garbage collector, set for a process that is nothing but a peer.
+"""Garbage collector tuning for a standalone peer.
 
-Law: only who owns the process asks for this. What lives at that moment is never collected again, so a peer inside
-somebody's program would make that program leak.
+Invariant: embedded peers never use it. Frozen objects are never collected, so the application would leak memory.
 """
 
 import gc
 
 GC_THRESHOLDS = (10_000, 20, 50)
-"""Requests and operations leave no cycles behind, so looking for some after every 700 new objects, as Python does,
-finds nothing: 9 to 13 % of a busy peer's CPU time, 4 % with these.
+"""Requests create no reference cycles, so frequent collections find nothing.
+
+These thresholds reduce collection from 9-13% of a busy peer's CPU time to 4%.
 """
 
 
 def tune_gc() -> None:
-    """What was loaded lives long: a full collection need not walk it each time (it would stall the loop)."""
+    """Freeze the objects loaded at startup, so that full collections do not stall the event loop."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

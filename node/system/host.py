@@ -1,7 +1,7 @@
-"""What the machine has, and how much of it is in use, as far as this process may use it.
+"""Detect the CPU and memory available to this process, and their utilization.
 
-Law: a container's limits count, not the size of the machine around it. What cannot be found out is told as the
-operating system's own figure; nothing here fails.
+Invariant: cgroup limits take precedence over host totals. Unreadable limits fall back to the host totals instead of
+raising.
 """
 
 import os
@@ -13,10 +13,10 @@ import msgspec
 ROOT: Final = Path("/")
 MIB: Final = 1024 * 1024
 THREADS_PER_CPU: Final = 8
-"""Handlers mostly wait; more than these only queue for the processors."""
+"""Handlers are usually I/O-bound, so several threads share each CPU."""
 MIN_THREADS: Final = 16
 MEMORY_PER_THREAD: Final = 32 * MIB
-"""A thread with a handler's data in it; a machine with less has fewer threads."""
+"""Estimated memory use of a running handler. It caps the thread count on small hosts."""
 MAX_THREADS: Final = 1_024
 
 
@@ -26,14 +26,14 @@ class HostResources(msgspec.Struct, frozen=True):
 
 
 class HostUsage(msgspec.Struct, frozen=True):
-    """Shares in use, 0 to 1."""
+    """CPU and memory utilization, each from 0 to 1."""
 
     cpu: float
     memory: float
 
 
 def detect_resources(root: Path = ROOT) -> HostResources:
-    """`root`: of the file system that tells of processes and control groups."""
+    """Detect the available CPUs and memory from `proc` and `sys` under `root`."""
     cpus = float(_cpu_count())
     quota = _cpu_quota(root)
     total = _meminfo(root).get("MemTotal", 0) or _physical_memory()
@@ -46,48 +46,48 @@ def detect_resources(root: Path = ROOT) -> HostResources:
     )
 
 
-def measure_usage(of: HostResources, root: Path = ROOT) -> HostUsage:
-    """Runnable processes for each processor, as averaged over a minute; memory that could not be given out."""
-    busy = os.getloadavg()[0] / of.cpus
+def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
+    """Return the one-minute load average per CPU and the fraction of memory in use."""
+    busy = os.getloadavg()[0] / host.cpus
     used = _read_int(root / "sys/fs/cgroup/memory.current")
     if used is None or _read_int(root / "sys/fs/cgroup/memory.max") is None:
-        told = _meminfo(root)
-        used = told.get("MemTotal", 0) - told.get("MemAvailable", 0)
-    return HostUsage(min(1.0, busy), min(1.0, used / of.memory_bytes) if of.memory_bytes else 0.0)
+        meminfo = _meminfo(root)
+        used = meminfo.get("MemTotal", 0) - meminfo.get("MemAvailable", 0)
+    return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes) if host.memory_bytes else 0.0)
 
 
-def default_max_threads(of: HostResources) -> int:
-    """The greatest number of worker threads that is worth having here."""
-    by_memory = max(2, of.memory_bytes // MEMORY_PER_THREAD)
-    return min(max(MIN_THREADS, round(THREADS_PER_CPU * of.cpus)), by_memory, MAX_THREADS)
+def default_max_threads(host: HostResources) -> int:
+    """Return the default value of `workers.max` for a host."""
+    by_memory = max(2, host.memory_bytes // MEMORY_PER_THREAD)
+    return min(max(MIN_THREADS, round(THREADS_PER_CPU * host.cpus)), by_memory, MAX_THREADS)
 
 
 def _cpu_count() -> int:
     try:
         return len(os.sched_getaffinity(0))
     except (AttributeError, OSError):
-        return os.cpu_count() or 1  # not every system binds processes to processors
+        return os.cpu_count() or 1  # CPU affinity is not supported on every platform.
 
 
 def _cpu_quota(root: Path) -> float | None:
-    """Processors that the control group may use; None: no limit."""
-    words = _read_text(root / "sys/fs/cgroup/cpu.max").split()
-    if len(words) == 2 and all(word.isdigit() for word in words):
-        return max(0.1, int(words[0]) / int(words[1]))
+    """Return the cgroup's CPU quota in cores, or None if it is unlimited."""
+    fields = _read_text(root / "sys/fs/cgroup/cpu.max").split()
+    if len(fields) == 2 and all(word.isdigit() for word in fields):
+        return max(0.1, int(fields[0]) / int(fields[1]))
     quota = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_quota_us")
     period = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_period_us")
     return max(0.1, quota / period) if quota and period else None
 
 
 def _meminfo(root: Path) -> dict[str, int]:
-    """In bytes."""
-    found = {}
+    """Parse /proc/meminfo into byte counts."""
+    values = {}
     for line in _read_text(root / "proc/meminfo").splitlines():
         name, _, rest = line.partition(":")
-        words = rest.split()
-        if words and words[0].isdigit():
-            found[name] = int(words[0]) * 1024
-    return found
+        fields = rest.split()
+        if fields and fields[0].isdigit():
+            values[name] = int(fields[0]) * 1024
+    return values
 
 
 def _physical_memory() -> int:
@@ -95,7 +95,7 @@ def _physical_memory() -> int:
 
 
 def _read_int(path: Path) -> int | None:
-    """None: no such file, or no number in it (`max`)."""
+    """Read an integer from a file. Return None if the file is missing or contains other text, such as `max`."""
     text = _read_text(path).strip()
     return int(text) if text.isdigit() else None
 

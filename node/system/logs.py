@@ -1,9 +1,11 @@
-"""Where a peer writes its log: in a process of its own to standard error, one event a line; inside another program to
-the `logging` of that program, under `quorate`.
+"""Logging setup for standalone and embedded peers.
 
-Laws: text for people, JSON (one object a line) for machines; what libraries log through `logging` comes in the same
-form. A line that cannot be written (the reader of the pipe has gone, the disk of the log is full) is lost and harms
-nobody. What another program has configured stays as it is.
+A standalone peer writes one event per line to standard error, as text or JSON, including records from libraries that
+use `logging`. An embedded peer logs to the application's `quorate` logger.
+
+Invariants:
+- A failed log write, such as a closed pipe or a full disk, drops the line and does not affect the peer.
+- An application's existing logging configuration is never changed.
 """
 
 import contextlib
@@ -18,7 +20,7 @@ LogFormat = Literal["text", "json"]
 
 
 class _SafeStderr:
-    """As much of a text file as loggers use."""
+    """A wrapper around standard error that ignores write errors."""
 
     def write(self, text: str) -> int:
         with contextlib.suppress(OSError):
@@ -30,29 +32,31 @@ class _SafeStderr:
             sys.stderr.flush()
 
 
-def configure_logging(form: LogFormat) -> None:
-    """To be called once, at the start of the process."""
+def configure_logging(log_format: LogFormat) -> None:
+    """Configure logging for a standalone peer. Call this once at startup."""
     shared: list[Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
-    ending = _renderers(form)
+    renderers = _renderers(log_format)
     stream = _SafeStderr()
     structlog.configure(
-        processors=[*shared, *ending],
+        processors=[*shared, *renderers],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.WriteLoggerFactory(cast("TextIO", stream)),
         cache_logger_on_first_use=False,
     )
     handler = logging.StreamHandler(stream)
-    removed = structlog.stdlib.ProcessorFormatter.remove_processors_meta
-    handler.setFormatter(structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=[removed, *ending]))
+    remove_metadata = structlog.stdlib.ProcessorFormatter.remove_processors_meta
+    handler.setFormatter(
+        structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=[remove_metadata, *renderers])
+    )
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
 
 
 def configure_embedded_logging() -> None:
-    """Unless the program has configured structlog: then that is where the lines go."""
+    """Route structlog events to `logging`, unless the application has configured structlog itself."""
     if structlog.is_configured():
         return
     text = structlog.dev.ConsoleRenderer(
@@ -66,8 +70,8 @@ def configure_embedded_logging() -> None:
     )
 
 
-def _renderers(form: LogFormat) -> list[Processor]:
-    if form == "json":
+def _renderers(log_format: LogFormat) -> list[Processor]:
+    if log_format == "json":
         return [structlog.processors.dict_tracebacks, structlog.processors.JSONRenderer(sort_keys=True)]
     plain = structlog.dev.plain_traceback
     return [structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), exception_formatter=plain, pad_event_to=28)]

@@ -1,6 +1,6 @@
-"""How late the loop is: the one figure that says whether handlers starve the peer.
+"""Measure event-loop lag, which shows whether handlers are starving the peer of CPU time.
 
-Law: measured by the loop's own clock against what was asked, all the time, at the cost of ten timers a second.
+A timer fires ten times per second and records its own delay.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ PROBE_S = 0.1
 
 
 class LoopLag:
-    """`window_s`: how far back `recent_ms` looks."""
+    """Tracks event-loop lag over the last `window_s` seconds."""
 
     def __init__(self, window_s: float) -> None:
         self._samples_ms: deque[float] = deque(maxlen=max(1, round(window_s / PROBE_S)))
@@ -19,11 +19,11 @@ class LoopLag:
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         due = loop.time() + PROBE_S
 
-        def ring() -> None:
+        def sample() -> None:
             self._samples_ms.append(max(0.0, (loop.time() - due) * 1000))
             self.start(loop)
 
-        self._timer = loop.call_at(due, ring)
+        self._timer = loop.call_at(due, sample)
 
     def stop(self) -> None:
         if self._timer is not None:
@@ -31,5 +31,5 @@ class LoopLag:
 
     @property
     def max_recent_ms(self) -> float:
-        """The latest that the loop was within the window; 0 before the first probe."""
+        """The maximum lag in the window, or 0 before the first sample."""
         return max(self._samples_ms, default=0.0)

@@ -1,13 +1,12 @@
-"""Plug-ins: code of other packages that a peer finds by entry point and asks for advice.
-
-Law: what a plug-in says is advice, or data of one operation; the replicated state never calls any, so peers with
-different plug-ins never differ in state. All of a group are loaded when a peer starts, and one that cannot be used
-keeps it from starting: better than placing, ordering or recovering in silence otherwise than was meant.
-
-A package offers one so:
+"""Discover and validate plugins, which packages register as entry points.
 
     [project.entry-points."quorate.strategies"]
     nearest-cache = "shop.placement:nearest_cache"
+
+Invariants:
+- The state machine never calls a plugin, so peers with different plugins still have identical state. Plugin output is
+  either advisory or stored in a command.
+- All plugins load at startup. An invalid plugin prevents startup instead of silently changing behavior.
 """
 
 import re
@@ -21,25 +20,25 @@ from quorate.scheduling.placement.strategies import BUILT_IN
 NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 NAME_DESCRIPTION: Final = "1 to 63 of a-z, 0-9, `.`, `_` and `-`, beginning with a letter or digit"
 MAX_PLUGINS: Final = 100
-"""Of one group; their names travel with a peer's session."""
+"""Limit per entry point group, because plugin names are replicated with the peer's session."""
 
 
 class PluginError(Exception):
-    """A plug-in cannot be used; says whose it is, what is wrong and what to do."""
+    """A plugin is invalid. The message names its package and suggests a fix."""
 
 
 class PluginKind(NamedTuple):
-    """What the plug-ins of a group are."""
+    """The interface that plugins in one entry point group must implement."""
 
     group: str
     description: str
-    """In words, for errors: `a placement strategy`."""
+    """Description for error messages, such as "a placement strategy"."""
     parameters: tuple[str, ...]
-    """What it is called with, in words."""
+    """Descriptions of the positional arguments that the plugin must accept."""
     reserved_names: frozenset[str]
-    """Names of the built-in ones."""
+    """Names of the built-in implementations."""
     method: str = ""
-    """Called on an object of this method; "": the object itself is called."""
+    """Name of the required method, or "" if the plugin itself must be callable."""
 
 
 STRATEGIES: Final = PluginKind(
@@ -48,7 +47,6 @@ STRATEGIES: Final = PluginKind(
     parameters=("the task wanted", "the candidates", "the weights"),
     reserved_names=frozenset(BUILT_IN),
 )
-"""See `scheduling.strategies.Strategy`."""
 
 
 POLICIES: Final = PluginKind(
@@ -58,7 +56,6 @@ POLICIES: Final = PluginKind(
     reserved_names=frozenset({"built-in"}),
     method="head_start_ms",
 )
-"""See `scheduling.priority.Policy`."""
 
 
 RECOVERIES: Final = PluginKind(
@@ -68,7 +65,6 @@ RECOVERIES: Final = PluginKind(
     reserved_names=frozenset({"built-in"}),
     method="decide",
 )
-"""See `scheduling.recovery.Recovery`."""
 
 
 STORAGES: Final = PluginKind(
@@ -82,64 +78,65 @@ STORAGES: Final = PluginKind(
     ),
     reserved_names=frozenset({"folder"}),
 )
-"""See `node.storage.Opens`."""
 
 
 KINDS: Final = (STRATEGIES, POLICIES, RECOVERIES, STORAGES)
 
 
 def load(kind: PluginKind) -> dict[str, Any]:
-    """The installed plug-ins of a group, by name in order. Raises BadPlugin."""
+    """Load the installed plugins of one kind, sorted by name. Raises PluginError."""
     return load_entry_points(kind, entry_points(group=kind.group))
 
 
-def load_entry_points(kind: PluginKind, found: Iterable[EntryPoint]) -> dict[str, Any]:
-    """Raises BadPlugin."""
+def load_entry_points(kind: PluginKind, candidates: Iterable[EntryPoint]) -> dict[str, Any]:
+    """Validate and load the given entry points. Raises PluginError."""
     by_name: dict[str, EntryPoint] = {}
-    for point in found:
-        _check_name(kind, point)
-        first = by_name.setdefault(point.name, point)
-        if first is not point and first.value != point.value:
+    for entry_point in candidates:
+        _check_name(kind, entry_point)
+        first = by_name.setdefault(entry_point.name, entry_point)
+        if first is not entry_point and first.value != entry_point.value:
             raise PluginError(
-                f"{kind.group} {point.name!r} is offered by {_package_name(first)} ({first.value}) and by {_package_name(point)} "
-                f"({point.value}); uninstall one of them"
+                f"{kind.group} {entry_point.name!r} is offered by {_package_name(first)} ({first.value}) and by {_package_name(entry_point)} "
+                f"({entry_point.value}); uninstall one of them"
             )
     if len(by_name) > MAX_PLUGINS:
         raise PluginError(f"{kind.group}: got {len(by_name)} plug-ins, expected at most {MAX_PLUGINS}; uninstall some")
     return {name: _load_plugin(kind, by_name[name]) for name in sorted(by_name)}
 
 
-def _check_name(kind: PluginKind, point: EntryPoint) -> None:
-    if not NAME_PATTERN.fullmatch(point.name):
-        raise PluginError(f"{kind.group}: {_package_name(point)} offers {point.name!r}; a name is {NAME_DESCRIPTION}")
-    if point.name in kind.reserved_names:
+def _check_name(kind: PluginKind, entry_point: EntryPoint) -> None:
+    if not NAME_PATTERN.fullmatch(entry_point.name):
         raise PluginError(
-            f"{kind.group}: {_package_name(point)} offers {point.name!r}, which is built in; it needs another name"
+            f"{kind.group}: {_package_name(entry_point)} offers {entry_point.name!r}; a name is {NAME_DESCRIPTION}"
+        )
+    if entry_point.name in kind.reserved_names:
+        raise PluginError(
+            f"{kind.group}: {_package_name(entry_point)} offers {entry_point.name!r}, which is built in; it needs another name"
         )
 
 
-def _load_plugin(kind: PluginKind, point: EntryPoint) -> Any:
-    whose = f"{kind.group} {point.name!r} of {_package_name(point)} ({point.value})"
+def _load_plugin(kind: PluginKind, entry_point: EntryPoint) -> Any:
+    label = f"{kind.group} {entry_point.name!r} of {_package_name(entry_point)} ({entry_point.value})"
     try:
-        plugin = point.load()
+        plugin = entry_point.load()
     except Exception as error:
-        raise PluginError(f"{whose} cannot be loaded: {type(error).__name__}: {error}; mend or uninstall it") from error
-    called = getattr(plugin, kind.method, None) if kind.method else plugin
-    if not callable(called):
+        raise PluginError(f"{label} cannot be loaded: {type(error).__name__}: {error}; mend or uninstall it") from error
+    function = getattr(plugin, kind.method, None) if kind.method else plugin
+    if not callable(function):
         expected = f"an object with the method {kind.method!r}" if kind.method else "a function"
-        raise PluginError(f"{whose} is {type(plugin).__name__}; {kind.description} is {expected}")
-    if not _accepts_arguments(called, len(kind.parameters)):
+        raise PluginError(f"{label} is {type(plugin).__name__}; {kind.description} is {expected}")
+    if not _accepts_arguments(function, len(kind.parameters)):
         raise PluginError(
-            f"{whose} cannot be called with {len(kind.parameters)} arguments: {', '.join(kind.parameters)}"
+            f"{label} cannot be called with {len(kind.parameters)} arguments: {', '.join(kind.parameters)}"
         )
     return plugin
 
 
-def _accepts_arguments(called: Any, count: int) -> bool:
+def _accepts_arguments(function: Any, count: int) -> bool:
     try:
-        signature = signature_of(called)
+        signature = signature_of(function)
     except (TypeError, ValueError):
-        return True  # written in C: it does not say
+        return True  # C functions may not expose a signature.
     try:
         signature.bind(*[None] * count)
     except TypeError:
@@ -147,5 +144,5 @@ def _accepts_arguments(called: Any, count: int) -> bool:
     return True
 
 
-def _package_name(point: EntryPoint) -> str:
-    return point.dist.name if point.dist is not None else "an unnamed package"
+def _package_name(entry_point: EntryPoint) -> str:
+    return entry_point.dist.name if entry_point.dist is not None else "an unnamed package"

@@ -1,4 +1,4 @@
-"""Which Quorate this is, as the installed distribution says."""
+"""The version of the installed Quorate distribution."""
 
 from importlib.metadata import version
 

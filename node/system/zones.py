@@ -1,7 +1,7 @@
-"""The time zones this peer knows: those of its system, else those of the package tzdata.
+"""Load time zones from the system database or the tzdata package.
 
-Law: only the peer that is asked for a rule, and the leader that reckons its occasions, look in here. What they find
-goes as data into the log, so tables of different years do no harm to the state.
+Invariant: only the peer that validates a schedule and the leader that computes its occurrences read time zones. The
+results are stored in the log, so peers with different tzdata versions cannot diverge.
 """
 
 import re
@@ -15,7 +15,7 @@ _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+){0,2}", r
 
 @lru_cache(maxsize=1_000)
 def load_zone(name: str) -> tzinfo | None:
-    """By its IANA name, such as `Europe/Berlin`; None if it is not known here."""
+    """Load a zone by IANA name, such as `Europe/Berlin`. Return None if it is unknown."""
     if not _NAME.fullmatch(name):
         return None
     try:

@@ -1,8 +1,9 @@
-"""Room for connections that have not said who they are.
+"""Limit the number of connections that have not completed the handshake.
 
-Law: there is a limit per address and one for all strangers together; beyond it the one that has waited longest makes
-room, so a newcomer that speaks at once always gets in. The addresses of configured peers have places of their own,
-which no stranger can take.
+Invariants:
+- There is one limit per address and one for all unknown addresses together. At a limit, the oldest pending connection
+  is evicted, so a peer that sends its handshake promptly always gets through.
+- Addresses of configured peers have reserved slots that other addresses cannot use.
 """
 
 from collections import OrderedDict
@@ -14,48 +15,48 @@ MAX_UNKNOWN = 128
 
 
 class HandshakeLimiter:
-    """`kept_for(address)`: is it the address of a configured peer?"""
+    """Tracks pending connections by source address."""
 
-    def __init__(self, kept_for: Callable[[str], bool]) -> None:
-        self._is_peer_address = kept_for
+    def __init__(self, is_peer_address: Callable[[str], bool]) -> None:
+        self._is_peer_address = is_peer_address
         self._pending: OrderedDict[int, tuple[str, Callable[[], None]]] = OrderedDict()
-        """Oldest first."""
+        """The address and eviction callback of each slot, oldest first."""
         self._by_address: dict[str, OrderedDict[int, None]] = {}
         self._next = 0
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    def acquire(self, address: str, turn_out: Callable[[], None]) -> int:
-        """A place for a connection from `address`; others may be turned out for it, later maybe itself."""
-        kept = self._is_peer_address(address)
-        mine = self._by_address.get(address)
-        if mine is not None and len(mine) >= (MAX_PER_PEER_ADDRESS if kept else MAX_PER_ADDRESS):
-            self._evict(next(iter(mine)))
-        elif not kept:
+    def acquire(self, address: str, on_evict: Callable[[], None]) -> int:
+        """Allocate a slot, evicting an older connection if necessary. `on_evict` runs if this one is evicted later."""
+        is_peer = self._is_peer_address(address)
+        same_address = self._by_address.get(address)
+        if same_address is not None and len(same_address) >= (MAX_PER_PEER_ADDRESS if is_peer else MAX_PER_ADDRESS):
+            self._evict(next(iter(same_address)))
+        elif not is_peer:
             self._evict_if_full()
-        place = self._next
+        slot = self._next
         self._next += 1
-        self._pending[place] = (address, turn_out)
-        self._by_address.setdefault(address, OrderedDict())[place] = None
-        return place
+        self._pending[slot] = (address, on_evict)
+        self._by_address.setdefault(address, OrderedDict())[slot] = None
+        return slot
 
-    def release(self, place: int) -> None:
-        """It has shown who it is, or is gone."""
-        waiting = self._pending.pop(place, None)
-        if waiting is None:
+    def release(self, slot: int) -> None:
+        """Free a slot after its connection completes the handshake or closes."""
+        entry = self._pending.pop(slot, None)
+        if entry is None:
             return
-        same = self._by_address[waiting[0]]
-        del same[place]
+        same = self._by_address[entry[0]]
+        del same[slot]
         if not same:
-            del self._by_address[waiting[0]]
+            del self._by_address[entry[0]]
 
     def _evict_if_full(self) -> None:
-        strangers = [place for place, (address, _) in self._pending.items() if not self._is_peer_address(address)]
-        if len(strangers) >= MAX_UNKNOWN:
-            self._evict(strangers[0])
+        unknown = [slot for slot, (address, _) in self._pending.items() if not self._is_peer_address(address)]
+        if len(unknown) >= MAX_UNKNOWN:
+            self._evict(unknown[0])
 
-    def _evict(self, place: int) -> None:
-        turn_out = self._pending[place][1]
-        self.release(place)
-        turn_out()
+    def _evict(self, slot: int) -> None:
+        on_evict = self._pending[slot][1]
+        self.release(slot)
+        on_evict()

@@ -1,7 +1,6 @@
-"""How frames stand on the wire.
+"""Frame encoding for peer connections: a 4-byte big-endian length, a compression flag and the payload.
 
-Law: a frame is its length (4 bytes, big-endian), one flag byte, and the payload: as it is, or deflated. A length
-beyond the limit is refused before a byte of it is kept, and a deflated payload is never blown up beyond that limit.
+Invariant: an oversized frame is rejected from its header, and decompression stops at the same size limit.
 """
 
 import struct
@@ -13,21 +12,21 @@ HEADER = struct.Struct("!IB")
 
 _PLAIN = 0
 _DEFLATED = 1
-_MAX_COMPRESSED_RATIO = 0.9  # a payload that shrinks less than this is sent as it is
+_MAX_COMPRESSED_RATIO = 0.9  # Payloads that compress worse than this are sent uncompressed.
 _SAMPLE_BYTES = 4096
-_LEVEL = 1  # higher levels cost several times the processor for a few percent
+_LEVEL = 1  # Higher levels use several times the CPU to save a few percent.
 
 
 class WireError(Exception):
-    """What came is not ours. `code`: a stable word, for counting."""
+    """The remote side violated the protocol or was rejected. `code` is a stable label for counters."""
 
-    def __init__(self, code: str, words: str) -> None:
-        super().__init__(words)
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
         self.code = code
 
 
 def append_frame(chunks: list[bytes], frame: bytes, compress_above_bytes: int) -> int:
-    """Append what is to be sent for `frame` to `chunks`; its size. Raises ValueError beyond MAX_FRAME_BYTES."""
+    """Append an encoded frame to `chunks` and return its size. Raises ValueError above MAX_FRAME_BYTES."""
     size = len(frame)
     if size > MAX_FRAME_BYTES:
         raise ValueError(f"a frame of {size} bytes, at most {MAX_FRAME_BYTES} can be sent")
@@ -42,15 +41,15 @@ def append_frame(chunks: list[bytes], frame: bytes, compress_above_bytes: int) -
 
 
 class FrameReader:
-    """The frames in a stream of bytes. One reader per connection."""
+    """Splits one connection's byte stream into frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._needed_bytes = HEADER.size
-        """With fewer than this many bytes there is no use in looking."""
+        """Bytes required before parsing can make progress."""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The frames that are complete now, in order. Raises WireError; the connection is then to be closed."""
+        """Return the frames that `data` completes. After a WireError, the caller must close the connection."""
         if not self._buffer:
             frames, used = self._parse(data)
             self._buffer += data[used:]
@@ -82,7 +81,7 @@ class FrameReader:
 
 
 def _compress(frame: bytes) -> bytes | None:
-    """The payload deflated, if that helps; a sample decides for what cannot shrink."""
+    """Compress a payload, or return None if that saves too little. Large payloads are sampled first."""
     if len(frame) > 4 * _SAMPLE_BYTES:
         sample = frame[_SAMPLE_BYTES : 2 * _SAMPLE_BYTES]
         if len(zlib.compress(sample, _LEVEL)) > _MAX_COMPRESSED_RATIO * len(sample):

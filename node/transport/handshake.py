@@ -1,8 +1,9 @@
-"""The hello at the start of every connection, both ways.
+"""The handshake that both sides send at the start of a peer connection.
 
-Law: the first bytes are the magic, a length (2 bytes, big-endian) of at most 4 KiB, and a `frames.Hello` in msgpack.
-What differs is refused at the first byte that differs, and nothing else is read from a connection before its hello
-has been accepted.
+It consists of the magic bytes, a 2-byte big-endian length of at most 4 KiB, and a msgpack-encoded `Hello`.
+
+Invariant: a connection is rejected at the first byte that does not match the magic, and no frames are read until its
+handshake is accepted.
 """
 
 import struct
@@ -23,7 +24,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class HandshakeRejection(msgspec.Struct, frozen=True, array_like=True, tag="no"):
-    """In place of a hello: why the other one may not talk to this peer. For whoever reads its log."""
+    """Sent instead of a `Hello`, so that the rejected peer can log the reason."""
 
     reason: str
 
@@ -34,30 +35,29 @@ _TLS_HANDSHAKE = b"\x16\x03"
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """The bytes that open a connection. Raises ValueError if the hello is too long to be understood."""
+    """Encode a handshake. Raises ValueError if it exceeds MAX_HELLO_BYTES."""
     encoded = _encode(hello)
     if len(encoded) > MAX_HELLO_BYTES:
         raise ValueError(f"a hello of {len(encoded)} bytes, at most {MAX_HELLO_BYTES} are read")
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
-def encode_rejection(why: str) -> bytes:
-    """The bytes that end a connection before it has begun."""
-    encoded = _encode(HandshakeRejection(why[:MAX_REASON_LENGTH]))
+def encode_rejection(reason: str) -> bytes:
+    encoded = _encode(HandshakeRejection(reason[:MAX_REASON_LENGTH]))
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
 class HandshakeReader:
-    """Reads one hello from the start of a stream; keeps at most its size."""
+    """Reads the handshake from the start of a stream, with bounded buffering."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> tuple[Hello, bytes] | None:
-        """The hello and what came after it, or None while it is incomplete. Raises WireError."""
+        """Return the `Hello` and the bytes after it, or None if it is incomplete. Raises WireError."""
         self._buffer += data
-        seen = bytes(self._buffer[: len(MAGIC)])
-        if seen != MAGIC[: len(seen)]:
+        prefix = bytes(self._buffer[: len(MAGIC)])
+        if prefix != MAGIC[: len(prefix)]:
             raise _wrong_protocol_error(bytes(self._buffer[:8]))
         if len(self._buffer) < _HEADER_BYTES:
             return None
@@ -76,24 +76,32 @@ class HandshakeReader:
         return hello, bytes(self._buffer[end:])
 
 
-def validate_hello(theirs: Hello, ours: Hello, dialled: PeerId | None, shown: PeerId | None) -> None:
-    """Raises WireError if `theirs` is not from a peer of this cluster. `dialled`: who was to be there; None: anybody,
-    of whom this peer will say whether it is a member. `shown`: the id in its certificate; None without TLS."""
-    if theirs.cluster != ours.cluster:
-        raise WireError("wrong_cluster", f"it belongs to cluster {theirs.cluster!r}, this peer to {ours.cluster!r}")
-    if theirs.version != ours.version:
-        raise WireError("wrong_version", f"it speaks version {theirs.version}, this peer {ours.version}")
-    if theirs.peer == ours.peer:
-        raise WireError("own_id", f"it calls itself {theirs.peer!r}, which is this peer's own id: is an address wrong?")
-    if dialled not in (None, theirs.peer):
-        raise WireError("unknown_peer", f"it calls itself {theirs.peer!r}, and {dialled!r} was expected there")
-    if shown is not None and shown != theirs.peer:
-        raise WireError("wrong_certificate", f"it calls itself {theirs.peer!r} but shows the certificate of {shown!r}")
+def validate_hello(remote: Hello, local: Hello, expected_peer: PeerId | None, certificate_peer: PeerId | None) -> None:
+    """Raise WireError unless the remote side is a compatible peer of this cluster.
+
+    Args:
+        remote: The received handshake.
+        local: This peer's handshake.
+        expected_peer: The peer that was dialled, or None for inbound connections. The caller checks membership.
+        certificate_peer: The ID in the remote certificate, or None without TLS.
+    """
+    if remote.cluster != local.cluster:
+        raise WireError("wrong_cluster", f"it belongs to cluster {remote.cluster!r}, this peer to {local.cluster!r}")
+    if remote.version != local.version:
+        raise WireError("wrong_version", f"it speaks version {remote.version}, this peer {local.version}")
+    if remote.peer == local.peer:
+        raise WireError("own_id", f"it calls itself {remote.peer!r}, which is this peer's own id: is an address wrong?")
+    if expected_peer not in (None, remote.peer):
+        raise WireError("unknown_peer", f"it calls itself {remote.peer!r}, and {expected_peer!r} was expected there")
+    if certificate_peer is not None and certificate_peer != remote.peer:
+        raise WireError(
+            "wrong_certificate", f"it calls itself {remote.peer!r} but shows the certificate of {certificate_peer!r}"
+        )
 
 
-def _wrong_protocol_error(first: bytes) -> WireError:
-    if first.startswith(_HTTP_METHODS):
+def _wrong_protocol_error(prefix: bytes) -> WireError:
+    if prefix.startswith(_HTTP_METHODS):
         return WireError("http", "an HTTP request: this is the port between peers, HTTP is served on the other one")
-    if first.startswith(_TLS_HANDSHAKE):
+    if prefix.startswith(_TLS_HANDSHAKE):
         return WireError("tls", "a TLS handshake: this peer has no TLS configured between peers")
-    return WireError("garbage", f"expected a hello, got {first!r}")
+    return WireError("garbage", f"expected a hello, got {prefix!r}")

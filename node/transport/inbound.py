@@ -1,6 +1,6 @@
-"""One accepted connection: a stranger until its hello is accepted, then the frames of one peer.
+"""An inbound peer connection, which reads a handshake and then frames.
 
-Law: nothing is delivered after `close()`, whatever the socket still holds.
+Invariant: no frame is delivered after `close()`, even if the socket has buffered data.
 """
 
 import asyncio
@@ -13,24 +13,24 @@ from quorate.node.transport.handshake import HandshakeReader
 
 
 class ConnectionOwner(Protocol):
-    """What an accepted connection needs of the listener."""
+    """The listener methods that an inbound connection calls."""
 
     def admit(self, connection: "InboundConnection", hello: Hello, certificate: PeerId | None) -> bytes:
-        """Our hello for the answer. Raises WireError."""
+        """Accept a handshake and return the encoded reply, or raise WireError."""
 
     def certificate_of(self, transport: asyncio.BaseTransport) -> PeerId | None:
-        """Raises WireError if TLS is configured and the certificate is not a peer's."""
+        """Return the peer ID in the TLS certificate, or None without TLS. Raises WireError for other certificates."""
 
     def deliver(self, peer: PeerId, frames: list[bytes], size_bytes: int) -> None: ...
 
-    def reject(self, connection: "InboundConnection", code: str, words: str) -> None: ...
+    def reject(self, connection: "InboundConnection", code: str, detail: str) -> None: ...
 
     def on_closed(self, connection: "InboundConnection") -> None: ...
 
 
 class InboundConnection(asyncio.Protocol):
-    def __init__(self, door: ConnectionOwner, address: str) -> None:
-        self._listener = door
+    def __init__(self, listener: ConnectionOwner, address: str) -> None:
+        self._listener = listener
         self._transport: asyncio.Transport | None = None
         self._handshake = HandshakeReader()
         self._frames = FrameReader()
@@ -38,12 +38,12 @@ class InboundConnection(asyncio.Protocol):
         self._certificate: PeerId | None = None
         self.address = address
         self.hello: Hello | None = None
-        """Once accepted."""
+        """The remote handshake, once it has been accepted."""
         self.setup_task: asyncio.Task[None] | None = None
-        """The task that brings the connection up."""
+        """The task that sets up the transport and TLS."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's are not its subclasses
+        self._transport = cast("asyncio.Transport", transport)  # uvloop transports do not subclass it.
         if self._closed:
             self._transport.abort()
             return
@@ -67,16 +67,15 @@ class InboundConnection(asyncio.Protocol):
         self._closed = True
         self._listener.on_closed(self)
 
-    def send_and_close(self, last_words: bytes) -> None:
-        """And close once they have left."""
+    def send_and_close(self, data: bytes) -> None:
         self._closed = True
         if self._transport is not None:
-            self._transport.write(last_words)
+            self._transport.write(data)
             self._transport.close()
             self._transport = None
 
     def close(self) -> None:
-        """At once, without a word."""
+        """Abort the connection without sending anything."""
         self._closed = True
         if self._transport is not None:
             self._transport.abort()
@@ -88,10 +87,10 @@ class InboundConnection(asyncio.Protocol):
         if read is None:
             return
         hello, rest = read
-        answer = self._listener.admit(self, hello, self._certificate)
+        response = self._listener.admit(self, hello, self._certificate)
         self.hello = hello
         assert self._transport is not None
-        self._transport.write(answer)
+        self._transport.write(response)
         if rest:
             self._deliver(hello.peer, rest)
 

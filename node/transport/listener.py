@@ -1,7 +1,8 @@
-"""The port on which other peers connect.
+"""Accept connections from other peers on the Raft port.
 
-Law: what has not shown who it is holds one of a few places and goes after `hello_s`; a connection replaces the older
-one of the same peer, and from then on nothing of the older one is delivered.
+Invariants:
+- Connections that have not completed the handshake are limited in number and closed after `handshake_timeout_s`.
+- A new connection from a peer replaces its previous one, which delivers no further frames.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from quorate.node.transport.settings import PeerTls, TransportCallbacks, Transpo
 from quorate.node.transport.sockets import configure_keepalive
 
 ACCEPTS_PER_ITERATION = 8
-"""Of the loop: a flood of connections must not make the others wait for longer than it takes to accept these."""
+"""Limit per event-loop iteration, so that a connection flood cannot starve other work."""
 BACKLOG = 1024
 OUT_OF_FILES_PAUSE_S = 0.2
 
@@ -37,15 +38,15 @@ class PeerListener:
         settings: TransportSettings,
         callbacks: TransportCallbacks,
         tls: PeerTls | None,
-        refusals: RejectionLog,
+        rejections: RejectionLog,
         is_peer_address: Callable[[str], bool],
-        on_heard: Callable[[PeerId], None],
+        on_admitted: Callable[[PeerId], None],
     ) -> None:
         self._settings = settings
         self._callbacks = callbacks
         self._tls = tls
-        self._rejections = refusals
-        self._on_admitted = on_heard
+        self._rejections = rejections
+        self._on_admitted = on_admitted
         self._loop = asyncio.get_running_loop()
         self._limiter = HandshakeLimiter(is_peer_address)
         self._pending: dict[InboundConnection, tuple[int, asyncio.TimerHandle]] = {}
@@ -54,10 +55,10 @@ class PeerListener:
         self.received_frames: Counter[PeerId] = Counter()
         self.received_bytes: Counter[PeerId] = Counter()
 
-    # --- the listening sockets ----------------------------------------------------------------------------------------
+    # --- Listening sockets ---
 
     async def open(self) -> int:
-        """Listen; the port. Raises OSError that says what to do."""
+        """Start listening and return the port. Raises OSError if the address is unavailable."""
         host, port = self._settings.listen
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         failure: OSError | None = None
@@ -72,9 +73,9 @@ class PeerListener:
             self._loop.add_reader(sock, self._accept, sock)
         if failure is not None and (not self._sockets or failure.errno == errno.EADDRINUSE):
             self.close()
-            taken = failure.errno == errno.EADDRINUSE
-            advice = "another process has it: stop that one, or give this peer another `raft` port" if taken else ""
-            raise OSError(failure.errno, f"cannot listen on {host}:{port}: {failure.strerror}; {advice}".rstrip("; "))
+            in_use = failure.errno == errno.EADDRINUSE
+            hint = "another process has it: stop that one, or give this peer another `raft` port" if in_use else ""
+            raise OSError(failure.errno, f"cannot listen on {host}:{port}: {failure.strerror}; {hint}".rstrip("; "))
         return int(self._sockets[0].getsockname()[1])
 
     def close(self) -> None:
@@ -86,46 +87,46 @@ class PeerListener:
             connection.close()
 
     def connected(self) -> list[PeerId]:
-        """Peers whose frames reach us."""
+        """Return the peers that have an established inbound connection."""
         return sorted(self._established)
 
-    def _accept(self, listening: socket.socket) -> None:
+    def _accept(self, server_socket: socket.socket) -> None:
         for _ in range(ACCEPTS_PER_ITERATION):
             try:
-                sock, address = listening.accept()
+                sock, address = server_socket.accept()
             except (BlockingIOError, InterruptedError):
                 return
             except ConnectionError:
                 continue
             except OSError as error:
-                self._pause(listening, error)
+                self._pause(server_socket, error)
                 return
             self._start_handshake(sock, str(address[0]))
 
-    def _pause(self, listening: socket.socket, error: OSError) -> None:
-        """No file left, most likely: without a pause the loop would spin on the connection it cannot accept."""
+    def _pause(self, server_socket: socket.socket, error: OSError) -> None:
+        """Stop accepting briefly. Otherwise the loop would spin while the process is out of file descriptors."""
         self._rejections.record(self._loop.time(), "", "cannot_accept", str(error))
-        self._loop.remove_reader(listening)
-        self._loop.call_later(OUT_OF_FILES_PAUSE_S, self._resume, listening)
+        self._loop.remove_reader(server_socket)
+        self._loop.call_later(OUT_OF_FILES_PAUSE_S, self._resume, server_socket)
 
-    def _resume(self, listening: socket.socket) -> None:
-        if listening in self._sockets:
-            self._loop.add_reader(listening, self._accept, listening)
+    def _resume(self, server_socket: socket.socket) -> None:
+        if server_socket in self._sockets:
+            self._loop.add_reader(server_socket, self._accept, server_socket)
 
-    # --- a stranger ---------------------------------------------------------------------------------------------------
+    # --- Pending connections ---
 
     def _start_handshake(self, sock: socket.socket, address: str) -> None:
         sock.setblocking(False)
-        with suppress(OSError):  # it is gone already; opening it will tell
+        with suppress(OSError):  # If the socket is already closed, `_open` handles it.
             configure_keepalive(sock, self._settings.ack_timeout_s)
         connection = InboundConnection(self, address)
-        place = self._limiter.acquire(address, lambda: self.reject(connection, "crowded_out", "newer ones came"))
-        patience_s = self._settings.handshake_timeout_s
-        words = f"no hello within {patience_s:g} s"
-        deadline = self._loop.call_later(patience_s, self.reject, connection, "silent", words)
-        self._pending[connection] = (place, deadline)
+        slot = self._limiter.acquire(address, lambda: self.reject(connection, "crowded_out", "newer ones came"))
+        timeout_s = self._settings.handshake_timeout_s
+        detail = f"no hello within {timeout_s:g} s"
+        deadline = self._loop.call_later(timeout_s, self.reject, connection, "silent", detail)
+        self._pending[connection] = (slot, deadline)
         connection.setup_task = self._loop.create_task(self._open(connection, sock))
-        connection.setup_task.add_done_callback(lambda opening: self._on_opened(opening, connection, sock))
+        connection.setup_task.add_done_callback(lambda setup_task: self._on_opened(setup_task, connection, sock))
 
     async def _open(self, connection: InboundConnection, sock: socket.socket) -> None:
         if self._tls is None:
@@ -135,44 +136,44 @@ class PeerListener:
             await self._loop.connect_accepted_socket(
                 lambda: connection, sock, ssl=self._tls.server, ssl_handshake_timeout=self._settings.handshake_timeout_s
             )
-        except (OSError, TimeoutError) as error:  # ssl.SSLError is an OSError
+        except (OSError, TimeoutError) as error:  # Includes ssl.SSLError.
             self.reject(connection, "tls_failed", f"no TLS handshake: {error}")
 
-    def _on_opened(self, opening: asyncio.Task[None], connection: InboundConnection, sock: socket.socket) -> None:
-        if not opening.cancelled() and opening.exception() is None:
+    def _on_opened(self, setup_task: asyncio.Task[None], connection: InboundConnection, sock: socket.socket) -> None:
+        if not setup_task.cancelled() and setup_task.exception() is None:
             return
         sock.close()
         self.on_closed(connection)
 
-    # --- what its connection tells us ---------------------------------------------------------------------------------
+    # --- ConnectionOwner ---
 
     def certificate_of(self, transport: asyncio.BaseTransport) -> PeerId | None:
         if self._tls is None:
             return None
-        shown = self._tls.verify(transport.get_extra_info("ssl_object"))
-        if shown is None:
+        peer = self._tls.verify(transport.get_extra_info("ssl_object"))
+        if peer is None:
             raise WireError("wrong_certificate", "its certificate is not that of a peer of this cluster")
-        return shown
+        return peer
 
     def admit(self, connection: InboundConnection, hello: Hello, certificate: PeerId | None) -> bytes:
-        ours = self._callbacks.hello()
-        handshake.validate_hello(hello, ours, None, certificate)
+        local = self._callbacks.hello()
+        handshake.validate_hello(hello, local, None, certificate)
         older = self._established.get(hello.peer)
         if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
             raise WireError("outdated", f"a newer life of {hello.peer!r} is connected")
-        why = self._callbacks.on_hello(hello)
-        if why is not None:
-            connection.send_and_close(handshake.encode_rejection(why))
-            raise WireError("refused", why)
+        reason = self._callbacks.on_hello(hello)
+        if reason is not None:
+            connection.send_and_close(handshake.encode_rejection(reason))
+            raise WireError("refused", reason)
         if older is not None:
             older.close()
         self._release_slot(connection)
         self._established[hello.peer] = connection
         self._on_admitted(hello.peer)
-        return handshake.encode_hello(ours)
+        return handshake.encode_hello(local)
 
     def disconnect(self, peer: PeerId) -> None:
-        """It is not to be talked to any more."""
+        """Close a peer's inbound connection, if it has one."""
         connection = self._established.pop(peer, None)
         if connection is not None:
             connection.close()
@@ -182,8 +183,8 @@ class PeerListener:
         self.received_bytes[peer] += size_bytes
         self._callbacks.on_frames(peer, frames)
 
-    def reject(self, connection: InboundConnection, code: str, words: str) -> None:
-        self._rejections.record(self._loop.time(), connection.address, code, words)
+    def reject(self, connection: InboundConnection, code: str, detail: str) -> None:
+        self._rejections.record(self._loop.time(), connection.address, code, detail)
         self.on_closed(connection)
         connection.close()
 
@@ -201,5 +202,5 @@ class PeerListener:
 
 
 def _is_outdated(new: Hello, old: Hello) -> bool:
-    """Incarnations rise per data folder; those of different disks cannot be compared, and then the newcomer wins."""
+    """Return whether `new` comes from an older incarnation. Incarnations are comparable only on the same disk."""
     return new.disk == old.disk and new.incarnation < old.incarnation

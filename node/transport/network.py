@@ -1,8 +1,9 @@
-"""Frames between the peers of one cluster.
+"""Send and receive frames between the peers of a cluster.
 
-Law: one connection per direction and pair. What is sent on one arrives in order, each frame once, or the connection
-drops and both shells are told; what a peer sent on an older connection is never delivered after something from a
-newer one.
+Invariants:
+- Each pair of peers uses one connection per direction.
+- Frames on a connection arrive once and in order, or the connection drops and both sides notice.
+- A frame from an older connection is never delivered after a frame from a newer one.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ DRAIN_TIMEOUT_S = 0.5
 
 
 class LinkState(msgspec.Struct, frozen=True):
-    """How it stands with one other peer."""
+    """Connection status and traffic counters for one remote peer."""
 
     peer: PeerId
     outbound_up: bool
@@ -36,10 +37,10 @@ class LinkState(msgspec.Struct, frozen=True):
 
 
 class Transport:
-    """`ports.Network` over TCP. To be made and used on one running loop.
+    """The TCP implementation of `ports.Network`. Create and use it on a single running event loop.
 
-    addresses: of the peers of the cluster file, by id; this peer's own entry is ignored. They come before what others
-    say of themselves, so that a file may lead through a proxy. random: in [0, 1), for the jitter of reconnects.
+    `addresses` come from the cluster file. They are tried before the addresses that peers advertise, so the file can
+    route traffic through a proxy. `random` returns values in [0, 1) for reconnect jitter.
     """
 
     def __init__(
@@ -62,28 +63,28 @@ class Transport:
         self.port = settings.listen[1]
 
     async def start(self) -> None:
-        """Listen and begin to dial. Raises OSError, in words for the user, when the port cannot be had."""
+        """Start listening and connecting. Raises OSError if the port is unavailable."""
         self.port = await self._listener.open()
         self._started = True
-        for peer, outgoing in self._links.items():
-            self._running[peer] = asyncio.create_task(outgoing.run(), name=f"dial {peer}")
+        for peer, link in self._links.items():
+            self._running[peer] = asyncio.create_task(link.run(), name=f"dial {peer}")
 
     async def close(self) -> None:
-        """Send what waits, briefly, and close everything. No callback comes afterwards."""
+        """Briefly drain queued frames, then close all connections. No callback runs afterwards."""
         self._listener.close()
         self._started = False
         for task in self._running.values():
             task.cancel()
         await asyncio.gather(*self._running.values(), return_exceptions=True)
-        await asyncio.gather(*(outgoing.stop(DRAIN_TIMEOUT_S) for outgoing in self._links.values()))
+        await asyncio.gather(*(link.stop(DRAIN_TIMEOUT_S) for link in self._links.values()))
 
     def send(self, to: PeerId, frame: bytes) -> bool:
-        """As `ports.Network.send`; False also for an unknown peer."""
-        outgoing = self._links.get(to)
-        return outgoing is not None and outgoing.send(frame)
+        """Queue a frame. Return False if the peer is unknown or disconnected, or its queue is full."""
+        link = self._links.get(to)
+        return link is not None and link.send(frame)
 
     def set_peers(self, peers: Mapping[PeerId, str]) -> None:
-        """As `ports.Network.keep_to`."""
+        """Maintain connections to exactly these peers, given with their last known addresses."""
         for peer in self._links.keys() - peers.keys():
             self._links.pop(peer).close()
             self._listener.disconnect(peer)
@@ -96,54 +97,54 @@ class Transport:
 
     def _addresses(self, peer: PeerId, last_known: str) -> list[Address]:
         host, _, port = last_known.rpartition(":")
-        said = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
-        return list(dict.fromkeys([*([self._configured[peer]] if peer in self._configured else []), *said]))
+        advertised = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
+        return list(dict.fromkeys([*([self._configured[peer]] if peer in self._configured else []), *advertised]))
 
     def _dial(self, peer: PeerId, addresses: list[Address]) -> None:
-        outgoing = self._links[peer] = self._create_link(peer, addresses)
+        link = self._links[peer] = self._create_link(peer, addresses)
         if self._started:
-            before = self._running.get(peer)
-            self._running[peer] = asyncio.create_task(_run_after(before, outgoing.run()), name=f"dial {peer}")
+            previous = self._running.get(peer)
+            self._running[peer] = asyncio.create_task(_run_after(previous, link.run()), name=f"dial {peer}")
 
     @property
     def rejections(self) -> Counter[str]:
-        """Connections turned away so far, by reason."""
+        """The number of rejected inbound connections, by reason."""
         return self._rejections.counts
 
     @property
     def rejection_reason(self) -> str:
-        """What the others say while none of them talks to this peer; "": they say nothing, or one of them does."""
-        if any(outgoing.is_up for outgoing in self._links.values()):
+        """The reason that other peers gave for rejecting this one, or "" if there is none or any link is up."""
+        if any(link.is_up for link in self._links.values()):
             return ""
-        return next((outgoing.rejection_reason for outgoing in self._links.values() if outgoing.rejection_reason), "")
+        return next((link.rejection_reason for link in self._links.values() if link.rejection_reason), "")
 
     def links(self) -> list[LinkState]:
-        hears = self._listener.connected()
+        inbound = self._listener.connected()
         return [
             LinkState(
                 peer=peer,
-                outbound_up=out.is_up,
-                inbound_up=peer in hears,
-                queued_bytes=out.queued_bytes,
-                sent_frames=out.sent_frames,
-                sent_bytes=out.sent_bytes,
-                dropped_frames=out.dropped_frames,
+                outbound_up=link.is_up,
+                inbound_up=peer in inbound,
+                queued_bytes=link.queued_bytes,
+                sent_frames=link.sent_frames,
+                sent_bytes=link.sent_bytes,
+                dropped_frames=link.dropped_frames,
                 received_frames=self._listener.received_frames[peer],
                 received_bytes=self._listener.received_bytes[peer],
             )
-            for peer, out in self._links.items()
+            for peer, link in self._links.items()
         ]
 
     def _is_peer_address(self, address: str) -> bool:
-        return any(out.remote_ip == address for out in self._links.values())
+        return any(link.remote_ip == address for link in self._links.values())
 
     def _on_inbound_connection(self, peer: PeerId) -> None:
         if peer in self._links:
             self._links[peer].skip_backoff()
 
 
-async def _run_after(before: asyncio.Task[None] | None, run: Coroutine[None, None, None]) -> None:
-    """The last connection to it has been seen to its end, so that nobody hears of the new one before."""
-    if before is not None:
-        await asyncio.wait([before])
+async def _run_after(previous: asyncio.Task[None] | None, run: Coroutine[None, None, None]) -> None:
+    """Wait for a peer's previous link to end, so that its disconnect is reported before the new connect."""
+    if previous is not None:
+        await asyncio.wait([previous])
     await run

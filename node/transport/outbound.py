@@ -1,7 +1,8 @@
-"""The connection that carries what this peer sends to one other peer, dialled again whenever it drops.
+"""The outbound connection to one peer, with automatic reconnection.
 
-Law: at most one connection at a time, so that frames never overtake each other; `send` never waits, and what waits to
-be sent is bounded.
+Invariants:
+- At most one connection is open at a time, so frames stay in order.
+- `send` never blocks, and the send queue is bounded.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ from quorate.node.transport.sockets import configure_keepalive
 MIN_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
 STABLE_AFTER_S = 1.0
-"""A connection that stood this long was a good one: the next pause is short again."""
+"""A connection that lasts this long resets the reconnect backoff."""
 
 _WRITE_CHUNK_BYTES = 1024 * 1024
 
@@ -29,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 class OutboundLink:
-    """`addresses`: where it may be, tried in turn. `random()`: in [0, 1), for the jitter of pauses."""
+    """Keeps a connection to one peer open, trying its addresses in turn with jittered exponential backoff."""
 
     def __init__(
         self,
@@ -52,9 +53,9 @@ class OutboundLink:
         self._logged_error = ""
         self.peer = peer
         self.remote_ip = _ip_literal(self._address[0])
-        """Where it was last found, "" so far unknown."""
+        """The peer's last known IP address, or "" if it is unknown."""
         self.rejection_reason = ""
-        """Why it would not talk to us when it was asked last, in its words."""
+        """The reason that the peer gave if it rejected the last handshake."""
         self.sent_frames = 0
         self.sent_bytes = 0
         self.dropped_frames = 0
@@ -64,13 +65,13 @@ class OutboundLink:
         return self._addresses[0]
 
     def update_addresses(self, addresses: Sequence[Address]) -> None:
-        """Where it may be now; a connection that stands stays."""
+        """Replace the addresses for future connections. An open connection is kept."""
         if set(addresses) != set(self._addresses):
             self._addresses = tuple(addresses)
             self.skip_backoff()
 
     def close(self) -> None:
-        """It is not to be talked to any more: `run` ends, and says so if a connection stood."""
+        """Close the link permanently. `run` reports the disconnect, if any, and returns."""
         self._closed = True
         self.skip_backoff()
         if self._connection is not None:
@@ -85,8 +86,7 @@ class OutboundLink:
         return 0 if self._connection is None else self._connection.queued_bytes()
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame; False if there is no connection or its queue is full. Raises ValueError beyond
-        MAX_FRAME_BYTES."""
+        """Queue a frame. Return False if the link is down or full. Raises ValueError above MAX_FRAME_BYTES."""
         size_bytes = 0 if self._connection is None else self._connection.send(frame)
         if size_bytes == 0:
             self.dropped_frames += 1
@@ -96,15 +96,15 @@ class OutboundLink:
         return True
 
     def skip_backoff(self) -> None:
-        """The other peer was just heard: it is there, so there is no use in waiting."""
+        """Reconnect immediately, for example because the peer has just connected to this one."""
         self._retry_now.set()
 
     async def run(self) -> None:
-        """Dial, hold, dial again, until cancelled or ended."""
-        pause_s = MIN_BACKOFF_S
+        """Connect and reconnect until the link is closed or the task is cancelled."""
+        backoff_s = MIN_BACKOFF_S
         while not self._closed:
             self._retry_now.clear()
-            began = self._loop.time()
+            started = self._loop.time()
             try:
                 await self._run_connection()
             except (OSError, TimeoutError, WireError) as error:
@@ -113,69 +113,68 @@ class OutboundLink:
                 )
                 self._log_error(f"{type(error).__name__}: {error}")
                 self._addresses = (*self._addresses[1:], self._addresses[0])
-            if self._loop.time() - began > STABLE_AFTER_S + self._settings.connect_timeout_s:
-                pause_s = MIN_BACKOFF_S
-            pause_s = await self._back_off(pause_s)
+            if self._loop.time() - started > STABLE_AFTER_S + self._settings.connect_timeout_s:
+                backoff_s = MIN_BACKOFF_S
+            backoff_s = await self._back_off(backoff_s)
 
-    async def stop(self, patience_s: float) -> None:
-        """Send what waits, for at most `patience_s`, then close. `run` must have been cancelled."""
-        wire, self._connection = self._connection, None
-        if wire is not None:
-            await wire.drain_and_close(patience_s)
+    async def stop(self, timeout_s: float) -> None:
+        """Drain queued frames for up to `timeout_s`, then close. Cancel `run` first."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            await connection.drain_and_close(timeout_s)
 
-    async def _back_off(self, pause_s: float) -> float:
-        """Wait about `pause_s`; the next pause."""
+    async def _back_off(self, backoff_s: float) -> float:
+        """Wait for `backoff_s` with jitter and return the next backoff."""
         try:
-            async with asyncio.timeout(pause_s * (0.5 + self._random())):
+            async with asyncio.timeout(backoff_s * (0.5 + self._random())):
                 await self._retry_now.wait()
         except TimeoutError:
-            return min(2 * pause_s, MAX_BACKOFF_S)
+            return min(2 * backoff_s, MAX_BACKOFF_S)
         return MIN_BACKOFF_S
 
     async def _run_connection(self) -> None:
-        wire = OutboundConnection(self._settings, self._callbacks, self.peer, self._address, self._tls)
+        connection = OutboundConnection(self._settings, self._callbacks, self.peer, self._address, self._tls)
         try:
-            await self._dial(wire)
-            await wire.handshake_done
+            await self._dial(connection)
+            await connection.handshake_done
             if self._closed:
-                wire.abort()
+                connection.abort()
                 return
-            self.remote_ip, self.rejection_reason = wire.remote_ip, ""
-            self._connection = wire
+            self.remote_ip, self.rejection_reason = connection.remote_ip, ""
+            self._connection = connection
             self._logged_error = ""
             log.info("transport.connected", peer=self.peer)
             self._callbacks.on_connected(self.peer)
-            await wire.lost.wait()
+            await connection.lost.wait()
         except asyncio.CancelledError:
             if self._connection is None:
-                wire.abort()
+                connection.abort()
             raise
         except BaseException:
-            wire.abort()
+            connection.abort()
             raise
         self._connection = None
-        log.info("transport.disconnected", peer=self.peer, why=wire.close_reason)
+        log.info("transport.disconnected", peer=self.peer, why=connection.close_reason)
         self._callbacks.on_disconnected(self.peer)
 
-    async def _dial(self, wire: "OutboundConnection") -> None:
+    async def _dial(self, connection: "OutboundConnection") -> None:
         host, port = self._address
         context = self._tls.client() if self._tls is not None else None
         async with asyncio.timeout(self._settings.connect_timeout_s):
             await self._loop.create_connection(
-                lambda: wire, host, port, ssl=context, server_hostname=host if context is not None else None
+                lambda: connection, host, port, ssl=context, server_hostname=host if context is not None else None
             )
 
-    def _log_error(self, trouble: str) -> None:
-        """Log a trouble once, until it changes or a connection stood."""
-        if trouble != self._logged_error:
-            self._logged_error = trouble
+    def _log_error(self, message: str) -> None:
+        """Log a connection error unless it repeats the previous one."""
+        if message != self._logged_error:
+            self._logged_error = message
             host, port = self._address
-            log.warning("transport.unreachable", peer=self.peer, address=f"{host}:{port}", why=trouble)
+            log.warning("transport.unreachable", peer=self.peer, address=f"{host}:{port}", why=message)
 
 
 class OutboundConnection(asyncio.Protocol):
-    """One dialled connection. `greeted` ends when both have said hello, or with an error; `lost` is set when it is
-    gone."""
+    """A single outbound connection. `handshake_done` resolves after the handshake, and `lost` is set on close."""
 
     def __init__(
         self,
@@ -205,10 +204,13 @@ class OutboundConnection(asyncio.Protocol):
         self.close_reason = ""
         self.remote_ip = address[0]
 
-    # --- sending ------------------------------------------------------------------------------------------------------
+    # --- Sending ---
 
     def send(self, frame: bytes) -> int:
-        """The bytes it takes; 0: the queue is full. All frames of one turn of the loop leave in one write."""
+        """Queue a frame and return its encoded size, or 0 if the queue is full.
+
+        Writes are batched per loop iteration.
+        """
         if self.queued_bytes() + len(frame) > self._settings.buffer_bytes:
             return 0
         if not self._chunks:
@@ -221,22 +223,21 @@ class OutboundConnection(asyncio.Protocol):
         return self._chunks_bytes + (0 if self._transport is None else self._transport.get_write_buffer_size())
 
     def _flush(self) -> None:
-        """Hand over what waits, a portion at a time, until the transport has enough: its own buffer is slow when it
-        is long."""
+        """Write queued frames in chunks until the transport pauses, because a large asyncio buffer is slow."""
         if self._transport is None or self._transport.is_closing():
             return
-        at, count = 0, len(self._chunks)
-        while at < count and not self._paused:
-            portion: list[bytes] = []
-            portion_bytes = 0
-            while at < count and portion_bytes < _WRITE_CHUNK_BYTES:
-                portion.append(self._chunks[at])
-                portion_bytes += len(self._chunks[at])
-                at += 1
-            self._written_bytes += portion_bytes
-            self._chunks_bytes -= portion_bytes
-            self._transport.write(b"".join(portion))
-        del self._chunks[:at]
+        index, count = 0, len(self._chunks)
+        while index < count and not self._paused:
+            batch: list[bytes] = []
+            batch_bytes = 0
+            while index < count and batch_bytes < _WRITE_CHUNK_BYTES:
+                batch.append(self._chunks[index])
+                batch_bytes += len(self._chunks[index])
+                index += 1
+            self._written_bytes += batch_bytes
+            self._chunks_bytes -= batch_bytes
+            self._transport.write(b"".join(batch))
+        del self._chunks[:index]
         if self._closing and not self._chunks:
             self._transport.close()
 
@@ -251,31 +252,31 @@ class OutboundConnection(asyncio.Protocol):
             self._stall_timer = None
         self._flush()
 
-    def _watch_progress(self, taken_before: int) -> None:
-        """While much waits, something must leave within `silent_s`; else the connection is dialled anew."""
+    def _watch_progress(self, previously_sent: int) -> None:
+        """Abort the connection if writing is paused and no bytes were sent for `ack_timeout_s`."""
         if self._transport is None:
             return
-        taken = self._written_bytes - self._transport.get_write_buffer_size()
-        if taken == taken_before:
+        sent = self._written_bytes - self._transport.get_write_buffer_size()
+        if sent == previously_sent:
             self._fail(f"it took nothing for {self._settings.ack_timeout_s:g} s")
             return
-        self._stall_timer = self._loop.call_later(self._settings.ack_timeout_s, self._watch_progress, taken)
+        self._stall_timer = self._loop.call_later(self._settings.ack_timeout_s, self._watch_progress, sent)
 
-    # --- the life of the connection -----------------------------------------------------------------------------------
+    # --- Connection lifecycle ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's are not its subclasses
+        self._transport = cast("asyncio.Transport", transport)  # uvloop transports do not subclass it.
         self._transport.set_write_buffer_limits(high=_WRITE_CHUNK_BYTES)
         configure_keepalive(transport.get_extra_info("socket"), self._settings.ack_timeout_s)
         peername = transport.get_extra_info("peername")
-        if peername is None:  # reset between connecting and this call: a peer killed in that moment
+        if peername is None:  # The connection was reset before this callback ran.
             self._fail("it was gone as soon as it was connected to")
             return
         self.remote_ip = str(peername[0])
         if ipaddress.ip_address(self.remote_ip.partition("%")[0]).is_loopback:
             self._compress_above_bytes = self._settings.buffer_bytes
-        patience_s = self._settings.handshake_timeout_s
-        self._deadline = self._loop.call_later(patience_s, self._fail, f"it said no hello within {patience_s:g} s")
+        timeout_s = self._settings.handshake_timeout_s
+        self._deadline = self._loop.call_later(timeout_s, self._fail, f"it said no hello within {timeout_s:g} s")
         self._transport.write(handshake.encode_hello(self._callbacks.hello()))
 
     def data_received(self, data: bytes) -> None:
@@ -286,11 +287,11 @@ class OutboundConnection(asyncio.Protocol):
             read = self._reader.feed(data)
             if read is None:
                 return
-            theirs, rest = read
-            handshake.validate_hello(theirs, self._callbacks.hello(), self._peer, self._certificate())
-            refusal = self._callbacks.on_hello(theirs)
-            if refusal is not None or rest:
-                raise WireError("refused", refusal or "it spoke where only this peer speaks")
+            remote, rest = read
+            handshake.validate_hello(remote, self._callbacks.hello(), self._peer, self._certificate())
+            rejection = self._callbacks.on_hello(remote)
+            if rejection is not None or rest:
+                raise WireError("refused", rejection or "it spoke where only this peer speaks")
         except WireError as error:
             self._fail(str(error), error.code)
             return
@@ -308,13 +309,13 @@ class OutboundConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    async def drain_and_close(self, patience_s: float) -> None:
+    async def drain_and_close(self, timeout_s: float) -> None:
         if self._transport is None or self.lost.is_set():
             return
         self._closing = True
         self._flush()
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await self.lost.wait()
         except TimeoutError:
             self.abort()
@@ -322,30 +323,30 @@ class OutboundConnection(asyncio.Protocol):
     def _certificate(self) -> PeerId | None:
         if self._tls is None or self._transport is None:
             return None
-        shown = self._tls.verify(self._transport.get_extra_info("ssl_object"))
-        if shown is None:
+        peer = self._tls.verify(self._transport.get_extra_info("ssl_object"))
+        if peer is None:
             raise WireError("wrong_certificate", "its certificate is not that of a peer of this cluster")
-        return shown
+        return peer
 
-    def _fail(self, why: str, code: str = "unreachable") -> None:
-        self.close_reason = self.close_reason or why
+    def _fail(self, reason: str, code: str = "unreachable") -> None:
+        self.close_reason = self.close_reason or reason
         if self._transport is not None:
             self._transport.abort()
-        self._mark_closed(why, code)
+        self._mark_closed(reason, code)
 
-    def _mark_closed(self, why: str, code: str = "unreachable") -> None:
-        self.close_reason = self.close_reason or why
+    def _mark_closed(self, reason: str, code: str = "unreachable") -> None:
+        self.close_reason = self.close_reason or reason
         for timer in (self._deadline, self._stall_timer):
             if timer is not None:
                 timer.cancel()
         if not self.handshake_done.done():
             self.handshake_done.set_exception(WireError(code, self.close_reason))
-            self.handshake_done.exception()  # seen: nobody may be waiting any more
+            self.handshake_done.exception()  # Mark the exception as retrieved in case no task awaits it.
         self.lost.set()
 
 
 def _ip_literal(host: str) -> str:
-    """The host itself if it is an address, "" if it is a name still to be looked up."""
+    """Return `host` if it is an IP address, or "" if it is a name."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

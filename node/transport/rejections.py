@@ -1,7 +1,7 @@
-"""Counting and logging of connections that were turned away.
+"""Count and log rejected peer connections.
 
-Law: everything is counted; each address is logged once per reason and quarter of an hour, so that nobody outside can
-fill a log.
+Every rejection is counted. Each combination of address and reason is logged at most once per 15 minutes to prevent log
+flooding.
 """
 
 from collections import Counter, OrderedDict
@@ -17,11 +17,11 @@ log = structlog.get_logger(__name__)
 class RejectionLog:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        """By reason."""
+        """Number of rejections by reason code."""
         self._logged: OrderedDict[tuple[str, str], float] = OrderedDict()
 
-    def record(self, now: float, address: str, code: str, words: str) -> None:
-        """`now`: monotonic seconds."""
+    def record(self, now: float, address: str, code: str, detail: str) -> None:
+        """Record a rejection at monotonic time `now`."""
         self.counts[code] += 1
         key = (address, code)
         last = self._logged.get(key)
@@ -31,4 +31,4 @@ class RejectionLog:
         self._logged[key] = now
         if len(self._logged) > MAX_TRACKED:
             self._logged.popitem(last=False)
-        log.warning("transport.refused", address=address, why=code, detail=words)
+        log.warning("transport.refused", address=address, why=code, detail=detail)

@@ -1,4 +1,4 @@
-"""What the transport is told at its start."""
+"""Settings and callbacks of the peer transport."""
 
 import ssl
 from collections.abc import Callable
@@ -9,46 +9,44 @@ from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 
 Address = tuple[str, int]
-"""Host name or address, and port."""
+"""A host name or IP address, and a port."""
 
 
 class TransportSettings(msgspec.Struct, frozen=True):
     me: PeerId
     listen: Address
-    """Port 0: any free one (`Transport.port` tells which)."""
+    """The address to listen on. Port 0 selects a free port, available as `Transport.port`."""
     handshake_timeout_s: float = 5.0
-    """How long a connection may take to show who it is, TLS handshake included."""
+    """Time allowed for the handshake, including TLS."""
     connect_timeout_s: float = 2.0
-    """How long connecting may take before it is begun anew: after a cut, the kernel's own repeats come ever more
-    seldom."""
+    """Time before a connection attempt restarts. The kernel's SYN backoff would delay recovery after a partition."""
     ack_timeout_s: float = 5.0
-    """A connection whose other end acknowledges nothing for this long is given up."""
+    """A connection is closed if the remote side acknowledges nothing for this long."""
     buffer_bytes: int = 64 * 1024 * 1024
-    """Waiting to be sent to one peer; beyond it frames are dropped."""
+    """Size of the send queue for each peer. Frames are dropped when it is full."""
     compress_above_bytes: int = 4096
-    """Larger frames are deflated if that helps; never on loopback, where bytes cost less than deflating."""
+    """Larger frames are compressed, except on loopback connections."""
 
 
 class PeerTls(msgspec.Struct, frozen=True):
-    """Mutual TLS. `client()` is asked for each dialled connection, so that new certificate files are picked up."""
+    """Mutual TLS settings. `client()` is called for each connection so that rotated certificates take effect."""
 
     server: ssl.SSLContext
     client: Callable[[], ssl.SSLContext]
     verify: Callable[[ssl.SSLObject], PeerId | None]
-    """After the handshake: the id of the peer whose certificate it is; None if it is not that of a peer of this
-    cluster."""
+    """Returns the peer ID in the remote certificate, or None if it is not a peer of this cluster."""
 
 
 class TransportCallbacks(msgspec.Struct, frozen=True):
-    """Called on the loop, never from inside a call into the transport."""
+    """Callbacks that run on the event loop, never from inside a call to the transport."""
 
     hello: Callable[[], Hello]
-    """What this peer says of itself now."""
+    """Returns this peer's current handshake."""
     on_hello: Callable[[Hello], str | None]
-    """Another peer said hello: None to go on, or in words why not."""
+    """Checks a remote handshake. Returns None to accept it, or the reason for rejecting it."""
     on_frames: Callable[[PeerId, list[bytes]], None]
-    """Frames of one peer in the order it sent them, as many as came together."""
+    """Receives a batch of frames from one peer, in the order sent."""
     on_connected: Callable[[PeerId], None]
-    """From now on `send` reaches it."""
+    """Called when the outbound connection to a peer is established."""
     on_disconnected: Callable[[PeerId], None]
-    """From now on it does not; what was sent last may be lost."""
+    """Called when the outbound connection drops. Recently sent frames may be lost."""

@@ -1,7 +1,7 @@
-"""The local workers: threads and child processes that run handlers, and the pool that feeds them.
+"""The threads and child processes that run handlers.
 
-Law: every attempt given to the pool is reported exactly once, on the loop thread, and nothing a handler does or fails
-to do reaches the loop by any other way.
+Invariant: the outcome of every started attempt is reported exactly once, on the event-loop thread. A handler's errors
+reach the event loop in no other way.
 """
 
 from quorate.node.workers.pool import WorkerPool

@@ -1,7 +1,6 @@
-"""From the JSON arguments of an attempt to what its handler is called with.
+"""Decode an attempt's JSON arguments and resolve `$result` references.
 
-Law: a `$result` in the arguments is there, or the attempt fails by that name. Arguments without one, which is nearly
-all, cost no walk.
+Invariant: an unresolvable reference fails the attempt. Arguments without references are not traversed.
 """
 
 from collections.abc import Mapping
@@ -14,11 +13,11 @@ from quorate.scheduling.model.task import TaskId
 from quorate.scheduling.policy.graph import fill_results
 
 RESULT_MARKER = b'"$result'
-"""How it stands in JSON as it was re-encoded at submission, without escapes."""
+"""A byte search is reliable because arguments are re-encoded without escapes at submission."""
 
 
 def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
-    """Raises BadArguments when `args` is neither object nor array, graph.MissingResult, graph.TooDeep."""
+    """Decode arguments and substitute dependency results. Raises if they are not a JSON object or array."""
     value = msgspec.json.decode(args) if args else {}
     if RESULT_MARKER in args:
         value = fill_results(value, {task: msgspec.json.decode(result) for task, result in results.items()})

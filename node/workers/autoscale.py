@@ -1,23 +1,23 @@
-"""How many threads, and how much to hold ahead of them.
-
-Law: functions of what was observed; the lane acts on the answers.
-"""
+"""Pure heuristics for the thread count and the number of prefetched attempts."""
 
 GROW_DELAY_S = 0.02
-"""Work that waited this long for a thread without the queue moving on gets one more. Shorter waits are bursts of short
-tasks, which more threads would only slow down: they share one interpreter."""
+"""The pool grows when jobs wait this long.
+
+Shorter waits come from bursts of fast tasks, where more threads only add GIL contention.
+"""
 BUSY_LOAD_PER_CORE = 2.0
 BUSY_DELAY_FACTOR = 5
-"""On a machine with more runnable processes than this per core a new thread mostly adds contention: wait longer for
-it."""
+"""Multiplier for the grow delay when the load per core exceeds BUSY_LOAD_PER_CORE."""
 SLOW_HANDLER_MS = 5.0
-"""Handlers that take this long are given a thread at once: a queue of them does not move on by itself."""
+"""If handlers take this long on average, the pool grows without delay."""
 STALL_TIMEOUT_S = 1.0
 PROCESS_STALL_TIMEOUT_S = 10.0
-"""Work that waited this long while every worker was held is another peer's to run: it was claimed ahead of short tasks,
-and long ones came. A child process may take longer than a thread to be there at all."""
+"""Prefetched attempts are returned to the cluster after waiting this long for a worker.
+
+Child processes get a longer timeout because they start slowly.
+"""
 PREFETCH_MS = 10.0
-"""Work held ahead of the threads: enough to hide the round through the log, too little to keep from a free peer."""
+"""Amount of work to prefetch per thread. It hides the commit latency of a claim without starving idle peers."""
 MAX_PREFETCH = 256
 
 
@@ -26,16 +26,17 @@ def grow_delay_s(load_1min: float, cores: float) -> float:
 
 
 def threads_to_add(waiting: int, threads: int, threads_max: int) -> int:
-    """Doubling, so that a flood of blocking handlers has all threads within a few patiences."""
+    """Return how many threads to add. The count doubles so that the pool reaches its maximum quickly."""
     return max(0, min(waiting, max(1, threads), threads_max - threads))
 
 
 def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> int:
-    """Attempts worth holding beyond one per thread: about `AHEAD_MS` of work, none where tasks are long or their length
-    is unknown.
+    """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown.
 
-    mean_ms: moving mean of run times. stalled_ms: for how long waiting work has seen no thread become free, which tells
-    of a change to longer tasks before the mean does.
+    Args:
+        threads: Number of available threads.
+        mean_ms: Moving average of handler durations.
+        stalled_ms: Time that queued jobs have waited without progress. It reveals slower tasks before the average does.
     """
     if mean_ms is None:
         return 0
@@ -44,7 +45,7 @@ def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> in
 
 
 class MovingMean:
-    """Exponentially weighted; the first value counts in full."""
+    """An exponentially weighted moving average, initialized with the first sample."""
 
     __slots__ = ("_weight", "value")
 

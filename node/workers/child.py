@@ -1,9 +1,9 @@
-"""A child process that runs handlers of `isolation="process"`, one at a time: `python -m quorate.node.workers.child`.
+"""Entry point of a child process that runs `isolation="process"` handlers, one attempt at a time.
 
-Laws:
-- It does not outlive its parent: the kernel kills it with the thread that started it (Linux), and the end of its input
-  ends it.
-- Its own standard output is the errors' stream: whatever a handler prints, the line to the parent carries frames only.
+Invariants:
+- The child never outlives its parent. It exits when its input closes, and Linux kills it when the thread that started
+  it exits.
+- Standard output is redirected to standard error, so handler output cannot corrupt the pipe to the parent.
 """
 
 import ctypes
@@ -36,19 +36,19 @@ from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, TaskE
 
 PR_SET_PDEATHSIG = 1
 NO_ATTEMPT = -1
-"""In place of a fence, while no attempt runs."""
+"""The fence value while no attempt is running."""
 
 WorkItem = tuple[Attempt, Context]
 
 
 class ParentPipe:
-    """To the peer through the parent: a question goes out on the answers' pipe, its answer comes in with the commands.
+    """Sends RPC requests and outcomes to the parent process.
 
-    Invariant: one question at a time, and only of the attempt that runs.
+    Invariant: at most one request is outstanding, and it belongs to the running attempt.
     """
 
-    def __init__(self, answers: int) -> None:
-        self._output_fd = answers
+    def __init__(self, output_fd: int) -> None:
+        self._output_fd = output_fd
         self._write_lock = threading.Lock()
         self._call_lock = threading.Lock()
         self._responses: Queue[RpcResponse] = Queue(maxsize=1)
@@ -60,55 +60,55 @@ class ParentPipe:
     def channel_for(self, fence: int) -> "PipeChannel":
         return PipeChannel(self, fence)
 
-    def call(self, fence: int, question: RpcRequest) -> RpcResponse:
+    def call(self, fence: int, request: RpcRequest) -> RpcResponse:
         with self._call_lock:
             with self._write_lock:
                 if self._fence != fence:
                     return Refused("stale_fence", "this attempt has ended")
-                _write(self._output_fd, encode_frame(ChildRequest(question)))
-            # The parent answers every question, or ends; and then so do we.
+                _write(self._output_fd, encode_frame(ChildRequest(request)))
+            # No timeout is needed: the parent either responds or exits, which also ends this process.
             return self._responses.get()
 
-    def deliver(self, fence: int, answer: RpcResponse) -> None:
+    def deliver(self, fence: int, response: RpcResponse) -> None:
         if fence == self._fence:
-            self._responses.put(answer)
+            self._responses.put(response)
 
-    def end(self, ending: AttemptOutcome) -> None:
-        """A thread that a handler left behind asks nothing more."""
+    def end(self, outcome: AttemptOutcome) -> None:
+        """Report the outcome and reject further requests from threads that the handler left running."""
         with self._call_lock, self._write_lock:
             self._fence = NO_ATTEMPT
-            _write(self._output_fd, encode_frame(AttemptFinished(ending)))
+            _write(self._output_fd, encode_frame(AttemptFinished(outcome)))
 
 
 class PipeChannel:
-    """`Line` of one attempt."""
+    """The `RpcChannel` of one attempt in a child process."""
 
     def __init__(self, pipe: ParentPipe, fence: int) -> None:
         self._pipe = pipe
         self._fence = fence
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        return self._pipe.call(self._fence, question)
+    def call(self, request: RpcRequest) -> RpcResponse:
+        return self._pipe.call(self._fence, request)
 
 
 def main() -> None:
-    commands, answers = _detach_stdio()
-    hello = read_frame(commands, decode_to_child)
-    if not isinstance(hello, InitChild):
+    input_fd, output_fd = _detach_stdio()
+    init = read_frame(input_fd, decode_to_child)
+    if not isinstance(init, InitChild):
         return
-    _exit_with_parent(hello.parent)
-    sys.path[:] = hello.import_path
+    _exit_with_parent(init.parent)
+    sys.path[:] = init.import_path
     registry = HandlerRegistry()
-    _write(answers, encode_frame(ChildReady(_load_modules(registry, hello.modules))))
-    # One at a time: the parent sends the next attempt when this one has ended.
+    _write(output_fd, encode_frame(ChildReady(_load_modules(registry, init.modules))))
+    # The parent sends the next attempt only after the previous one has finished.
     work: Queue[WorkItem] = Queue(maxsize=1)
-    line = ParentPipe(answers)
-    listening = (commands, work, hello.staging, line)
-    threading.Thread(target=_listen, args=listening, name="quorate-commands", daemon=True).start()
+    pipe = ParentPipe(output_fd)
+    listener_args = (input_fd, work, init.staging, pipe)
+    threading.Thread(target=_listen, args=listener_args, name="quorate-commands", daemon=True).start()
     while True:
         attempt, context = work.get()
         context.started_at = time.monotonic()
-        line.end(_run_attempt(registry, attempt, context, hello.result_max_bytes))
+        pipe.end(_run_attempt(registry, attempt, context, init.result_max_bytes))
 
 
 def _run_attempt(
@@ -122,19 +122,19 @@ def _run_attempt(
     return invoke_handler(handler, attempt, context, result_max_bytes)
 
 
-def _listen(commands: int, work: "Queue[WorkItem]", rules: StagingSettings, line: ParentPipe) -> None:
-    """On a thread of its own, so that a busy handler is told, and a dead parent noticed."""
+def _listen(input_fd: int, work: "Queue[WorkItem]", settings: StagingSettings, pipe: ParentPipe) -> None:
+    """Read the parent's messages in a separate thread, so that signals and EOF are seen while a handler runs."""
     context: Context | None = None
     while True:
-        message = read_frame(commands, decode_to_child)
+        message = read_frame(input_fd, decode_to_child)
         match message:
             case RunAttempt(attempt):
-                context = Context(attempt, rules)
-                line.begin(context.raw_fence)
-                context.channel = line.channel_for(context.raw_fence)
+                context = Context(attempt, settings)
+                pipe.begin(context.raw_fence)
+                context.channel = pipe.channel_for(context.raw_fence)
                 work.put((attempt, context))
-            case ParentResponse(fence, answer):
-                line.deliver(fence, answer)
+            case ParentResponse(fence, response):
+                pipe.deliver(fence, response)
             case SignalAttempt(fence, cancelled, lost) if context is not None and context.raw_fence == fence:
                 if cancelled:
                     context.cancelled.set(cancelled)
@@ -154,20 +154,20 @@ def _load_modules(registry: HandlerRegistry, modules: list[str]) -> str:
 
 
 def _detach_stdio() -> tuple[int, int]:
-    """Copies that programs started by handlers do not inherit, with harmless ends in their place."""
-    commands, answers = os.dup(0), os.dup(1)
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
+    """Move the parent's pipes to non-inheritable descriptors and redirect standard input and output."""
+    input_fd, output_fd = os.dup(0), os.dup(1)
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(devnull, 0)
+    os.close(devnull)
     os.dup2(2, 1)
-    return commands, answers
+    return input_fd, output_fd
 
 
 def _exit_with_parent(parent: int) -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
-        # It died before the kernel was asked.
+        # The parent exited before prctl() took effect.
         os._exit(0)
 
 

@@ -1,7 +1,7 @@
-"""One attempt, from its JSON arguments to its ending, on the thread that calls.
+"""Run one attempt on the calling thread: decode and check the arguments, call the handler and encode the result.
 
-Law: it reads top to bottom and never raises: decode, check, call, encode; what goes wrong at a step is the attempt's
-failure, by a name of its own.
+Invariant: `invoke_handler` never raises. A failure in any step becomes the attempt's outcome, with a distinct error
+type.
 """
 
 import asyncio
@@ -22,25 +22,25 @@ from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError
 OWN_FILES = frozenset({__file__, asyncio.runners.__file__, asyncio.base_events.__file__})
 
 SNOOZE_REASON_MAX = 200
-"""Characters of why a handler snoozed: as much as the timeline shows."""
+"""Maximum length of a snooze reason on the timeline, in characters."""
 ENCODER = msgspec.json.Encoder()
 
 
 def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
-    """Runs the handler. An exception of an attempt that was told to stop is that stop, not a failure."""
+    """Run a handler and return the outcome. An exception after a stop request does not count as a failure."""
     context.definition = handler
     token = handlers_context.set_current(context)
     try:
-        unfit = _prepare_arguments(handler, attempt, context)
-        if unfit is not None:
-            return Failed(unfit, context.elapsed_ms)
-        returned = _call(handler, context)
-        result = _encode_result(returned, handler, result_max_bytes)
-    # Everything is caught, SystemExit and the like too: a worker outlives its handlers.
-    except BaseException as raised:  # noqa: BLE001
+        argument_error = _prepare_arguments(handler, attempt, context)
+        if argument_error is not None:
+            return Failed(argument_error, context.elapsed_ms)
+        value = _call(handler, context)
+        result = _encode_result(value, handler, result_max_bytes)
+    # Also catch SystemExit and similar exceptions, because the worker must survive.
+    except BaseException as exception:  # noqa: BLE001
         if context.stop_reason:
             return Returned(context.stop_reason)
-        return _outcome_from_exception(raised, context.elapsed_ms)
+        return _outcome_from_exception(exception, context.elapsed_ms)
     finally:
         handlers_context.reset_current(token)
     if isinstance(result, TaskError):
@@ -48,20 +48,20 @@ def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_
     return Succeeded(result, context.staged, context.elapsed_ms, context.effects)
 
 
-def _outcome_from_exception(raised: BaseException, ran_ms: int) -> AttemptOutcome:
-    """A handler may say how its attempt is to end; anything else is an error for the retry rule."""
-    if isinstance(raised, Snooze):
-        return Snoozed(round(raised.seconds * 1000), sanitize(str(raised.reason), SNOOZE_REASON_MAX))
-    error, kinds = to_task_error(raised, OWN_FILES), exception_class_names(raised)
-    if isinstance(raised, Fail):
-        return Failed(error, ran_ms, kinds, "fail")
-    if isinstance(raised, RetryAfter):
-        return Failed(error, ran_ms, kinds, "retry", round(raised.seconds * 1000))
-    return Failed(error, ran_ms, kinds)
+def _outcome_from_exception(exception: BaseException, elapsed_ms: int) -> AttemptOutcome:
+    """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
+    if isinstance(exception, Snooze):
+        return Snoozed(round(exception.seconds * 1000), sanitize(str(exception.reason), SNOOZE_REASON_MAX))
+    error, class_names = to_task_error(exception, OWN_FILES), exception_class_names(exception)
+    if isinstance(exception, Fail):
+        return Failed(error, elapsed_ms, class_names, "fail")
+    if isinstance(exception, RetryAfter):
+        return Failed(error, elapsed_ms, class_names, "retry", round(exception.seconds * 1000))
+    return Failed(error, elapsed_ms, class_names)
 
 
 def _prepare_arguments(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
-    """Fills in `context.args`; or what is wrong with them."""
+    """Set `context.args`, or return an error if the arguments are invalid."""
     try:
         context.args = arguments.decode_arguments(attempt.args, attempt.results)
         handler.check_arguments(context.args)
@@ -81,14 +81,14 @@ def _call(handler: Handler, context: Context) -> Any:
 
 
 def _call_async(handler: Handler, context: Context) -> Any:
-    """On an event loop of its own, in this thread; a stop cancels it, as asyncio code expects."""
+    """Run an async handler on a new event loop in this thread. A stop request cancels its asyncio task."""
 
     async def main() -> Any:
-        loop, me = asyncio.get_running_loop(), asyncio.current_task()
+        loop, main_task = asyncio.get_running_loop(), asyncio.current_task()
 
         def stop() -> None:
-            if me is not None and context.stop_reason:
-                loop.call_soon_threadsafe(me.cancel)
+            if main_task is not None and context.stop_reason:
+                loop.call_soon_threadsafe(main_task.cancel)
 
         context.notifier.set_listener(stop)
         try:
@@ -103,12 +103,12 @@ def _call_async(handler: Handler, context: Context) -> Any:
         return runner.run(main())
 
 
-def _encode_result(returned: Any, handler: Handler, max_bytes: int) -> bytes | TaskError:
+def _encode_result(value: Any, handler: Handler, max_bytes: int) -> bytes | TaskError:
     try:
-        result = ENCODER.encode(returned)
-    # The value is the user's: what the encoder says of it, whatever class the error has, is the message.
+        result = ENCODER.encode(value)
+    # Encoding a user-defined value can raise anything.
     except Exception as error:  # noqa: BLE001
-        problem = f"{handler.name} returned a {type(returned).__name__} that JSON cannot carry: {error}"
+        problem = f"{handler.name} returned a {type(value).__name__} that JSON cannot carry: {error}"
         return TaskError("ResultNotSerializable", problem[:500].encode("utf-8", "backslashreplace").decode())
     if len(result) > max_bytes:
         problem = f"the result of {handler.name} is {len(result)} bytes as JSON, at most {max_bytes}"

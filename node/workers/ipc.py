@@ -1,7 +1,6 @@
-"""What peer and child process say to each other: length, then msgpack.
+"""Length-prefixed msgpack messages between a peer and its child processes.
 
-Law: plain data both ways; no bytes from the other side are ever code. A frame's length is checked before memory is
-taken.
+Invariant: messages contain only data, never code, and a frame's length is checked before memory is allocated.
 """
 
 import os
@@ -15,12 +14,12 @@ from quorate.node.handlers.effects import StagingSettings
 from quorate.scheduling.model.task import Attempt, AttemptOutcome
 
 FRAME_MAX_BYTES = 256 * 1024 * 1024
-"""Far above what limits on arguments and results allow: a longer frame is a broken pipe, not a big task."""
+"""Far above the limits on arguments and results, so a longer frame indicates a corrupt stream."""
 _HEADER_BYTES = 4
 
 
 class InitChild(msgspec.Struct, frozen=True, tag=True):
-    """First word to a child. `parent`: the process id it must not outlive."""
+    """The first message to a child. `parent` is the PID of the process that the child must not outlive."""
 
     parent: int
     import_path: list[str]
@@ -34,7 +33,7 @@ class RunAttempt(msgspec.Struct, frozen=True, tag=True):
 
 
 class SignalAttempt(msgspec.Struct, frozen=True, tag=True):
-    """To the attempt that runs: told to stop."""
+    """Forwards the reasons of the `cancelled` and `lost` signals to the running attempt."""
 
     fence: int
     cancelled: str
@@ -42,7 +41,7 @@ class SignalAttempt(msgspec.Struct, frozen=True, tag=True):
 
 
 class ChildReady(msgspec.Struct, frozen=True, tag=True):
-    """From the child: its modules are loaded. `problem`: why not, "" if they are."""
+    """Sent by the child after importing its modules. `problem` is the import error, or "" on success."""
 
     problem: str
 
@@ -52,7 +51,7 @@ class AttemptFinished(msgspec.Struct, frozen=True, tag=True):
 
 
 class ChildRequest(msgspec.Struct, frozen=True, tag=True):
-    """From the attempt that runs to its peer; one at a time, and an `Answered` follows."""
+    """An RPC request from the running attempt. The child waits for the `ParentResponse` before sending another."""
 
     request: RpcRequest
 
@@ -74,8 +73,7 @@ def encode_frame(message: ToChild | FromChild) -> bytes:
 
 
 def read_frame(fd: int, decode: Callable[[bytes], T]) -> T | None:
-    """The next message, blocking; None at the end of the stream. Raises msgspec.DecodeError on what is no frame of
-    ours."""
+    """Block until the next message arrives, or return None at EOF. Raises msgspec.DecodeError for an invalid frame."""
     header = _read_exactly(fd, _HEADER_BYTES)
     if header is None:
         return None

@@ -1,7 +1,7 @@
-"""One attempt in the pool: what the loop thread and the worker thread both know of it.
+"""The state of one attempt that the event loop and a worker thread share.
 
-Law: fields above the line are written by the loop thread, those below it by the worker, each before it hands the run
-over.
+Invariant: the worker writes `started_at`, `ended_at`, `outcome` and `kill`, and the event loop writes the other fields.
+Each side writes its results before passing the job to the other.
 """
 
 import time
@@ -30,22 +30,25 @@ class WorkerJob:
         "started_at",
     )
 
-    def __init__(self, attempt: Attempt, handler: Handler, rules: StagingSettings, line: RpcChannel) -> None:
+    def __init__(self, attempt: Attempt, handler: Handler, settings: StagingSettings, channel: RpcChannel) -> None:
         self.attempt = attempt
         self.handler = handler
-        self.context = Context(attempt, rules)
-        self.context.channel = line
+        self.context = Context(attempt, settings)
+        self.context.channel = channel
         self.queued_at = time.monotonic()
         self.reported = False
-        """Its ending was told without waiting for it (out of time, pool stopped); whatever comes later is discarded."""
+        """Whether an outcome was reported early, on timeout or shutdown.
+
+        The handler's own outcome is then discarded.
+        """
         self.kill_requested = False
-        """Its child process is to be killed, whether or not it has begun."""
+        """Whether the child process must be killed, even if the attempt has not started yet."""
 
         self.started_at: float | None = None
         self.ended_at = 0.0
         self.outcome: AttemptOutcome | None = None
         self.kill: Kill | None = None
-        """Ends the child process, as long as it runs this attempt."""
+        """Kills the child process. It is set only while the child runs this attempt."""
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -58,10 +61,10 @@ class WorkerJob:
     def begin(self) -> None:
         self.started_at = self.context.started_at = time.monotonic()
 
-    def end(self, ending: AttemptOutcome) -> None:
+    def end(self, outcome: AttemptOutcome) -> None:
         self.ended_at = time.monotonic()
-        self.outcome = ending
+        self.outcome = outcome
 
     def timeout_at(self, now: float) -> float:
-        """When it is out of time; what has not begun cannot be before a whole timeout from now."""
+        """Return the monotonic time of the timeout. For a queued job, this is the earliest possible time."""
         return (now if self.started_at is None else self.started_at) + self.timeout_s

@@ -1,10 +1,10 @@
-"""The workers of one peer: implements the port `Work`.
+"""A peer's worker pool, which runs attempts in threads or child processes.
 
-Laws:
-- Every started attempt is reported exactly once, on the loop thread, never from inside `start`.
-- Out of time means reported at once. A handler that goes on regardless is written off: what it returns later is
-  discarded, its thread is replaced; with too many such threads the pool takes nothing more until some of them end.
-- The loop thread decides, the worker threads only work.
+Invariants:
+- Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
+- A timeout is reported immediately. If the handler keeps running, its thread is abandoned and replaced, and its result
+  is discarded. With too many abandoned threads, the pool rejects work until some exit.
+- The event-loop thread makes all decisions. Worker threads only run handlers.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Retur
 
 RESULT_MAX_BYTES = 256 * 1024
 MAX_ABANDONED_THREADS = 8
-"""Threads stuck in handlers that ignore their timeout: so many are replaced, one more closes the pool."""
+"""The pool rejects work while more threads than this are stuck in timed-out handlers."""
 KILL_AFTER_S = 1.0
-"""A child process told to stop has this long to clean up."""
+"""Grace period between asking a child process to stop and killing it."""
 STOP_NOTICE_S = 1.0
-"""Of the time a stopping peer has, this last part (or a fifth) is for handlers to end after they were told."""
+"""Handlers are cancelled this long before the shutdown grace period ends, capped at a fifth of that period."""
 HANDLER_MEAN_WEIGHT = 1 / 8
 NO_SAMPLES = MovingMean(HANDLER_MEAN_WEIGHT)
-"""Of a handler that has not ended here yet."""
+"""The mean duration of a handler that has not yet finished on this peer."""
 
 OnDone = Callable[[TaskId, int, AttemptOutcome], None]
 
@@ -41,16 +41,16 @@ log = structlog.get_logger("quorate.workers")
 
 
 class ThreadRunner:
-    """Runs attempts right here, on the worker's own thread."""
+    """Runs attempts directly on the worker thread."""
 
     def __init__(self, result_max_bytes: int) -> None:
         self._result_max_bytes = result_max_bytes
 
-    def run(self, run: WorkerJob) -> AttemptOutcome:
-        return invoke_handler(run.handler, run.attempt, run.context, self._result_max_bytes)
+    def run(self, job: WorkerJob) -> AttemptOutcome:
+        return invoke_handler(job.handler, job.attempt, job.context, self._result_max_bytes)
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because this runner holds no resources."""
 
 
 class WorkerPool:
@@ -66,18 +66,17 @@ class WorkerPool:
         result_max_bytes: int = RESULT_MAX_BYTES,
         staging: StagingSettings = DEFAULT_STAGING,
     ) -> None:
-        """To be made and used on the loop's thread. on_done: called there for each ended attempt, many in one turn of
-        the loop under load."""
+        """Create the pool on the event-loop thread. `on_done` is called there for each finished attempt."""
         shorten_switch_interval()
         self.max_jobs = max_threads + max_processes + 2 * MAX_PREFETCH
-        """Whoever starts more than this ignores `places`; they are returned."""
+        """Hard limit on queued and running jobs. Further attempts are returned to the cluster."""
         self._registry = registry
         self._staging = staging
         self._on_done = on_done
         self._loop = loop
         self.channel = EventLoopChannel(loop)
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
-        """Started and not yet reported."""
+        """Jobs whose outcome has not been reported yet."""
         self._means: dict[str, MovingMean] = {}
         self._stopping = False
         self._saturated = False
@@ -106,12 +105,12 @@ class WorkerPool:
         )
         self._threads.open()
 
-    # --- the port ---------------------------------------------------------------------------------------------------
+    # --- Starting and cancelling attempts ---
 
     def start(self, attempt: Attempt) -> None:
         handler = self._registry.get(attempt.handler, attempt.version)
         if handler is None and attempt.version and self._registry.get(attempt.handler) is not None:
-            # What this peer said of its versions has not reached everybody yet.
+            # The cluster may have an outdated list of this peer's handler versions.
             self._report_soon(attempt, Returned(f"this peer has no version {attempt.version} of {attempt.handler}"))
             return
         if handler is None:
@@ -120,29 +119,29 @@ class WorkerPool:
             )
             self._report_soon(attempt, Failed(error))
             return
-        why_not = self._unavailable_reason()
-        if why_not:
-            self._report_soon(attempt, Returned(why_not))
+        reason = self._unavailable_reason()
+        if reason:
+            self._report_soon(attempt, Returned(reason))
             return
-        run = WorkerJob(attempt, handler, self._staging, self.channel)
-        self._jobs[run.key] = run
-        self._pool_for(run).put(run)
+        job = WorkerJob(attempt, handler, self._staging, self.channel)
+        self._jobs[job.key] = job
+        self._pool_for(job).put(job)
         if attempt.timeout_ms:
-            self._schedule_timeout_check(run.queued_at + run.timeout_s)
+            self._schedule_timeout_check(job.queued_at + job.timeout_s)
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        run = self._jobs.get((task, fence))
-        if run is not None:
-            run.context.cancelled.set("cancelled")
-            self._kill_later(run)
+        job = self._jobs.get((task, fence))
+        if job is not None:
+            job.context.cancelled.set("cancelled")
+            self._kill_later(job)
 
     def notify_lease_lost(self) -> None:
-        for run in self._jobs.values():
-            run.context.lost.set("lost")
-            if run.context.stop_reason:
-                self._kill_later(run)
+        for job in self._jobs.values():
+            job.context.lost.set("lost")
+            if job.context.stop_reason:
+                self._kill_later(job)
 
-    # --- for the planner --------------------------------------------------------------------------------------------
+    # --- Capacity ---
 
     @property
     def threads_max(self) -> int:
@@ -150,7 +149,7 @@ class WorkerPool:
 
     @property
     def threads(self) -> int:
-        """Alive, those of written-off handlers included."""
+        """The number of live threads, including abandoned ones."""
         return self._threads.threads + self._processes.threads
 
     @property
@@ -159,12 +158,12 @@ class WorkerPool:
 
     @property
     def queued(self) -> int:
-        """Started, but no thread has taken them yet."""
+        """The number of attempts that are waiting for a thread."""
         return self._threads.queued + self._processes.queued
 
     @property
     def saturated(self) -> bool:
-        """Too many threads are stuck in handlers that ignore their time is over."""
+        """Whether the pool rejects work because too many threads are stuck in timed-out handlers."""
         return self._saturated
 
     @property
@@ -173,65 +172,67 @@ class WorkerPool:
 
     @property
     def prefetch(self) -> int:
-        """How many attempts are worth holding beyond one per thread; follows the run times."""
+        """The number of attempts to queue in addition to one per thread, based on recent durations."""
         return 0 if self._unavailable_reason() else self._threads.prefetch
 
     @property
     def slots(self) -> int:
-        """How many attempts to hold in all, running ones included."""
+        """The total number of attempts that the pool should hold, running or queued."""
         return 0 if self._unavailable_reason() else self.threads_max + self._threads.prefetch
 
     @property
     def capacity(self) -> int:
-        """How many more attempts to take now."""
+        """The number of free slots."""
         return max(0, self.slots - len(self._jobs))
 
     def slots_for(self, handler: str) -> int:
-        known = self._registry.get(handler)
-        if known is None or known.isolation == "process" or self._unavailable_reason():
+        definition = self._registry.get(handler)
+        if definition is None or definition.isolation == "process" or self._unavailable_reason():
             return self.slots
         return self.threads_max + self._threads.prefetch_for(self._means.get(handler, NO_SAMPLES))
 
     def mean_run_ms(self, handler: str) -> float | None:
-        """Moving mean of its run times here; None before its first end."""
+        """Return the moving average of a handler's duration, or None if it has not finished here yet."""
         mean = self._means.get(handler)
         return None if mean is None else mean.value
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- Draining and shutdown ---
 
     def take_queued(self) -> list[tuple[TaskId, int]]:
-        """Attempts no thread has taken yet: they are the caller's again and will not be reported."""
-        return [key for lane in (self._threads, self._processes) for key in self._take_queued_from(lane)]
+        """Remove and return the attempts that have not started. The pool reports no outcome for them."""
+        return [key for pool in (self._threads, self._processes) for key in self._take_queued_from(pool)]
 
-    def _take_queued_from(self, lane: ThreadPool) -> list[tuple[TaskId, int]]:
-        keys = [run.key for run in lane.take_queued()]
+    def _take_queued_from(self, pool: ThreadPool) -> list[tuple[TaskId, int]]:
+        keys = [job.key for job in pool.take_queued()]
         for key in keys:
             del self._jobs[key]
         self._update_idle()
         return keys
 
-    def _return_queued(self, lanes: Iterable[ThreadPool], why: str) -> None:
-        for lane in lanes:
-            for task, fence in self._take_queued_from(lane):
-                self._on_done(task, fence, Returned(why))
+    def _return_queued(self, pools: Iterable[ThreadPool], reason: str) -> None:
+        for pool in pools:
+            for task, fence in self._take_queued_from(pool):
+                self._on_done(task, fence, Returned(reason))
 
-    def _on_stalled(self, lane: ThreadPool) -> None:
-        self._return_queued((lane,), "no_free_thread")
+    def _on_stalled(self, pool: ThreadPool) -> None:
+        self._return_queued((pool,), "no_free_thread")
 
     async def stop(self, grace_s: float) -> None:
-        """Take nothing more; what is queued is returned, what runs may finish, and is told to stop shortly before
-        `grace_s` are over. After that it is returned as it is and child processes are killed. Within `grace_s`
-        everything started has been reported."""
+        """Shut down, reporting every attempt within `grace_s` seconds.
+
+        Queued attempts are returned immediately. Running attempts may finish and are cancelled shortly before the grace
+        period ends. Any that remain are then returned, and their child processes are killed.
+        """
         self._stopping = True
         self._return_queued((self._threads, self._processes), "draining")
         notice_s = min(STOP_NOTICE_S, grace_s / 5)
         if not await self._wait_until_idle(grace_s - notice_s):
-            for run in list(self._jobs.values()):
-                run.context.cancelled.set("draining")
+            for job in list(self._jobs.values()):
+                job.context.cancelled.set("draining")
             await self._wait_until_idle(notice_s)
-        for run in list(self._jobs.values()):
-            self._kill(run)
-            self._report_early(run, Returned("draining"))
+        for job in list(self._jobs.values()):
+            self._kill(job)
+            self._report_early(job, Returned("draining"))
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
         self._threads.close()
@@ -251,7 +252,7 @@ class WorkerPool:
         if not self._jobs:
             self._idle.set()
 
-    # --- inside -----------------------------------------------------------------------------------------------------
+    # --- Reporting ---
 
     def _unavailable_reason(self) -> str:
         if self._stopping:
@@ -260,39 +261,39 @@ class WorkerPool:
             return "full"
         return "saturated" if self._saturated else ""
 
-    def _pool_for(self, run: WorkerJob) -> ThreadPool:
-        return self._processes if run.handler.isolation == "process" else self._threads
+    def _pool_for(self, job: WorkerJob) -> ThreadPool:
+        return self._processes if job.handler.isolation == "process" else self._threads
 
     def _isolated_modules(self) -> list[str]:
         return sorted({handler.function.__module__ for handler in self._registry if handler.isolation == "process"})
 
-    def _report_soon(self, attempt: Attempt, ending: AttemptOutcome) -> None:
-        self._loop.call_soon(self._on_done, attempt.task, attempt.fence, ending)
+    def _report_soon(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        self._loop.call_soon(self._on_done, attempt.task, attempt.fence, outcome)
 
-    def _report_early(self, run: WorkerJob, ending: AttemptOutcome) -> None:
-        """Without waiting for the run to end."""
-        run.reported = True
-        del self._jobs[run.key]
-        if run.handler.isolation == "thread":
+    def _report_early(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
+        """Report an outcome while the handler is still running."""
+        job.reported = True
+        del self._jobs[job.key]
+        if job.handler.isolation == "thread":
             self._threads.abandon_thread()
             self._update_saturation()
-        self._on_done(run.attempt.task, run.attempt.fence, ending)
+        self._on_done(job.attempt.task, job.attempt.fence, outcome)
         self._update_idle()
 
-    def _on_finished(self, run: WorkerJob) -> None:
-        if run.reported:
-            if run.handler.isolation == "thread":
+    def _on_finished(self, job: WorkerJob) -> None:
+        if job.reported:
+            if job.handler.isolation == "thread":
                 self._threads.reclaim_thread()
                 self._update_saturation()
             return
-        del self._jobs[run.key]
-        if run.started_at is not None:
-            mean = self._means.get(run.handler.name)
+        del self._jobs[job.key]
+        if job.started_at is not None:
+            mean = self._means.get(job.handler.name)
             if mean is None:
-                mean = self._means[run.handler.name] = MovingMean(HANDLER_MEAN_WEIGHT)
-            mean.add((run.ended_at - run.started_at) * 1000)
-        if run.outcome is not None:
-            self._on_done(run.attempt.task, run.attempt.fence, run.outcome)
+                mean = self._means[job.handler.name] = MovingMean(HANDLER_MEAN_WEIGHT)
+            mean.add((job.ended_at - job.started_at) * 1000)
+        if job.outcome is not None:
+            self._on_done(job.attempt.task, job.attempt.fence, job.outcome)
         if not self._jobs:
             self._idle.set()
 
@@ -312,10 +313,10 @@ class WorkerPool:
         )
         self._return_queued((self._threads, self._processes), "saturated")
 
-    # --- time -------------------------------------------------------------------------------------------------------
+    # --- Timeouts ---
 
     def _schedule_timeout_check(self, at: float) -> None:
-        """One timer for all: with equal timeouts a start never sets it anew."""
+        """Move the shared timer forward if necessary. With equal timeouts, a new attempt never reschedules it."""
         if at >= self._timeout_at:
             return
         if self._timeout_timer is not None:
@@ -326,26 +327,27 @@ class WorkerPool:
     def _check_timeouts(self) -> None:
         self._timeout_timer, self._timeout_at = None, float("inf")
         now = time.monotonic()
-        for run in list(self._jobs.values()):
-            if run.started_at is not None and run.timeout_at(now) <= now:
-                self._time_out(run)
-        next_at = min((run.timeout_at(now) for run in self._jobs.values()), default=float("inf"))
+        for job in list(self._jobs.values()):
+            if job.started_at is not None and job.timeout_at(now) <= now:
+                self._time_out(job)
+        next_at = min((job.timeout_at(now) for job in self._jobs.values()), default=float("inf"))
         if next_at < float("inf"):
             self._schedule_timeout_check(next_at)
 
-    def _time_out(self, run: WorkerJob) -> None:
-        run.context.cancelled.set("timeout")
-        self._kill_later(run)
-        error = TaskError("TimeoutError", f"{run.handler.name} did not end within its {run.timeout_s:g} s")
-        self._report_early(run, Failed(error, round(run.timeout_s * 1000)))
+    def _time_out(self, job: WorkerJob) -> None:
+        job.context.cancelled.set("timeout")
+        self._kill_later(job)
+        error = TaskError("TimeoutError", f"{job.handler.name} did not end within its {job.timeout_s:g} s")
+        self._report_early(job, Failed(error, round(job.timeout_s * 1000)))
 
-    def _kill_later(self, run: WorkerJob) -> None:
-        if run.handler.isolation == "process":
-            self._loop.call_later(KILL_AFTER_S, self._kill, run)
+    def _kill_later(self, job: WorkerJob) -> None:
+        if job.handler.isolation == "process":
+            self._loop.call_later(KILL_AFTER_S, self._kill, job)
 
-    def _kill(self, run: WorkerJob) -> None:
-        # Invariant: set before looking at `kill`, which the worker sets before it looks at this: one sees the other.
-        run.kill_requested = True
-        kill = run.kill
+    def _kill(self, job: WorkerJob) -> None:
+        # Invariant: this sets the flag and then reads `kill`. The worker does the reverse, so one sees the other's
+        # write.
+        job.kill_requested = True
+        kill = job.kill
         if kill is not None:
             kill()

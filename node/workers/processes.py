@@ -1,8 +1,10 @@
-"""Child processes from the peer's side: one per worker thread of the process lane.
+"""Manage the child processes that run isolated handlers, one per worker thread.
 
-Law: a child runs one attempt at a time and can be ended at any moment: its death is an attempt's ending like any other,
-and the next attempt gets a fresh child. Only the worker thread reads; whoever tells or kills takes the lock and finds
-the attempt still running, or does nothing.
+Invariants:
+- A child runs one attempt at a time and can be killed at any moment. Its exit becomes that attempt's outcome, and the
+  next attempt gets a new child.
+- Only the worker thread reads from the child. Other threads signal or kill it under the lock, and only if the same
+  attempt is still running.
 """
 
 import os
@@ -36,19 +38,18 @@ from quorate.node.workers.job import WorkerJob
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded, TaskError
 
 START_TIMEOUT_S = 60.0
-"""Importing the handlers' modules may take long; a child that is not ready by then is killed and the attempt given
-back."""
+"""Time allowed for a child to import the handler modules. After that it is killed and the attempt fails."""
 
 
 class ChildDiedError(Exception):
-    """The child ended without an answer."""
+    """The child process exited without reporting an outcome."""
 
 
 class ChildProcess:
-    """One process, ready for attempts."""
+    """A child process and the pipes to it."""
 
     def __init__(self, modules: list[str], result_max_bytes: int, staging: StagingSettings) -> None:
-        """Starts it and waits until its modules are loaded. Raises OSError, ChildDied."""
+        """Start the child and wait until it has imported its modules. Raises OSError or ChildDiedError."""
         self._staging = staging
         self._lock = threading.Lock()
         self._current_job: WorkerJob | None = None
@@ -58,8 +59,7 @@ class ChildProcess:
             stdout=subprocess.PIPE,
             bufsize=0,
             env=_environment(),
-            # Its own group: an interrupt from the keyboard is the peer's to handle, and killing takes what the handler
-            # started along.
+            # A separate process group shields the child from Ctrl-C and lets us kill its descendants.
             start_new_session=True,
         )
         if self._process.stdin is None or self._process.stdout is None:
@@ -72,77 +72,80 @@ class ChildProcess:
             self.close()
             raise
 
-    def _initialize(self, hello: InitChild) -> None:
-        self._write(encode_frame(hello))
+    def _initialize(self, init: InitChild) -> None:
+        self._write(encode_frame(init))
         if not _is_ready(self._read_fd, select.POLLIN, START_TIMEOUT_S):
             raise ChildDiedError(f"it was not ready within {START_TIMEOUT_S:.0f} s")
-        answer = read_frame(self._read_fd, decode_from_child)
-        if not isinstance(answer, ChildReady):
+        message = read_frame(self._read_fd, decode_from_child)
+        if not isinstance(message, ChildReady):
             raise ChildDiedError(f"it did not start: {self._describe_exit()}")
-        if answer.problem:
-            raise ChildDiedError(answer.problem)
+        if message.problem:
+            raise ChildDiedError(message.problem)
 
-    def run(self, run: WorkerJob) -> AttemptOutcome:
-        """Raises ChildDied."""
-        begin = encode_frame(RunAttempt(run.attempt))
+    def run(self, job: WorkerJob) -> AttemptOutcome:
+        """Run an attempt in the child and serve its RPC requests. Raises ChildDiedError."""
+        begin = encode_frame(RunAttempt(job.attempt))
         with self._lock:
-            self._current_job = run
-        run.kill = lambda: self._kill(run)
-        run.context.notifier.set_listener(lambda: self._forward_signals(run))
+            self._current_job = job
+        job.kill = lambda: self._kill(job)
+        job.context.notifier.set_listener(lambda: self._forward_signals(job))
         try:
-            if run.kill_requested:
-                self._kill(run)
+            if job.kill_requested:
+                self._kill(job)
             with self._lock:
                 self._write(begin)
-            # What was told while the lock was taken for writing.
-            self._forward_signals(run)
-            answer = read_frame(self._read_fd, decode_from_child)
-            while isinstance(answer, ChildRequest):
-                self._forward_request(run, answer)
-                answer = read_frame(self._read_fd, decode_from_child)
+            # Forward any signal that was set while the lock was held.
+            self._forward_signals(job)
+            message = read_frame(self._read_fd, decode_from_child)
+            while isinstance(message, ChildRequest):
+                self._forward_request(job, message)
+                message = read_frame(self._read_fd, decode_from_child)
         except (OSError, msgspec.DecodeError) as error:
             raise ChildDiedError(str(error)) from error
         finally:
-            run.context.notifier.clear_listener()
-            run.kill = None
+            job.context.notifier.clear_listener()
+            job.kill = None
             with self._lock:
                 self._current_job = None
-        if isinstance(answer, AttemptFinished):
-            return self._verify_outcome(run, answer.outcome)
+        if isinstance(message, AttemptFinished):
+            return self._verify_outcome(job, message.outcome)
         raise ChildDiedError(self._describe_exit())
 
-    def _forward_request(self, run: WorkerJob, asked: ChildRequest) -> None:
-        answered = encode_frame(
-            ParentResponse(run.context.raw_fence, run.context.channel.call(_bind_to_attempt(run, asked.request)))
+    def _forward_request(self, job: WorkerJob, message: ChildRequest) -> None:
+        response = encode_frame(
+            ParentResponse(job.context.raw_fence, job.context.channel.call(_bind_to_attempt(job, message.request)))
         )
         with self._lock:
-            self._write(answered)
-        # What was told while the lock was taken for writing.
-        self._forward_signals(run)
+            self._write(response)
+        # Forward any signal that was set while the lock was held.
+        self._forward_signals(job)
 
-    def _verify_outcome(self, run: WorkerJob, ending: AttemptOutcome) -> AttemptOutcome:
-        """A child runs the user's code: what it says was staged is looked at again here."""
-        if not isinstance(ending, Succeeded):
-            return ending
-        refusal = verify_child_effects(run.attempt, self._staging, ending.staged, ending.effects)
-        return Failed(TaskError("StagedRefused", refusal, "forbidden"), ending.ran_ms) if refusal else ending
+    def _verify_outcome(self, job: WorkerJob, outcome: AttemptOutcome) -> AttemptOutcome:
+        """Recheck staged effects, because user code in the child could have bypassed validation."""
+        if not isinstance(outcome, Succeeded):
+            return outcome
+        denial = verify_child_effects(job.attempt, self._staging, outcome.staged, outcome.effects)
+        return Failed(TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms) if denial else outcome
 
     def close(self) -> None:
-        """Killed, with everything in its process group."""
+        """Kill the child's process group and close the pipes."""
         self._kill_group()
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
         self._process.wait()
 
-    def _forward_signals(self, run: WorkerJob) -> None:
-        """From any thread; never blocks. A message this short is written whole or not at all (POSIX: PIPE_BUF), and not
-        at all only to a child so stuck that nothing but killing helps."""
-        context = run.context
+    def _forward_signals(self, job: WorkerJob) -> None:
+        """Send the attempt's cancellation signals to the child without blocking. Any thread may call this.
+
+        The message is smaller than PIPE_BUF, so the write is atomic (POSIX). It fails only if the child has stopped
+        reading and must be killed anyway.
+        """
+        context = job.context
         if not (context.cancelled or context.lost) or not self._lock.acquire(blocking=False):
             return
         try:
-            if self._current_job is run:
+            if self._current_job is job:
                 os.write(
                     self._write_fd,
                     encode_frame(SignalAttempt(context.raw_fence, context.cancelled.reason, context.lost.reason)),
@@ -152,9 +155,9 @@ class ChildProcess:
         finally:
             self._lock.release()
 
-    def _kill(self, run: WorkerJob) -> None:
+    def _kill(self, job: WorkerJob) -> None:
         with self._lock:
-            if self._current_job is run:
+            if self._current_job is job:
                 self._kill_group()
 
     def _kill_group(self) -> None:
@@ -182,7 +185,7 @@ class ChildProcess:
 
 
 class ProcessRunner:
-    """Runs attempts in a child of its own, started at the first one and replaced when it dies."""
+    """Runs attempts in a child process, which starts on first use and is replaced if it dies."""
 
     def __init__(self, modules: Callable[[], list[str]], result_max_bytes: int, staging: StagingSettings) -> None:
         self._modules = modules
@@ -190,20 +193,20 @@ class ProcessRunner:
         self._staging = staging
         self._child: ChildProcess | None = None
 
-    def run(self, run: WorkerJob) -> AttemptOutcome:
+    def run(self, job: WorkerJob) -> AttemptOutcome:
         try:
             if self._child is None:
                 self._child = ChildProcess(self._modules(), self._result_max_bytes, self._staging)
         except (OSError, ChildDiedError) as error:
-            return Failed(TaskError("ProcessDied", f"no child process for {run.handler.name}: {error}"))
-        if run.context.cancelled:
-            return Returned(run.context.cancelled.reason)
+            return Failed(TaskError("ProcessDied", f"no child process for {job.handler.name}: {error}"))
+        if job.context.cancelled:
+            return Returned(job.context.cancelled.reason)
         try:
-            return self._child.run(run)
+            return self._child.run(job)
         except ChildDiedError as died:
             self.close()
-            stop = run.context.stop_reason
-            return Returned(stop) if stop else Failed(TaskError("ProcessDied", str(died)))
+            stop_reason = job.context.stop_reason
+            return Returned(stop_reason) if stop_reason else Failed(TaskError("ProcessDied", str(died)))
 
     def close(self) -> None:
         if self._child is not None:
@@ -211,24 +214,24 @@ class ProcessRunner:
             self._child = None
 
 
-def _bind_to_attempt(run: WorkerJob, question: RpcRequest) -> RpcRequest:
-    """The child speaks for the attempt it runs, and for no other."""
-    if isinstance(question, GetValue | GetDefaults | AwaitGrant):
-        return question
-    if isinstance(question, Acquire | Release | Withdraw):
-        return msgspec.structs.replace(question, lease=run.attempt.owner_id)
-    return msgspec.structs.replace(question, task=run.attempt.task, fence=run.attempt.fence)
+def _bind_to_attempt(job: WorkerJob, request: RpcRequest) -> RpcRequest:
+    """Overwrite the attempt identity in a request, so that a child cannot act for another attempt."""
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant):
+        return request
+    if isinstance(request, Acquire | Release | Withdraw):
+        return msgspec.structs.replace(request, lease=job.attempt.owner_id)
+    return msgspec.structs.replace(request, task=job.attempt.task, fence=job.attempt.fence)
 
 
-def _is_ready(fd: int, event: int, within_s: float) -> bool:
-    """poll, because select knows no descriptor above 1,023, and a busy peer has them."""
+def _is_ready(fd: int, event: int, timeout_s: float) -> bool:
+    """Wait for an event on a descriptor. This uses poll() because select() cannot handle descriptors above 1,023."""
     poller = select.poll()
     poller.register(fd, event)
-    return bool(poller.poll(within_s * 1000))
+    return bool(poller.poll(timeout_s * 1000))
 
 
 def _environment() -> dict[str, str]:
-    """Where the child finds us; it takes over the whole import path with its first message."""
-    home = str(Path(quorate.__file__).parent.parent)
-    old = os.environ.get("PYTHONPATH")
-    return {**os.environ, "PYTHONPATH": os.pathsep.join([home, old] if old else [home])}
+    """Return an environment in which the child can import Quorate. `InitChild` then sets the full import path."""
+    package_root = str(Path(quorate.__file__).parent.parent)
+    inherited = os.environ.get("PYTHONPATH")
+    return {**os.environ, "PYTHONPATH": os.pathsep.join([package_root, inherited] if inherited else [package_root])}

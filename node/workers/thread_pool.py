@@ -1,7 +1,7 @@
-"""A lane: threads of one kind, and the queue they take attempts from.
+"""An autoscaling thread pool with a priority-ordered job queue.
 
-Law: every decision is the loop thread's; a worker thread only takes, runs, and says done. Taking a run from the queue
-is the one hand-over that both sides may try, and the queue gives it to one of them.
+Invariant: the event-loop thread makes all decisions. Worker threads only dequeue jobs, run them and report completion.
+Both sides may try to dequeue a job, and the queue gives it to exactly one.
 """
 
 import asyncio
@@ -19,16 +19,16 @@ from quorate.node.workers.job import WorkerJob
 from quorate.scheduling.model.task import AttemptOutcome, Returned
 
 SHRINK_AFTER_S = 10.0
-"""Threads that a whole span of this length had no use for are let go."""
+"""Threads that were not needed for this long are stopped."""
 MEAN_WEIGHT = 1 / 16
 CORES = detect_resources().cpus
-"""Of the container, if it has fewer than the machine."""
+"""CPUs available to this process, after container limits."""
 
 
 class JobRunner(Protocol):
-    """What one worker thread runs attempts with."""
+    """Runs jobs for one worker thread."""
 
-    def run(self, run: WorkerJob) -> AttemptOutcome: ...
+    def run(self, job: WorkerJob) -> AttemptOutcome: ...
 
     def close(self) -> None: ...
 
@@ -40,32 +40,35 @@ class ThreadPool:
         threads_min: int,
         threads_max: int,
         make_runner: Callable[[], JobRunner],
-        ended: Callable[[WorkerJob], None],
-        stuck: Callable[["ThreadPool"], None],
-        stuck_after_s: float,
+        on_finished: Callable[[WorkerJob], None],
+        on_stalled: Callable[["ThreadPool"], None],
+        stall_timeout_s: float,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """ended: called on the loop thread, once for each run that was put and not taken back. stuck: called there when
-        runs have waited for `stuck_after_s` and no thread became free."""
+        """Create a pool without starting its threads.
+
+        `on_finished` is called once for each job that a thread dequeued. `on_stalled` is called when queued jobs have
+        waited `stall_timeout_s` without a thread becoming free. Both run on the event loop.
+        """
         self.threads_max = threads_max
         self.threads = 0
         self.abandoned = 0
-        """Threads whose handler ignores that its time is over."""
+        """Number of threads whose handler is still running after its timeout."""
         self.mean_ms = MovingMean(MEAN_WEIGHT)
         self._name = name
         self._threads_min = threads_min
         self._make_runner = make_runner
-        self._on_finished = ended
-        self._on_stalled = stuck
-        self._stall_timeout_s = stuck_after_s
+        self._on_finished = on_finished
+        self._on_stalled = on_stalled
+        self._stall_timeout_s = stall_timeout_s
         self._loop = loop
-        # SimpleQueue knows no bound; the pool keeps it (`held_max`).
+        # SimpleQueue is unbounded. `WorkerPool.max_jobs` limits its size.
         self._queue: SimpleQueue[WorkerJob | None] = SimpleQueue[WorkerJob | None]()
         self._outstanding = 0
         self._exiting = 0
-        """Exit marks in the queue."""
+        """Number of threads that were asked to exit and have not done so yet."""
         self._done: deque[WorkerJob | None] = deque()
-        """From the workers; None: a thread has left. Never longer than runs and threads together."""
+        """Finished jobs, and None for each exited thread. The job and thread counts bound its length."""
         self._drain_scheduled = False
         self._progress_at = time.monotonic()
         self._finished_count = 0
@@ -75,11 +78,11 @@ class ThreadPool:
         self._shrink_timer: asyncio.TimerHandle | None = None
         self._closed = False
 
-    # --- seen from the pool -----------------------------------------------------------------------------------------
+    # --- Interface for WorkerPool ---
 
     @property
     def healthy(self) -> int:
-        """Threads that take work."""
+        """The number of threads that are neither abandoned nor exiting."""
         return self.threads - self.abandoned - self._exiting
 
     @property
@@ -88,7 +91,7 @@ class ThreadPool:
 
     @property
     def outstanding(self) -> int:
-        """Put and not yet ended, runs of stray threads not counted."""
+        """The number of queued and running jobs, excluding those on abandoned threads."""
         return self._outstanding - self.abandoned
 
     @property
@@ -100,51 +103,53 @@ class ThreadPool:
         return self.prefetch_for(self.mean_ms)
 
     def prefetch_for(self, mean_ms: MovingMean) -> int:
-        """Attempts of such a length worth holding beyond one per thread."""
+        """Return how many jobs with this mean duration to queue in addition to the running ones."""
         stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self.queued else 0.0
         return prefetch_count(max(1, self.healthy), mean_ms.value, stalled_ms)
 
     def open(self) -> None:
         self._add_threads(self._threads_min)
 
-    def put(self, run: WorkerJob) -> None:
-        """Behind those that wait, or before those of less priority."""
-        passed = self._take_lower_priority(run) if run.attempt.priority > 0 and self.queued else []
+    def put(self, job: WorkerJob) -> None:
+        """Enqueue a job. A job with a positive priority goes ahead of lower-priority jobs."""
+        displaced = self._take_lower_priority(job) if job.attempt.priority > 0 and self.queued else []
         self._outstanding += 1
         self._peak = max(self._peak, self.outstanding)
         if self.outstanding <= self.healthy:
-            self._progress_at = run.queued_at
+            self._progress_at = job.queued_at
         else:
             self._request_thread()
-        for waiting in (run, *passed):
+        for waiting in (job, *displaced):
             self._queue.put(waiting)
 
-    def _take_lower_priority(self, run: WorkerJob) -> list[WorkerJob]:
-        """Out of the queue, still outstanding. Few wait: no more than `AHEAD_MAX`."""
+    def _take_lower_priority(self, job: WorkerJob) -> list[WorkerJob]:
+        """Dequeue the jobs that `job` overtakes, for the caller to requeue. Prefetch limits keep the queue short."""
         waiting = self.take_queued()
         self._outstanding += len(waiting)
-        split = next((n for n, one in enumerate(waiting) if one.attempt.priority < run.attempt.priority), len(waiting))
-        for one in waiting[:split]:
-            self._queue.put(one)
+        split = next(
+            (n for n, other in enumerate(waiting) if other.attempt.priority < job.attempt.priority), len(waiting)
+        )
+        for other in waiting[:split]:
+            self._queue.put(other)
         return waiting[split:]
 
     def take_queued(self) -> list[WorkerJob]:
-        """Everything no thread has taken yet, oldest first."""
+        """Remove and return all jobs that have not started, in queue order."""
         taken: list[WorkerJob] = []
         for _ in range(self._queue.qsize()):
             try:
-                run = self._queue.get_nowait()
+                job = self._queue.get_nowait()
             except Empty:
                 break
-            if run is None:
+            if job is None:
                 self._queue.put(None)
             else:
-                taken.append(run)
+                taken.append(job)
         self._outstanding -= len(taken)
         return taken
 
     def abandon_thread(self) -> None:
-        """The thread of one run counts no longer; another takes its place when there is work."""
+        """Stop counting one stuck thread as available, and replace it if jobs are waiting."""
         self.abandoned += 1
         if self.queued:
             self._request_thread()
@@ -153,14 +158,14 @@ class ThreadPool:
         self.abandoned -= 1
 
     def close(self) -> None:
-        """Threads leave when they are free. What is in the queue was taken back before."""
+        """Ask all threads to exit after their current job. Call `take_queued` first."""
         self._closed = True
         for timer in (self._backlog_timer, self._shrink_timer):
             if timer is not None:
                 timer.cancel()
         self._stop_threads(self.threads - self._exiting)
 
-    # --- threads that grow and shrink -------------------------------------------------------------------------------
+    # --- Autoscaling ---
 
     def _request_thread(self) -> None:
         if self._closed:
@@ -180,13 +185,13 @@ class ThreadPool:
         self._backlog_timer = self._loop.call_later(delay_s, self._check_backlog)
 
     def _check_backlog(self) -> None:
-        """Has what waited when the check was set still not been taken?"""
+        """Add threads if the jobs that were queued when this check was scheduled are still waiting."""
         self._backlog_timer = None
-        ended_then, waiting_then = self._backlog_baseline
+        finished_before, queued_before = self._backlog_baseline
         waiting = self.queued
         if not waiting or self._closed:
             return
-        if self._finished_count - ended_then < waiting_then:
+        if self._finished_count - finished_before < queued_before:
             self._add_threads(threads_to_add(waiting, self.healthy, self.threads_max))
         if time.monotonic() - self._progress_at >= self._stall_timeout_s and self.healthy >= self.threads_max:
             self._on_stalled(self)
@@ -196,7 +201,7 @@ class ThreadPool:
     def _add_threads(self, count: int) -> None:
         for _ in range(count):
             self.threads += 1
-            # A daemon, because a handler that never returns must not keep the process from ending.
+            # Daemon threads let the process exit even if a handler never returns.
             threading.Thread(target=self._run_worker, name=f"quorate-{self._name}-{self.threads}", daemon=True).start()
         if self.threads > self._threads_min and self._shrink_timer is None and not self._closed:
             self._peak = self.outstanding
@@ -215,25 +220,25 @@ class ThreadPool:
             self._exiting += 1
             self._queue.put(None)
 
-    # --- the worker threads, and back -------------------------------------------------------------------------------
+    # --- Worker threads and completion ---
 
     def _run_worker(self) -> None:
         runner = self._make_runner()
         take = self._queue.get
-        while (run := take()) is not None:
-            stop = run.context.stop_reason
-            if stop:
-                run.end(Returned(stop))
+        while (job := take()) is not None:
+            stop_reason = job.context.stop_reason
+            if stop_reason:
+                job.end(Returned(stop_reason))
             else:
-                run.begin()
-                run.end(runner.run(run))
-            self._notify_loop(run)
-            del run
+                job.begin()
+                job.end(runner.run(job))
+            self._notify_loop(job)
+            del job
         runner.close()
         self._notify_loop(None)
 
     def _notify_loop(self, done: WorkerJob | None) -> None:
-        """One wake-up of the loop for a whole burst: who finds the flag set knows that `_drain` has yet to run."""
+        """Queue a completion. A burst of completions wakes the event loop only once."""
         self._done.append(done)
         if self._drain_scheduled:
             return
@@ -241,29 +246,29 @@ class ThreadPool:
         try:
             self._loop.call_soon_threadsafe(self._drain)
         except RuntimeError:
-            # The loop is closed: the peer is gone, and nobody is left to be told.
+            # The event loop is already closed.
             return
 
     def _drain(self) -> None:
-        # Invariant: cleared before the first look, so that whatever is appended after it wakes the loop again.
+        # Invariant: the flag is cleared before draining, so that any later completion schedules another drain.
         self._drain_scheduled = False
         self._progress_at = time.monotonic()
         for _ in range(len(self._done)):
-            run = self._done.popleft()
-            if run is None:
+            job = self._done.popleft()
+            if job is None:
                 self.threads -= 1
                 self._exiting -= 1
                 continue
             try:
-                self._finish_job(run)
+                self._finish_job(job)
             except BaseException:
-                # One report that raises must not cost the others theirs.
+                # Deliver the remaining completions even though this callback failed.
                 self._loop.call_soon(self._drain)
                 raise
 
-    def _finish_job(self, run: WorkerJob) -> None:
+    def _finish_job(self, job: WorkerJob) -> None:
         self._outstanding -= 1
         self._finished_count += 1
-        if run.started_at is not None and not run.reported:
-            self.mean_ms.add((run.ended_at - run.started_at) * 1000)
-        self._on_finished(run)
+        if job.started_at is not None and not job.reported:
+            self.mean_ms.add((job.ended_at - job.started_at) * 1000)
+        self._on_finished(job)

@@ -1,1 +1,1 @@
-"""Real processes on loopback, killed for real. Slow for that reason: each cluster takes a second or two to come up."""
+"""Tests against real peer processes on loopback. Each cluster takes a second or two to start."""

@@ -1,7 +1,7 @@
-"""Clusters of real processes, ended with the test whatever happens.
+"""Fixtures that start clusters of real processes and always stop them.
 
-`cluster` is a test's own. `shared` is one for all tests of a file that leave it as they found it: attacks that must do
-no harm; each begins and ends with three ready peers.
+`cluster` is private to one test. `shared` is reused within a module, so each test must leave all three peers running
+and ready.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from tests.live.processes import LiveCluster
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
-    """Three peers, running and ready."""
+    """Start three peers and wait until they are ready."""
     cluster = LiveCluster(tmp_path)
     cluster.start()
     try:

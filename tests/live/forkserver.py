@@ -1,8 +1,7 @@
-"""Peers that start warm: forked from a process that has imported the program already.
+"""Start test peers from a fork server that has already imported Quorate.
 
-Law: it is `quorate peer FILE ID`, in a process of its own with its own environment, folder and log. What is saved is
-the second of computing that an interpreter needs to import everything, some two hundred times. That the command starts
-from nothing is seen elsewhere: by `LiveCluster.run`, `quorate up` and the runbooks.
+Each peer still runs `quorate peer FILE ID` in its own process, but skips about a second of imports. `LiveCluster.run`,
+`quorate up` and the runbook tests cover cold starts.
 """
 
 import os
@@ -19,7 +18,7 @@ _forkserver.set_forkserver_preload(["quorate.cli.cluster.peer", "quorate.node.sy
 
 
 class ProcessHandle(Protocol):
-    """What tests use of `subprocess.Popen`."""
+    """The subset of `subprocess.Popen` that tests use."""
 
     @property
     def pid(self) -> int: ...
@@ -33,8 +32,8 @@ class ProcessHandle(Protocol):
 
 class ForkedPeer:
     def __init__(self, arguments: list[str], log: Path, environment: Mapping[str, str]) -> None:
-        """`arguments`: of the command `quorate`."""
-        # Ended with the tests whatever happens, which is what `daemon` means here.
+        """Run `quorate` with these command-line arguments."""
+        # A daemon process is terminated when the test process exits.
         self._process = _forkserver.Process(target=_run, args=(arguments, log, dict(environment)), daemon=True)
         self._process.start()
         assert self._process.pid is not None
@@ -63,7 +62,7 @@ class ForkedPeer:
 
 
 def _run(arguments: list[str], log: Path, environment: dict[str, str]) -> None:
-    """In the new process."""
+    """Run the command line in the forked child."""
     with log.open("ab") as file:
         os.dup2(file.fileno(), sys.stdout.fileno())
         os.dup2(file.fileno(), sys.stderr.fileno())

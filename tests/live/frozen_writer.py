@@ -1,6 +1,6 @@
-"""Takes a lock, writes, and writes once more when it is told to, however long that took.
+"""Acquire a lock and write, then write again when a line arrives on standard input.
 
-python -m tests.live.frozen_writer ENDPOINTS LEDGER TTL
+Usage: python -m tests.live.frozen_writer ENDPOINTS LEDGER TTL
 """
 
 import json
@@ -11,8 +11,8 @@ import quorate
 from examples.guide.locks import add
 
 
-def report(**facts: object) -> None:
-    sys.stdout.write(json.dumps(facts) + "\n")
+def report(**fields: object) -> None:
+    sys.stdout.write(json.dumps(fields) + "\n")
     sys.stdout.flush()
 
 
@@ -21,7 +21,7 @@ def main(endpoints: str, ledger: str, ttl: str) -> None:
         grant = client.lock("ledger", ttl=float(ttl)).acquire()
         report(fence=grant.fence, accepted=add(Path(ledger), 1, grant.fence))
         sys.stdin.readline()
-        lost = grant.lost  # before anything else
+        lost = grant.lost  # Read this first: it must be correct immediately after SIGCONT.
         report(lost=lost, accepted=add(Path(ledger), 100, grant.fence))
 
 

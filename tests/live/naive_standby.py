@@ -1,6 +1,6 @@
-"""A candidate that writes as fast as it can while it believes to bear the token, and never looks whether it still does.
+"""A standby that writes continuously once active and never checks whether it has lost its lease.
 
-python -m tests.live.naive_standby ENDPOINTS LEDGER guarded|unguarded
+Usage: python -m tests.live.naive_standby ENDPOINTS LEDGER guarded|unguarded
 """
 
 import os
@@ -13,22 +13,22 @@ from quorate.guards import FenceRejectedError, sql
 
 INTERVAL_S = 2.0
 PAUSE_S = 0.01
-"""Between two writes: whoever is frozen is seldom frozen within one, where it would hold the database's own lock."""
+"""Pause between writes, so that SIGSTOP rarely arrives while the process holds the SQLite lock."""
 
 
-def main(endpoints: str, ledger: str, how: str) -> None:
+def main(endpoints: str, ledger: str, mode: str) -> None:
     database = sqlite3.connect(ledger, timeout=60)
     pause = threading.Event()
 
     def write(fence: int) -> None:
         with database:
-            if how == "guarded":
+            if mode == "guarded":
                 sql.check_fence(database, "ledger", fence)
             database.execute("INSERT INTO ledger (fence, pid) VALUES (?, ?)", (fence, os.getpid()))
 
     with quorate.Client(endpoints) as client:
 
-        @quorate.standby(group="live", task=how, liveness_check_interval=INTERVAL_S, client=client)
+        @quorate.standby(group="live", task=mode, liveness_check_interval=INTERVAL_S, client=client)
         def work(token: quorate.Leadership) -> None:
             while True:
                 try:

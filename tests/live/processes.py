@@ -17,19 +17,22 @@ from tests.polling import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 START_TIMEOUT_S = 60.0
-"""Three interpreters starting at once on a busy machine."""
+"""Long enough for three interpreters to start concurrently on a busy host."""
 
 
 class LiveCluster:
-    """`folder` holds the cluster file, the data folders and each peer's log. `more`: further lines of the file."""
+    """A local cluster whose configuration, data and logs are in `directory`.
 
-    def __init__(self, folder: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
-        self.directory = folder
+    `more` is appended to the cluster file.
+    """
+
+    def __init__(self, directory: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
+        self.directory = directory
         self.ids = tuple(peers)
         ports = free_ports(2 * len(peers))
         self.raft_port = dict(zip(self.ids, ports[: len(peers)], strict=True))
         self.http_port = dict(zip(self.ids, ports[len(peers) :], strict=True))
-        self.file = folder / "cluster.yaml"
+        self.file = directory / "cluster.yaml"
         self.write_file(more, name)
         self.processes: dict[str, ProcessHandle] = {}
 
@@ -40,17 +43,17 @@ class LiveCluster:
             lines.append(f'  - {{id: {peer}, raft: "127.0.0.1:{raft}", http: "127.0.0.1:{http}", data: data/{peer}}}')
         self.file.write_text("\n".join(lines) + "\n" + more)
 
-    # --- processes ---------------------------------------------------------------------------------------------------
+    # --- Processes ---
 
     def file_of(self, peer: str) -> Path:
-        """The cluster file as that peer reads it."""
+        """Return the path of the cluster file that this peer uses."""
         return self.file
 
     def command(self, peer: str) -> list[str]:
         return [sys.executable, "-m", "quorate.cli", "peer", str(self.file_of(peer)), peer]
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
-        """Started from elsewhere than the checkout, as a user would: modules come from beside the cluster file."""
+        """Return an environment in which a peer can run outside the checkout."""
         return {**os.environ, "PYTHONPATH": str(ROOT), **more}
 
     def start(self, *peers: str, env: Mapping[str, str] = {}) -> None:
@@ -59,14 +62,14 @@ class LiveCluster:
             self.processes[peer] = ForkedPeer(arguments, self.directory / f"{peer}.log", self.environment(env))
 
     def start_from(self, tree: Path, peer: str) -> None:
-        """With the program in that folder. Its interpreter is a new one: a warm one has read this program already."""
+        """Start a peer from another source tree. This needs a new interpreter instead of the fork server."""
         with (self.directory / f"{peer}.log").open("ab") as log:
             self.processes[peer] = subprocess.Popen(
                 self.command(peer), stdout=log, stderr=log, cwd="/", env=self.environment({"PYTHONPATH": str(tree)})
             )
 
     def run(self, peer: str, *options: str, env: Mapping[str, str] = {}) -> "subprocess.CompletedProcess[str]":
-        """A peer that is expected not to run for long."""
+        """Run a peer that is expected to exit by itself, and capture its output."""
         command = [*self.command(peer), *options]
         return subprocess.run(
             command, capture_output=True, text=True, timeout=60, cwd="/", env=self.environment(env), check=False
@@ -76,11 +79,11 @@ class LiveCluster:
         path = self.directory / f"{peer}.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
-    def signal(self, peer: str, number: int) -> None:
-        self.processes[peer].send_signal(number)
+    def signal(self, peer: str, signum: int) -> None:
+        self.processes[peer].send_signal(signum)
 
     def kill(self, *peers: str) -> None:
-        """kill -9, all in the same instant."""
+        """Kill the peers simultaneously with SIGKILL."""
         for peer in peers:
             self.processes[peer].kill()
         for peer in peers:
@@ -90,10 +93,10 @@ class LiveCluster:
         self.kill(*self.processes)
 
     def wait_for_exit(self, peer: str, within_s: float = 30.0) -> int:
-        """The exit code of a peer that ends by itself."""
+        """Wait for a peer to exit and return its exit code."""
         return self.processes[peer].wait(within_s)
 
-    # --- asking ------------------------------------------------------------------------------------------------------
+    # --- HTTP ---
 
     def url(self, peer: str) -> str:
         return f"http://127.0.0.1:{self.http_port[peer]}"
@@ -101,57 +104,57 @@ class LiveCluster:
     def request(
         self, peer: str, method: str, path: str, body: object = None, timeout_s: float = 15.0
     ) -> tuple[int, Any]:
-        """(status, decoded answer); status 0: no connection."""
+        """Return the response status and decoded body. The status is 0 if the connection failed."""
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(
             self.url(peer) + path, data, {"Content-Type": "application/json"}, method=method
         )
         try:
-            with urllib.request.urlopen(request, timeout=timeout_s) as answer:
-                return answer.status, _decode(answer.read())
+            with urllib.request.urlopen(request, timeout=timeout_s) as response:
+                return response.status, _decode(response.read())
         except urllib.error.HTTPError as error:
             with error:
                 return error.code, _decode(error.read())
         except OSError:
             return 0, None
 
-    def submit(self, peer: str, handler: str, **members: object) -> str:
-        """The id of a task that was accepted."""
-        status, told = self.request(peer, "POST", "/v1/tasks", {"handler": handler, **members})
-        assert status == 201, (status, told)
-        return str(told["id"])
+    def submit(self, peer: str, handler: str, **fields: object) -> str:
+        """Submit a task, assert that it was accepted and return its ID."""
+        status, response = self.request(peer, "POST", "/v1/tasks", {"handler": handler, **fields})
+        assert status == 201, (status, response)
+        return str(response["id"])
 
     def task(self, peer: str, task: str) -> Any:
-        status, told = self.request(peer, "GET", f"/v1/tasks/{task}")
-        assert status == 200, (status, told)
-        return told
+        status, response = self.request(peer, "GET", f"/v1/tasks/{task}")
+        assert status == 200, (status, response)
+        return response
 
     def wait_for_task(self, peer: str, task: str, within_s: float = 30.0) -> Any:
-        """The task when it has ended, as this peer tells it."""
-        status, told = self.request(peer, "GET", f"/v1/tasks/{task}?wait={within_s:g}", timeout_s=within_s + 10.0)
-        assert status == 200, (status, told)
-        assert told["ended_at"], f"not within {within_s:g} s: {told}"
-        return told
+        """Wait for a task to finish and return it."""
+        status, response = self.request(peer, "GET", f"/v1/tasks/{task}?wait={within_s:g}", timeout_s=within_s + 10.0)
+        assert status == 200, (status, response)
+        assert response["ended_at"], f"not within {within_s:g} s: {response}"
+        return response
 
     def wait_for_tasks(self, peer: str, tasks: Iterable[str], within_s: float = 60.0) -> dict[str, Any]:
-        """Of each id the line this peer gives: the task, or the problem."""
-        asked = list(tasks)
+        """Wait for several tasks and return the task or error for each ID."""
+        ids = list(tasks)
         lines: dict[str, Any] = {}
-        for start in range(0, len(asked), 5_000):
-            body = {"ids": asked[start : start + 5_000], "wait": within_s}
-            status, told = self.request(peer, "POST", "/v1/tasks/wait", body, timeout_s=within_s + 30.0)
-            assert status == 200, (status, told)
-            entries = [told] if isinstance(told, dict) else map(json.loads, told.splitlines())
+        for start in range(0, len(ids), 5_000):
+            body = {"ids": ids[start : start + 5_000], "wait": within_s}
+            status, response = self.request(peer, "POST", "/v1/tasks/wait", body, timeout_s=within_s + 30.0)
+            assert status == 200, (status, response)
+            entries = [response] if isinstance(response, dict) else map(json.loads, response.splitlines())
             lines |= {entry["id"]: entry for entry in entries}
         return lines
 
     def view(self, peer: str) -> Any:
-        status, told = self.request(peer, "GET", "/v1/cluster")
-        assert status == 200, (status, told)
-        return told
+        status, response = self.request(peer, "GET", "/v1/cluster")
+        assert status == 200, (status, response)
+        return response
 
     def leader(self) -> str | None:
-        """As the peer says that knows of the highest term."""
+        """Return the leader according to the peer with the highest term."""
         views = [
             view for peer in self.ids for status, view in [self.request(peer, "GET", "/v1/cluster")] if status == 200
         ]
@@ -164,9 +167,9 @@ class LiveCluster:
         for peer in peers or self.ids:
             try:
                 eventually(partial(self._is_ready_or_dead, peer), START_TIMEOUT_S, f"peer {peer} is ready")
-            except AssertionError as late:
-                _, told = self.request(peer, "GET", "/readyz?verbose")
-                raise AssertionError(f"{late}\nreadiness: {told}\nits log:\n{self.log(peer)[-3000:]}") from None
+            except AssertionError as error:
+                _, response = self.request(peer, "GET", "/readyz?verbose")
+                raise AssertionError(f"{error}\nreadiness: {response}\nits log:\n{self.log(peer)[-3000:]}") from None
 
     def _is_ready_or_dead(self, peer: str) -> bool:
         code = self.processes[peer].poll()

@@ -1,5 +1,4 @@
-"""What nobody should send, sent to a real cluster: a 4xx that names the field, nothing in the log, no peer harmed
-(promise 9)."""
+"""Guarantee 9 on a real cluster: invalid input gets a 4xx that names the field and never reaches the log."""
 
 import contextlib
 import json
@@ -26,8 +25,8 @@ class InvalidRequest(NamedTuple):
     headers: bytes = b""
 
 
-def task_body(**members: object) -> bytes:
-    return json.dumps({"handler": "builtin.noop", **members}).encode()
+def task_body(**fields: object) -> bytes:
+    return json.dumps({"handler": "builtin.noop", **fields}).encode()
 
 
 def cyclic_batch() -> bytes:
@@ -70,53 +69,52 @@ INVALID_REQUESTS = [
 
 
 CONNECTION_RESET = (431, {"outcome": "refused", "status": 431})
-"""A sender that is cut off in the middle of its megabyte may find its connection reset before it reads why."""
+"""The assumed response if the server resets the connection during an oversized header."""
 
 
 @pytest.fixture(scope="module", autouse=True)
 def log_unmoved(lasting_cluster: LiveCluster) -> Iterator[None]:
-    """No task, live or ended, came of all of them together."""
+    """Check after the module's tests that no request created a task."""
     yield
     for peer in lasting_cluster.ids:
-        status, told = lasting_cluster.request(peer, "GET", f"{TASKS}?limit=100")
-        assert (status, told["tasks"]) == (200, [])
+        status, response = lasting_cluster.request(peer, "GET", f"{TASKS}?limit=100")
+        assert (status, response["tasks"]) == (200, [])
 
 
 def send_raw(cluster: LiveCluster, bad: InvalidRequest) -> tuple[int, dict[str, object]]:
-    """By hand: what is sent is what no library would send."""
+    """Send a request over a raw socket, because HTTP libraries would not send it."""
     with socket.create_connection(("127.0.0.1", cluster.http_port["a"]), timeout=20) as client:
         head = (
             f"POST {bad.path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
             f"Content-Type: {bad.content_type}\r\nContent-Length: {len(bad.body)}\r\n"
         )
-        # It may be refused before it is read; the answer is there all the same.
+        # The server may respond and close before it has read the whole request.
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             client.sendall(head.encode() + bad.headers + b"\r\n" + bad.body)
-        answer = read_until_closed(client)
-    top, _, body = answer.partition(b"\r\n\r\n")
-    return (int(top.split()[1]), json.loads(body)) if top else CONNECTION_RESET
+        response = read_until_closed(client)
+    response_head, _, body = response.partition(b"\r\n\r\n")
+    return (int(response_head.split()[1]), json.loads(body)) if response_head else CONNECTION_RESET
 
 
 def read_until_closed(client: socket.socket) -> bytes:
-    answer = b""
+    response = b""
     try:
         while part := client.recv(65_536):
-            answer += part
+            response += part
     except ConnectionResetError:
-        return answer
-    return answer
+        return response
+    return response
 
 
-@pytest.mark.parametrize("bad", INVALID_REQUESTS, ids=lambda bad: bad.what)
-def test_it_is_refused_with_the_field_and_leaves_no_trace(shared: LiveCluster, bad: InvalidRequest) -> None:
-    """The problem says `refused`; live tasks and state hash are what they were."""
+@pytest.mark.parametrize("bad", INVALID_REQUESTS, ids=lambda bad: bad.name)
+def test_invalid_request_is_rejected_without_side_effects(shared: LiveCluster, bad: InvalidRequest) -> None:
     before = shared.view("a")
-    status, told = send_raw(shared, bad)
-    assert status == bad.status, told
-    assert told["outcome"] == "refused"
-    assert told["status"] == bad.status
+    status, response = send_raw(shared, bad)
+    assert status == bad.status, response
+    assert response["outcome"] == "refused"
+    assert response["status"] == bad.status
     if bad.field:
-        assert bad.field in str(told.get("field")), told
+        assert bad.field in str(response.get("field")), response
     after = shared.view("a")
     assert after["live_tasks"] == before["live_tasks"] == 0
     assert after["leader"] == before["leader"]
@@ -131,14 +129,13 @@ UNFINISHED = {
 }
 
 
-def test_a_request_that_never_ends_is_closed_in_time(shared: LiveCluster) -> None:
-    """5 s after it came, whatever it says or does not say; nobody else waits for it."""
-    began = time.monotonic()
+def test_incomplete_request_times_out_without_blocking_others(shared: LiveCluster) -> None:
+    started = time.monotonic()
     clients = [socket.create_connection(("127.0.0.1", shared.http_port["a"]), timeout=15) for _ in UNFINISHED]
-    for client, words in zip(clients, UNFINISHED.values(), strict=True):
-        client.sendall(words)
+    for client, data in zip(clients, UNFINISHED.values(), strict=True):
+        client.sendall(data)
     assert shared.request("a", "GET", "/livez")[0] == 200
     for client in clients:
         with client:
             read_until_closed(client)
-    assert time.monotonic() - began < 10.0
+    assert time.monotonic() - started < 10.0

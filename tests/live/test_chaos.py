@@ -1,4 +1,4 @@
-"""`quorate netsim live`: chaos on real processes, and drills of a cluster that somebody else runs."""
+"""`quorate netsim live`: fault injection on real processes, and drills against an existing cluster."""
 
 import contextlib
 import json
@@ -21,61 +21,60 @@ LIVE = [sys.executable, "-m", "quorate.cli", "netsim", "live"]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
-def run_live(folder: Path, *options: str, within_s: float = 240.0) -> "subprocess.CompletedProcess[str]":
+def run_live(directory: Path, *options: str, within_s: float = 240.0) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         [*LIVE, *options],
         capture_output=True,
         text=True,
         timeout=within_s,
         check=False,
-        cwd=folder,
-        env={**ENVIRONMENT, "TMPDIR": str(folder)},
+        cwd=directory,
+        env={**ENVIRONMENT, "TMPDIR": str(directory)},
     )
 
 
-def peer_pids(folder: Path) -> list[int]:
-    """Processes whose command line speaks of this folder."""
+def peer_pids(directory: Path) -> list[int]:
+    """Return the PIDs of processes whose command line mentions the directory."""
     found = []
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError):
-            if entry.name.isdigit() and str(folder).encode() in (entry / "cmdline").read_bytes():
+            if entry.name.isdigit() and str(directory).encode() in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
     return found
 
 
-@pytest.mark.slow  # 16 s of real faults, and the time to come up and to settle
+@pytest.mark.slow  # 16 s of faults, plus startup and recovery.
 @pytest.mark.timeout(300)
-def test_after_kills_freezes_cuts_and_lost_disks_every_promise_was_kept(tmp_path: Path) -> None:
-    """And nothing is left behind but what was asked for."""
-    kept, drawn = tmp_path / "kept", tmp_path / "run.html"
+def test_guarantees_hold_under_kills_freezes_partitions_and_disk_loss(tmp_path: Path) -> None:
+    artifacts, html = tmp_path / "kept", tmp_path / "run.html"
     options = ["--seconds", "16", "--seed", SEED, "--rate", "30", "-o", "json"]
-    ran = run_live(tmp_path, *options, "--keep", str(kept), "--html", str(drawn))
-    assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
-    told = json.loads(ran.stdout)
-    assert told["held"]
-    assert told["seed"] == int(SEED)
-    assert sum(row["struck"] for row in told["faults"]) >= 6
-    assert told["requests"]["submit done"] > 50
-    checks = {row["check"]: row for row in told["checks"]}
-    not_met = {name for name, row in checks.items() if not row["looked_at"]}
-    assert not_met <= {
+    result = run_live(tmp_path, *options, "--keep", str(artifacts), "--html", str(html))
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    report = json.loads(result.stdout)
+    assert report["held"]
+    assert report["seed"] == int(SEED)
+    assert sum(row["struck"] for row in report["faults"]) >= 6
+    assert report["requests"]["submit done"] > 50
+    checks = {row["check"]: row for row in report["checks"]}
+    unexercised = {name for name, row in checks.items() if not row["looked_at"]}
+    assert unexercised <= {
         "corruption_prevents_startup",
         "rejected_submissions_have_no_effect",
         "cancelled_stays_cancelled",
-    }, not_met
+    }, unexercised
     assert checks["client_history_is_linearizable"]["verdict"] == "kept"
-    assert "No promise was broken" in drawn.read_text("utf-8")
+    assert "No promise was broken" in html.read_text("utf-8")
     assert not peer_pids(tmp_path)
-    again = [sys.executable, "-m", "quorate.cli", "netsim", "check", str(kept / "history.jsonl")]
+    check_command = [sys.executable, "-m", "quorate.cli", "netsim", "check", str(artifacts / "history.jsonl")]
     checked = subprocess.run(
-        [*again, "--model", "submissions"], capture_output=True, text=True, check=False, env=ENVIRONMENT
+        [*check_command, "--model", "submissions"], capture_output=True, text=True, check=False, env=ENVIRONMENT
     )
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-@pytest.mark.slow  # the peers have to come up before they can be left behind
+@pytest.mark.slow  # Starts real peers.
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_whoever_stops_a_run_leaves_no_process_and_no_folder_behind(tmp_path: Path, number: signal.Signals) -> None:
+def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: signal.Signals) -> None:
     running = subprocess.Popen(
         [*LIVE, "--seconds", "60", "--faults", "freeze", "--seed", SEED],
         stdout=subprocess.DEVNULL,
@@ -85,8 +84,8 @@ def test_whoever_stops_a_run_leaves_no_process_and_no_folder_behind(tmp_path: Pa
         env={**ENVIRONMENT, "TMPDIR": str(tmp_path)},
     )
     assert running.stderr is not None
-    said = [next(running.stderr), next(running.stderr)]
-    assert "frozen" in said[1]
+    lines = [next(running.stderr), next(running.stderr)]
+    assert "frozen" in lines[1]
     assert len(peer_pids(tmp_path)) == 3
     running.send_signal(number)
     rest = running.communicate(timeout=30)[1]
@@ -95,20 +94,20 @@ def test_whoever_stops_a_run_leaves_no_process_and_no_folder_behind(tmp_path: Pa
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.soak  # a cut of 20 seconds, a shorter one, and the time to come up and to settle
+@pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
 @pytest.mark.parametrize("peers", ["3", "5"])
-def test_orders_flow_on_both_sides_of_cuts_and_the_book_balances(tmp_path: Path, peers: str) -> None:
-    ran = run_live(tmp_path, "--work", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
-    assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
-    told = json.loads(ran.stdout)
-    checks = {row["check"]: row["looked_at"] for row in told["checks"]}
+def test_orders_ledger_balances_after_partitions(tmp_path: Path, peers: str) -> None:
+    result = run_live(tmp_path, "--work", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    report = json.loads(result.stdout)
+    checks = {row["check"]: row["looked_at"] for row in report["checks"]}
     assert checks["ledger_matches_order_amounts"] > 100
     assert checks["offline_runs_are_reported"] > 10
     assert not peer_pids(tmp_path)
 
 
-def test_what_cannot_be_done_is_refused_in_words_and_nothing_is_started(tmp_path: Path) -> None:
-    for options, words in (
+def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> None:
+    for options, expected in (
         (["--faults", "kill,flood"], "'flood'"),
         (["--faults", ","], "got none"),
         (["--peers", "2"], "--peers"),
@@ -117,16 +116,15 @@ def test_what_cannot_be_done_is_refused_in_words_and_nothing_is_started(tmp_path
         (["--work", "orders", "--faults", "kill"], "cuts alone"),
         (["--cut", "5"], "--work orders"),
     ):
-        refused = run_live(tmp_path, *options)
-        assert refused.returncode == 1, options
-        assert words in refused.stderr
+        result = run_live(tmp_path, *options)
+        assert result.returncode == 1, options
+        assert expected in result.stderr
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow  # six seconds of cuts
+@pytest.mark.slow  # Several seconds of partitions.
 @pytest.mark.timeout(200)
-def test_with_root_packets_are_really_lost_and_the_machine_is_as_before(tmp_path: Path) -> None:
-    """A network namespace for each peer: no address, cable or namespace of the run is left."""
+def test_network_namespace_mode_injects_partitions_and_cleans_up(tmp_path: Path) -> None:
     if os.geteuid() != 0 or shutil.which("ip") is None:
         refused = run_live(tmp_path, "--means", "namespaces", "--seconds", "6")
         assert refused.returncode == 1
@@ -134,23 +132,23 @@ def test_with_root_packets_are_really_lost_and_the_machine_is_as_before(tmp_path
         return
     before = links_and_namespaces()
     options = ["--means", "namespaces", "--faults", "partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
-    ran = run_live(tmp_path, *options)
-    assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
-    told = json.loads(ran.stdout)
-    assert "namespace" in told["means"]
-    assert sum(row["struck"] for row in told["faults"]) >= 1
-    assert told["requests"]["submit done"] > 10
+    result = run_live(tmp_path, *options)
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    report = json.loads(result.stdout)
+    assert "namespace" in report["means"]
+    assert sum(row["struck"] for row in report["faults"]) >= 1
+    assert report["requests"]["submit done"] > 10
     assert links_and_namespaces() == before
 
 
 def links_and_namespaces() -> tuple[set[str], set[str]]:
-    words = [["ip", "-br", "link"], ["ip", "netns", "list"]]
+    commands = [["ip", "-br", "link"], ["ip", "netns", "list"]]
     links, namespaces = (
         {
             line.split()[0]
-            for line in subprocess.run(one, capture_output=True, text=True, check=True).stdout.splitlines()
+            for line in subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
         }
-        for one in words
+        for command in commands
     )
     return links, namespaces
 
@@ -170,33 +168,32 @@ def drillable(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 def list_tasks(cluster: LiveCluster) -> list[Any]:
-    status, told = cluster.request("a", "GET", "/v1/tasks?limit=1000")
-    assert status == 200, told
-    return list(told["tasks"])
+    status, report = cluster.request("a", "GET", "/v1/tasks?limit=1000")
+    assert status == 200, report
+    return list(report["tasks"])
 
 
-def test_a_cluster_that_does_not_say_it_may_be_drilled_is_not_touched(cluster: LiveCluster) -> None:
-    refused = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
-    assert refused.returncode == 1
-    assert "`drills.allowed: true`" in refused.stderr
-    assert "nothing was done" in refused.stderr
+def test_drill_requires_opt_in(cluster: LiveCluster) -> None:
+    result = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
+    assert result.returncode == 1
+    assert "`drills.allowed: true`" in result.stderr
+    assert "nothing was done" in result.stderr
     assert list_tasks(cluster) == []
 
 
-@pytest.mark.slow  # eight seconds of a drill
-def test_a_drill_freezes_one_peer_at_a_time_and_leaves_all_running(drillable: LiveCluster) -> None:
-    """The same processes as before, all ready, and nothing but tasks of the namespace `drill`."""
+@pytest.mark.slow  # Runs a 10 s drill.
+def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) -> None:
     before = {peer: process.pid for peer, process in drillable.processes.items()}
-    ran = run_live(
+    result = run_live(
         drillable.directory, "--cluster", str(drillable.file), "--seconds", "10", "--seed", "5", "-o", "json"
     )
-    assert ran.returncode == 0, f"{ran.stdout}\n{ran.stderr}"
-    told = json.loads(ran.stdout)
-    (row,) = told["faults"]
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    report = json.loads(result.stdout)
+    (row,) = report["faults"]
     assert row["fault"] == "freeze"
     assert row["struck"] >= 1
-    assert told["means"] == "signals to a, b, c"
-    assert {check["verdict"] for check in told["checks"]} <= {"kept", "nothing to look at"}
+    assert report["means"] == "signals to a, b, c"
+    assert {check["verdict"] for check in report["checks"]} <= {"kept", "nothing to look at"}
     assert {peer: process.pid for peer, process in drillable.processes.items()} == before
     assert all(process.poll() is None for process in drillable.processes.values())
     eventually(lambda: all(map(drillable.is_ready, drillable.ids)), 10.0, "all are ready")
@@ -204,19 +201,19 @@ def test_a_drill_freezes_one_peer_at_a_time_and_leaves_all_running(drillable: Li
     assert namespaces == {"drill"}
 
 
-def test_a_drill_refuses_what_the_file_or_the_state_of_the_cluster_forbids(drillable: LiveCluster) -> None:
+def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
     file = str(drillable.file)
-    for options, words in (
+    for options, expected in (
         (["--faults", "kill"], "`drills.restarted: true`"),
         (["--faults", "partition"], "cannot be done to a running cluster from outside"),
         (["--keep", "somewhere"], "a drill starts none"),
     ):
-        refused = run_live(drillable.directory, "--cluster", file, *options)
-        assert refused.returncode == 1
-        assert words in refused.stderr, refused.stderr
+        result = run_live(drillable.directory, "--cluster", file, *options)
+        assert result.returncode == 1
+        assert expected in result.stderr, result.stderr
     drillable.kill("c")
-    refused = run_live(drillable.directory, "--cluster", file, "--seconds", "5")
-    assert refused.returncode == 1
-    assert "peer c" in refused.stderr
-    assert "Nothing was done to the cluster" in refused.stderr
+    result = run_live(drillable.directory, "--cluster", file, "--seconds", "5")
+    assert result.returncode == 1
+    assert "peer c" in result.stderr
+    assert "Nothing was done to the cluster" in result.stderr
     assert list_tasks(drillable) == []

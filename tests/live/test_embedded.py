@@ -1,4 +1,4 @@
-"""A peer inside somebody's own program, on its loop or on a thread of its own."""
+"""`quorate.Peer` embedded in an application, on its event loop or in a thread."""
 
 import ast
 import gc
@@ -21,7 +21,7 @@ from tests.polling import eventually
 
 
 class Sites:
-    """Programs of `examples/embedded`, one for each peer of a cluster file."""
+    """Runs one `examples/embedded` program for each peer of a cluster."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self.cluster = cluster
@@ -48,9 +48,7 @@ def sites(tmp_path: Path) -> Iterator[Sites]:
     cluster.stop()
 
 
-def test_three_programs_with_a_peer_inside_are_a_cluster(sites: Sites) -> None:
-    """As README.md of the example says: kill -9 of one leaves two that go on, it joins again when started again, and
-    Ctrl-C lets one leave in peace."""
+def test_embedded_cluster_survives_kill_restart_and_graceful_stop(sites: Sites) -> None:
     for peer in "abc":
         sites.start(peer)
     for peer in "abc":
@@ -69,8 +67,7 @@ def test_three_programs_with_a_peer_inside_are_a_cluster(sites: Sites) -> None:
     assert "Traceback" not in "".join(map(sites.cluster.log, "abc"))
 
 
-def test_a_program_without_asyncio_has_its_peer_on_a_thread(sites: Sites) -> None:
-    """It ends when the block ends, with everything done."""
+def test_threaded_example_runs_to_completion(sites: Sites) -> None:
     sites.cluster.ids = ("a",)
     sites.cluster.write_file("")
     sites.start("a", "threaded")
@@ -84,8 +81,7 @@ def alone(tmp_path: Path) -> LiveCluster:
     return LiveCluster(tmp_path, "a")
 
 
-def test_a_peer_on_a_thread_leaves_the_program_as_it_was(alone: LiveCluster) -> None:
-    """No thread, port or lock stays behind; it can be started again; signals are the program's own."""
+def test_threaded_peer_releases_resources_and_keeps_signal_handlers(alone: LiveCluster) -> None:
     handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
     for _ in range(2):
         with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
@@ -96,19 +92,18 @@ def test_a_peer_on_a_thread_leaves_the_program_as_it_was(alone: LiveCluster) -> 
         assert True, "the port is free"
 
 
-def test_the_garbage_of_the_program_is_collected_as_before(alone: LiveCluster) -> None:
-    """Also what was in use when the peer started."""
+def test_embedded_peer_does_not_change_garbage_collection(alone: LiveCluster) -> None:
 
     class Cycle:
         def __init__(self) -> None:
             self.itself = self
 
     cycle, thresholds = Cycle(), gc.get_threshold()
-    left = weakref.ref(cycle)
+    reference = weakref.ref(cycle)
     with quorate.Peer(alone.file, "a"):
         del cycle
         gc.collect()
-        assert left() is None
+        assert reference() is None
         assert gc.get_threshold() == thresholds
 
 
@@ -116,8 +111,7 @@ def quorate_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("quorate-")]
 
 
-def test_what_keeps_an_embedded_peer_from_starting_is_raised_to_who_starts_it(alone: LiveCluster) -> None:
-    """On the thread that waits, as it is; nothing stays behind."""
+def test_startup_error_is_raised_in_calling_thread(alone: LiveCluster) -> None:
     with socket.create_server(("127.0.0.1", alone.http_port["a"])), pytest.raises(OSError, match="in use"):
         quorate.Peer(alone.file, "a").__enter__()
     eventually(lambda: not quorate_threads(), 10.0, "no thread of ours")
@@ -125,12 +119,11 @@ def test_what_keeps_an_embedded_peer_from_starting_is_raised_to_who_starts_it(al
         quorate.Peer(alone.file, "z")
 
 
-async def test_two_clusters_in_one_program_do_not_know_of_each_other(tmp_path: Path) -> None:
-    """Everything a peer has is its own, on one loop too."""
-    folders = [tmp_path / name for name in ("one", "two")]
-    for folder in folders:
-        folder.mkdir()
-    one, two = (LiveCluster(folder, "a", name=folder.name) for folder in folders)
+async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) -> None:
+    directories = [tmp_path / name for name in ("one", "two")]
+    for directory in directories:
+        directory.mkdir()
+    one, two = (LiveCluster(directory, "a", name=directory.name) for directory in directories)
     async with (
         quorate.Peer(one.file, "a") as first,
         quorate.Peer(two.file, "a") as second,

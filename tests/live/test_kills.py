@@ -1,4 +1,4 @@
-"""kill -9 on real processes with real disks: what was acknowledged is there (promise 1)."""
+"""Guarantee 1 with real processes and disks: acknowledged tasks survive `kill -9`."""
 
 import itertools
 import threading
@@ -12,18 +12,18 @@ from tests.polling import eventually
 
 
 def kill_count() -> int:
-    """How often to kill: more in a soak."""
+    """Return the number of kill rounds, which is higher in soak runs."""
     return 10 if settings.get_current_profile_name() == "soak" else 2
 
 
 class Load:
-    """Submits through all peers in turn until stopped; remembers what was acknowledged with 201."""
+    """Submits tasks through all peers until stopped, and records those acknowledged with 201."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
         self.acknowledged: dict[str, str] = {}
-        """Key -> id of the task."""
+        """Task IDs by idempotency key."""
         self._threads = [threading.Thread(target=self._run, args=(n,), daemon=True) for n in range(3)]
         for thread in self._threads:
             thread.start()
@@ -35,9 +35,9 @@ class Load:
                 if self._stop.is_set():
                     return
                 task = {"handler": "builtin.echo", "args": {"key": key}, "key": key}
-                status, told = self._cluster.request(peer, "POST", "/v1/tasks", task, timeout_s=5.0)
+                status, response = self._cluster.request(peer, "POST", "/v1/tasks", task, timeout_s=5.0)
                 if status == 201:
-                    self.acknowledged[key] = told["id"]
+                    self.acknowledged[key] = response["id"]
                     break
 
     def wait_for_progress(self, by: int, within_s: float = 60.0) -> None:
@@ -51,20 +51,19 @@ class Load:
 
 
 def assert_no_task_lost(cluster: LiveCluster, load: Load) -> None:
-    """Every acknowledged task has succeeded, with the answer to its own arguments, on every peer."""
+    """Assert that every peer reports the correct result for every acknowledged task."""
     assert len(set(load.acknowledged.values())) == len(load.acknowledged)
     for peer in cluster.ids:
-        told = cluster.wait_for_tasks(peer, load.acknowledged.values())
+        response = cluster.wait_for_tasks(peer, load.acknowledged.values())
         for key, task in load.acknowledged.items():
-            line = told[task]
+            line = response[task]
             assert line.get("state") == "succeeded", f"{key} was acknowledged; {peer} tells {line}"
             assert line["result"] == {"key": key}
 
 
-@pytest.mark.slow  # each killed peer has to start, catch up and be asked about everything
+@pytest.mark.slow  # Each killed peer must restart and catch up.
 @pytest.mark.timeout(600)
-def test_killing_the_leader_under_load_loses_nothing_acknowledged(cluster: LiveCluster) -> None:
-    """Again and again; the killed peer comes back by itself and answers for everything."""
+def test_acknowledged_tasks_survive_leader_kills(cluster: LiveCluster) -> None:
     load = Load(cluster)
     for _ in range(kill_count()):
         load.wait_for_progress(by=50)
@@ -78,10 +77,9 @@ def test_killing_the_leader_under_load_loses_nothing_acknowledged(cluster: LiveC
     assert_no_task_lost(cluster, load)
 
 
-@pytest.mark.slow  # each time all three have to start and elect
+@pytest.mark.slow  # Each round restarts all peers and needs an election.
 @pytest.mark.timeout(600)
-def test_killing_all_three_in_the_same_instant_loses_nothing_acknowledged(cluster: LiveCluster) -> None:
-    """Again and again. No peer is left to remember: what comes back comes from the disks."""
+def test_acknowledged_tasks_survive_killing_all_peers(cluster: LiveCluster) -> None:
     load = Load(cluster)
     for _ in range(kill_count()):
         load.wait_for_progress(by=50)
@@ -92,17 +90,16 @@ def test_killing_all_three_in_the_same_instant_loses_nothing_acknowledged(cluste
     assert_no_task_lost(cluster, load)
 
 
-def test_a_peer_without_a_majority_answers_503_within_the_deadline_of_the_request(cluster: LiveCluster) -> None:
-    """Never a hang, and it says that nothing was done."""
+def test_peer_without_quorum_returns_503_before_deadline(cluster: LiveCluster) -> None:
     cluster.kill("b", "c")
     task = {"handler": "builtin.noop"}
 
-    def refused() -> bool:
-        began = time.monotonic()
-        status, told = cluster.request("a", "POST", "/v1/tasks", task, timeout_s=20.0)
-        assert time.monotonic() - began < 13.0, "the deadline of a request is 10 s"
-        return status == 503 and told["outcome"] == "refused"
+    def is_rejected() -> bool:
+        started = time.monotonic()
+        status, response = cluster.request("a", "POST", "/v1/tasks", task, timeout_s=20.0)
+        assert time.monotonic() - started < 13.0, "the deadline of a request is 10 s"
+        return status == 503 and response["outcome"] == "refused"
 
-    eventually(refused, 60.0, "503 with outcome refused")
+    eventually(is_rejected, 60.0, "503 with outcome refused")
     assert cluster.request("a", "GET", "/livez")[0] == 200
     assert cluster.request("a", "GET", "/readyz")[0] == 503

@@ -22,8 +22,8 @@ class Holders:
         self._started: list[subprocess.Popen[str]] = []
 
     def start(self, verb: str, *command: str) -> subprocess.Popen[str]:
-        asked = [sys.executable, "-m", "quorate.cli", verb, "door", "--ttl", "3", "--endpoints", self._endpoints]
-        holder = subprocess.Popen([*asked, "--", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+        arguments = [sys.executable, "-m", "quorate.cli", verb, "door", "--ttl", "3", "--endpoints", self._endpoints]
+        holder = subprocess.Popen([*arguments, "--", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True)
         self._started.append(holder)
         return holder
 
@@ -40,22 +40,20 @@ def holders(shared: LiveCluster) -> Iterator[Holders]:
     holders.close()
 
 
-def test_the_exit_code_of_a_command_under_a_lock_is_its_own(holders: Holders) -> None:
+def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
     assert holders.start("lock", "sh", "-c", "exit 9").wait(TIMEOUT_S) == 9
 
 
 @pytest.mark.parametrize("verb", ["lock", "elect"])
-def test_the_next_begins_after_the_last_deed_of_one_whose_supervisor_was_killed(
-    holders: Holders, tmp_path: Path, verb: str
-) -> None:
+def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Holders, tmp_path: Path, verb: str) -> None:
     first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "deaf", "stray")
     eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder's deeds")
     second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)
     first.kill()
     killed_at = time.clock_gettime(time.CLOCK_BOOTTIME)
-    said, _ = second.communicate(timeout=TIMEOUT_S)
-    fence, began = said.split()
+    output, _ = second.communicate(timeout=TIMEOUT_S)
+    fence, started = output.split()
     assert int(fence) > 0
     assert second.returncode == 0
-    assert max(float(path.read_text()) for path in tmp_path.glob("*.deed")) < float(began)
-    assert float(began) > killed_at
+    assert max(float(path.read_text()) for path in tmp_path.glob("*.deed")) < float(started)
+    assert float(started) > killed_at

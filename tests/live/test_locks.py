@@ -1,4 +1,4 @@
-"""Locks of three real processes: peers die under those who wait, a holder is frozen for longer than its TTL."""
+"""Locks on a real cluster when peers are killed or a holder is frozen beyond its TTL."""
 
 import asyncio
 import json
@@ -21,11 +21,11 @@ from tests.polling import eventually, eventually_async
 TIMEOUT_S = 60.0
 TTL_S = 2.0
 HOLD_S = 300
-"""Longer than all peers are away."""
+"""A session TTL that outlasts the restart of all peers."""
 MANY = 40
 VERY_MANY = 10_000
 MIN_GRANTS_PER_S = 20
-"""So many are served in a second at least, on a machine that is busy otherwise."""
+"""A conservative lower bound for a busy host, used to compute the timeout."""
 
 
 def read_report(writer: "subprocess.Popen[str]") -> Any:
@@ -33,7 +33,7 @@ def read_report(writer: "subprocess.Popen[str]") -> Any:
     return json.loads(writer.stdout.readline())
 
 
-def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster) -> None:
+def test_waiter_keeps_queue_position_when_its_peer_is_killed(cluster: LiveCluster) -> None:
     a, b, c = (cluster.url(peer) for peer in "abc")
     order: list[str] = []
 
@@ -44,7 +44,7 @@ def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster
         ThreadPoolExecutor(2) as pool,
     ):
 
-        def stand(client: quorate.Client, name: str) -> None:
+        def acquire_and_release(client: quorate.Client, name: str) -> None:
             with client.lock("door", ttl=30, wait=TIMEOUT_S):
                 order.append(name)
 
@@ -52,9 +52,9 @@ def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster
             eventually(lambda: holder.lock("door").info().waiting == count, TIMEOUT_S, f"{count} in line")
 
         with holder.lock("door", ttl=30):
-            waits = [pool.submit(stand, first, "first")]
+            waits = [pool.submit(acquire_and_release, first, "first")]
             waiting(1)
-            waits.append(pool.submit(stand, second, "second"))
+            waits.append(pool.submit(acquire_and_release, second, "second"))
             waiting(2)
             cluster.kill("b")
             waiting(2)
@@ -64,16 +64,13 @@ def test_who_waits_at_a_peer_that_is_killed_keeps_his_place(cluster: LiveCluster
 
 
 @pytest.mark.parametrize("waiters", [MANY, pytest.param(VERY_MANY, marks=pytest.mark.soak)])
-async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_anything(
-    cluster: LiveCluster, waiters: int
-) -> None:
-    """Each holder has a session of its own. Who waits keeps his place, and nobody gets in beside another."""
+async def test_holders_and_wait_queue_survive_killing_all_peers(cluster: LiveCluster, waiters: int) -> None:
     orders = [[cluster.url(peer) for peer in order] for order in ("abc", "bca", "cab")]
     clients = [quorate.AsyncClient(order, timeout=TIMEOUT_S, connect_timeout=TIMEOUT_S) for order in orders]
     served: list[str] = []
     inside = 0
 
-    async def stand(client: quorate.AsyncClient) -> None:
+    async def acquire_and_release(client: quorate.AsyncClient) -> None:
         nonlocal inside
         async with client.lock("door", ttl=HOLD_S):
             inside += 1
@@ -82,36 +79,34 @@ async def test_all_peers_may_die_while_many_hold_and_many_wait_and_nobody_loses_
             await asyncio.sleep(0)
             inside -= 1
 
-    async def line() -> list[str]:
+    async def wait_queue() -> list[str]:
         return [party.owner for party in (await clients[0].lock("door").info()).line]
 
-    async def all_stand() -> bool:
+    async def all_waiting() -> bool:
         return (await clients[0].lock("door").info()).waiting == waiters
 
     grant = await clients[0].lock("door", ttl=HOLD_S).acquire()
-    own = [clients[n % 3].lock(f"own {n}", ttl=HOLD_S + n / 1_000) for n in range(MANY)]
-    held = await asyncio.gather(*[lock.acquire() for lock in own])
-    waits = [asyncio.create_task(stand(clients[number % 3])) for number in range(waiters)]
-    await eventually_async(all_stand, TIMEOUT_S)
-    before = await line()
+    private_locks = [clients[n % 3].lock(f"own {n}", ttl=HOLD_S + n / 1_000) for n in range(MANY)]
+    held = await asyncio.gather(*[lock.acquire() for lock in private_locks])
+    waits = [asyncio.create_task(acquire_and_release(clients[number % 3])) for number in range(waiters)]
+    await eventually_async(all_waiting, TIMEOUT_S)
+    before = await wait_queue()
     cluster.kill("a", "b", "c")
     cluster.start()
     await asyncio.to_thread(cluster.wait_until_ready)
-    assert await line() == before
-    assert [(await lock.info()).holders[0].fence for lock in own] == [one.fence for one in held]
-    assert not any(one.lost for one in held)
+    assert await wait_queue() == before
+    assert [(await lock.info()).holders[0].fence for lock in private_locks] == [lease.fence for lease in held]
+    assert not any(lease.lost for lease in held)
     await grant.release()
     await asyncio.wait_for(asyncio.gather(*waits), TIMEOUT_S + waiters / MIN_GRANTS_PER_S)
     assert len(served) == len({*served}) == waiters
     assert served[: len(before)] == before, "of a long line the first hundred are told"
-    await asyncio.gather(*[one.release() for one in held])  # raises Lost if another may have had it
+    await asyncio.gather(*[lease.release() for lease in held])  # Raises LeaseLostError if a lease expired.
     for client in clients:
         await client.close()
 
 
-def test_a_holder_frozen_for_longer_than_its_ttl_knows_it_at_once_and_its_write_is_refused(
-    shared: LiveCluster, tmp_path: Path
-) -> None:
+def test_holder_frozen_beyond_ttl_detects_loss_and_is_fenced(shared: LiveCluster, tmp_path: Path) -> None:
     ledger = tmp_path / "ledger.db"
     create(ledger)
     endpoints = ",".join(shared.url(peer) for peer in shared.ids)

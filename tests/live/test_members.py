@@ -1,6 +1,4 @@
-"""A running cluster gets a new peer, loses an old one and moves elsewhere: real processes and the commands a person
-types.
-"""
+"""Membership and address changes on a real cluster, made through the command line."""
 
 import os
 import re
@@ -13,34 +11,39 @@ from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
 
-def run_cli(cluster: LiveCluster, at: str, *words: str) -> str:
-    """`quorate ...`, asked of that peer."""
-    env = {**os.environ, "PYTHONPATH": str(ROOT), "QUORATE_ENDPOINTS": cluster.url(at), "QUORATE_TIMEOUT": "30"}
-    done = subprocess.run(
-        [sys.executable, "-m", "quorate.cli", *words], capture_output=True, text=True, timeout=90, env=env, check=False
+def run_cli(cluster: LiveCluster, via: str, *arguments: str) -> str:
+    """Run a `quorate` command against one peer and return its output."""
+    env = {**os.environ, "PYTHONPATH": str(ROOT), "QUORATE_ENDPOINTS": cluster.url(via), "QUORATE_TIMEOUT": "30"}
+    result = subprocess.run(
+        [sys.executable, "-m", "quorate.cli", *arguments],
+        capture_output=True,
+        text=True,
+        timeout=90,
+        env=env,
+        check=False,
     )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def join(cluster: LiveCluster, peer: str) -> None:
-    """A machine more, with a cluster file that names it as well; the others keep theirs."""
-    theirs, file = cluster.file.read_bytes(), cluster.file
+    """Start a new peer with its own cluster file, leaving the existing file unchanged."""
+    original, file = cluster.file.read_bytes(), cluster.file
     cluster.raft_port[peer], cluster.http_port[peer] = free_ports(2)
     cluster.ids = (*cluster.ids, peer)
     cluster.file = cluster.directory / f"{peer}.yaml"
     cluster.write_file("")
     cluster.start(peer)
     cluster.file = file
-    assert file.read_bytes() == theirs
+    assert file.read_bytes() == original
 
 
-def roles(cluster: LiveCluster, at: str) -> dict[str, Any]:
-    status, view = cluster.request(at, "GET", "/v1/cluster")
+def roles(cluster: LiveCluster, via: str) -> dict[str, Any]:
+    status, view = cluster.request(via, "GET", "/v1/cluster")
     return {member["id"]: member["role"] for member in view["peers"]} if status == 200 else {}
 
 
-def test_a_peer_is_replaced_while_the_cluster_runs_and_all_of_it_moves(cluster: LiveCluster) -> None:
+def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveCluster) -> None:
     first = cluster.submit("a", "builtin.echo", args={"n": 1})
     join(cluster, "d")
     eventually(
@@ -56,21 +59,21 @@ def test_a_peer_is_replaced_while_the_cluster_runs_and_all_of_it_moves(cluster: 
 
     old = cluster.leader()
     assert old is not None
-    left = [peer for peer in cluster.ids if peer != old]
-    run_cli(cluster, left[0], "members", "remove", old)
+    remaining = [peer for peer in cluster.ids if peer != old]
+    run_cli(cluster, remaining[0], "members", "remove", old)
     eventually(
         lambda: b"removed from this cluster" in (cluster.request(old, "GET", "/readyz")[1] or b""), 30.0, "it knows"
     )
     eventually(lambda: f"{old!r} was removed from this cluster" in cluster.log(old), 30.0, "its log says so too")
     cluster.kill(old)
-    cluster.wait_until_ready(*left)
-    assert set(roles(cluster, left[0])) == set(left)
+    cluster.wait_until_ready(*remaining)
+    assert set(roles(cluster, remaining[0])) == set(remaining)
     second = cluster.submit("d", "builtin.echo", args={"n": 2})
-    cluster.wait_for_task(left[0], second)
+    cluster.wait_for_task(remaining[0], second)
 
-    cluster.kill(*left)
-    cluster.ids = tuple(left)
-    for peer in left:
+    cluster.kill(*remaining)
+    cluster.ids = tuple(remaining)
+    for peer in remaining:
         cluster.raft_port[peer], cluster.http_port[peer] = free_ports(2)
     cluster.write_file("")
     cluster.start()
@@ -78,4 +81,4 @@ def test_a_peer_is_replaced_while_the_cluster_runs_and_all_of_it_moves(cluster: 
     for task in (first, second):
         assert cluster.wait_for_task("d", task)["state"] == "succeeded"
     third = cluster.submit("d", "builtin.echo", args={"n": 3})
-    cluster.wait_for_task(left[0], third)
+    cluster.wait_for_task(remaining[0], third)

@@ -1,6 +1,6 @@
-"""The release before this one and this one in the same cluster, as in the middle of an upgrade.
+"""A mixed-version cluster of the previous release and the current code, as during a rolling upgrade.
 
-Before the first release its place is taken by the version whose files `make formats` kept last.
+Until the first release, the commit that last added format fixtures (`make formats`) acts as the previous release.
 """
 
 import shutil
@@ -14,52 +14,49 @@ from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
 VERSION = "0.0.1"
-"""What the older program takes itself for, which shows that it is the one that runs."""
+"""The version assigned to the old code, so that the test can verify which code is running."""
 
 
 FORMAT_FIXTURES = "tests/formats/kept/*/commands.json"
 
 
-def git(*words: str) -> bytes:
-    """b"" if it fails: outside a clone there are no releases."""
+def git(*arguments: str) -> bytes:
+    """Run git and return its output, which is empty if git fails or is not installed."""
     if shutil.which("git") is None:
         return b""
-    return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=False).stdout
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=False).stdout
 
 
 def previous_revision() -> str:
-    """The newest release, or the commit that stands for it; "": this is no whole clone."""
+    """Return the latest release tag or its substitute commit, or "" if the git history is unavailable."""
     tags = git("tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname")
-    kept = git("log", "-1", "--format=%H", "--diff-filter=A", "--", FORMAT_FIXTURES)
-    return next(iter([*tags.decode().split(), *kept.decode().split()]), "")
+    fixture_commit = git("log", "-1", "--format=%H", "--diff-filter=A", "--", FORMAT_FIXTURES)
+    return next(iter([*tags.decode().split(), *fixture_commit.decode().split()]), "")
 
 
 @pytest.fixture
 def release(tmp_path: Path) -> Path:
-    """The tree of the version before."""
+    """Extract the source tree of the previous release."""
     commit = previous_revision()
     if not commit:
         pytest.skip("the version before is in the history of a clone, and this is none")
     tree = tmp_path / "release"
-    told = tree / f"quorate-{VERSION}.dist-info"
-    told.mkdir(parents=True)
-    (told / "METADATA").write_text(f"Metadata-Version: 2.1\nName: quorate\nVersion: {VERSION}\n")
+    dist_info = tree / f"quorate-{VERSION}.dist-info"
+    dist_info.mkdir(parents=True)
+    (dist_info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: quorate\nVersion: {VERSION}\n")
     subprocess.run(["tar", "-x", "-C", str(tree)], input=git("archive", commit), check=True)
     return tree
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
-    made = LiveCluster(tmp_path)
-    yield made
-    made.stop()
+    cluster = LiveCluster(tmp_path)
+    yield cluster
+    cluster.stop()
 
 
-@pytest.mark.slow  # three processes, one of them started twice
-def test_a_cluster_of_the_previous_release_and_this_one_works_and_is_upgraded(
-    release: Path, cluster: LiveCluster
-) -> None:
-    """Each takes in what others run, as long as the versions are mixed, and afterwards."""
+@pytest.mark.slow  # Starts three peers and restarts one.
+def test_mixed_version_cluster_runs_tasks_and_upgrades(release: Path, cluster: LiveCluster) -> None:
     cluster.start_from(release, "c")
     cluster.start("a", "b")
     cluster.wait_until_ready()
@@ -74,8 +71,7 @@ def test_a_cluster_of_the_previous_release_and_this_one_works_and_is_upgraded(
 
 
 def _assert_all_peers_run_tasks(cluster: LiveCluster) -> None:
-    """Tasks accepted by each peer end, at every peer, and some run on each."""
     tasks = [cluster.submit(peer, "builtin.sleep", args={"seconds": 0.2}) for peer in cluster.ids for _ in range(8)]
-    ends = [cluster.wait_for_task(peer, task) for peer in cluster.ids for task in tasks]
-    assert {end["state"] for end in ends} == {"succeeded"}
-    assert {end["peer"] for end in ends} == set(cluster.ids)
+    results = [cluster.wait_for_task(peer, task) for peer in cluster.ids for task in tasks]
+    assert {result["state"] for result in results} == {"succeeded"}
+    assert {result["peer"] for result in results} == set(cluster.ids)

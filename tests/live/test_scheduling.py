@@ -1,4 +1,4 @@
-"""kill -9 while a saga, a recurring task, a throttle and a task with checkpoints are under way (promises 2 and 8)."""
+"""Guarantees 2 and 8 when peers are killed during a saga, a schedule, a throttle and a checkpointed task."""
 
 import itertools
 import json
@@ -77,7 +77,7 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 class PeerKiller:
-    """When each process died that was killed, by its number."""
+    """Kills and restarts peers, and records the time of each kill by PID."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self._cluster = cluster
@@ -100,15 +100,17 @@ def effects(cluster: LiveCluster, *kinds: str) -> list[Any]:
 
 
 def submit_saga(cluster: LiveCluster, name: str, *last: object) -> str:
-    """Its id. Steps that each can be undone, then those."""
+    """Submit a saga of compensable steps followed by `last`, and return its ID."""
     steps: list[object] = []
     for step in range(STEPS):
         args = {"saga": name, "step": step}
-        undo = {"handler": "mine.unbook", "args": args}
-        steps.append({"handler": "mine.book", "args": args, "ref": f"s{step}", "compensate": undo})
-    status, told = cluster.request("a", "POST", "/v1/groups", {"mode": "saga", "steps": [*steps, *last], "key": name})
-    assert status == 201, told
-    return str(told["id"])
+        compensation = {"handler": "mine.unbook", "args": args}
+        steps.append({"handler": "mine.book", "args": args, "ref": f"s{step}", "compensate": compensation})
+    status, response = cluster.request(
+        "a", "POST", "/v1/groups", {"mode": "saga", "steps": [*steps, *last], "key": name}
+    )
+    assert status == 201, response
+    return str(response["id"])
 
 
 def wait_for_outcome(cluster: LiveCluster, group: str) -> str:
@@ -116,9 +118,9 @@ def wait_for_outcome(cluster: LiveCluster, group: str) -> str:
 
     def has_ended() -> bool:
         for peer in cluster.ids:
-            status, told = cluster.request(peer, "GET", f"/v1/groups/{group}", timeout_s=5.0)
-            if status == 200 and told["outcome"]:
-                seen.update(told)
+            status, response = cluster.request(peer, "GET", f"/v1/groups/{group}", timeout_s=5.0)
+            if status == 200 and response["outcome"]:
+                seen.update(response)
                 return True
         return False
 
@@ -126,60 +128,60 @@ def wait_for_outcome(cluster: LiveCluster, group: str) -> str:
     return str(seen["outcome"])
 
 
-@pytest.mark.slow  # two peers die, sessions have to run out, one peer starts again
+@pytest.mark.slow  # Kills two peers and waits for their sessions to expire.
 @pytest.mark.timeout(150)
-def test_what_is_scheduled_keeps_its_promises_while_the_leader_and_another_peer_are_killed(peers: LiveCluster) -> None:
-    killed = PeerKiller(peers)
+def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) -> None:
+    killer = PeerKiller(peers)
     rule = {"rule": "every 1s", "overlap": "allow", "catch_up": "all", "task": {"handler": "mine.tick"}}
     assert peers.request("a", "PUT", "/v1/schedules/ticking", rule)[0] == 201
     long = peers.submit("b", "mine.long", args={"steps": LONG_STEPS})
     throttle = {"key": "k", "running": MAX_CONCURRENT}
-    alone = [peers.submit("c", "mine.alone", throttle=throttle, key=f"alone-{n}") for n in range(THROTTLED)]
-    good, bad = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
+    throttled = [peers.submit("c", "mine.alone", throttle=throttle, key=f"alone-{n}") for n in range(THROTTLED)]
+    succeeding, failing = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
     eventually(lambda: effects(peers, "booked") and effects(peers, "tick"), 15.0, "everything is under way")
 
     leader = peers.leader()
     assert leader is not None
-    killed.kill(leader)
+    killer.kill(leader)
     others = [peer for peer in peers.ids if peer != leader]
     eventually(lambda: peers.request(others[0], "GET", "/readyz")[0] == 200, 20.0, "another peer leads")
-    killed.restart(leader)
-    runs_long = effects(peers, "long")[-1]["pid"]
-    second = next((peer for peer in others if peers.processes[peer].pid == runs_long), others[0])
-    killed.kill(second)
+    killer.restart(leader)
+    long_task_pid = effects(peers, "long")[-1]["pid"]
+    second = next((peer for peer in others if peers.processes[peer].pid == long_task_pid), others[0])
+    killer.kill(second)
 
-    asked = next(peer for peer in others if peer != second)
-    ends = peers.wait_for_tasks(asked, [long, *alone])
-    assert {told["state"] for told in ends.values()} == {"succeeded"}, ends
-    assert (wait_for_outcome(peers, good), wait_for_outcome(peers, bad)) == ("done", "undone")
+    survivor = next(peer for peer in others if peer != second)
+    ends = peers.wait_for_tasks(survivor, [long, *throttled])
+    assert {response["state"] for response in ends.values()} == {"succeeded"}, ends
+    assert (wait_for_outcome(peers, succeeding), wait_for_outcome(peers, failing)) == ("done", "undone")
     assert ends[long]["attempt"] > 1
     assert ends[long]["result"] > 0, "it began again from nothing"
     assert_sagas_balanced(peers)
-    assert_one_task_per_occurrence(peers, asked)
-    assert_throttle_respected(peers, killed)
+    assert_one_task_per_occurrence(peers, survivor)
+    assert_throttle_respected(peers, killer)
 
 
 def assert_sagas_balanced(cluster: LiveCluster) -> None:
-    done = {(one["saga"], one["step"]) for one in effects(cluster, "booked")}
-    undone = {(one["saga"], one["step"]) for one in effects(cluster, "unbooked")}
+    done = {(effect["saga"], effect["step"]) for effect in effects(cluster, "booked")}
+    compensated = {(effect["saga"], effect["step"]) for effect in effects(cluster, "unbooked")}
     assert done == {(name, step) for name in ("good", "bad") for step in range(STEPS)}
-    assert undone == {("bad", step) for step in range(STEPS)}
+    assert compensated == {("bad", step) for step in range(STEPS)}
 
 
 def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
-    ticks = cluster.wait_for_tasks(peer, sorted({one["task"] for one in effects(cluster, "tick")}))
-    occasions = Counter(told["occasion"] for told in ticks.values())
-    assert len(occasions) >= 5
-    assert set(occasions.values()) == {1}, "an occasion has two tasks"
+    ticks = cluster.wait_for_tasks(peer, sorted({effect["task"] for effect in effects(cluster, "tick")}))
+    occurrences = Counter(response["occasion"] for response in ticks.values())
+    assert len(occurrences) >= 5
+    assert set(occurrences.values()) == {1}, "an occasion has two tasks"
 
 
-def assert_throttle_respected(cluster: LiveCluster, killed: PeerKiller) -> None:
-    """What has begun and not ended was over when its process died."""
-    over = {(one["task"], one["fence"]): one["at"] for one in effects(cluster, "over")}
+def assert_throttle_respected(cluster: LiveCluster, killer: PeerKiller) -> None:
+    """Check the peak concurrency. An interrupted attempt counts until its process was killed."""
+    finished_at = {(effect["task"], effect["fence"]): effect["at"] for effect in effects(cluster, "over")}
     spans = []
-    for one in effects(cluster, "begun"):
-        ended_at = over.get((one["task"], one["fence"])) or killed.killed_at[one["pid"]]
-        spans.append((one["at"], ended_at))
+    for effect in effects(cluster, "begun"):
+        ended_at = finished_at.get((effect["task"], effect["fence"])) or killer.killed_at[effect["pid"]]
+        spans.append((effect["at"], ended_at))
     changes = sorted([(begun, 1) for begun, _ in spans] + [(ended, -1) for _, ended in spans])
-    most = max(itertools.accumulate(change for _, change in changes))
-    assert most == MAX_CONCURRENT, f"{most} ran at once"
+    peak = max(itertools.accumulate(change for _, change in changes))
+    assert peak == MAX_CONCURRENT, f"{peak} ran at once"

@@ -1,6 +1,6 @@
-"""Holders are frozen, killed and thawed; the guarded database takes nothing from who came late.
+"""A database that checks fencing tokens rejects writes from frozen or replaced lease holders.
 
-Law: judged at the resource, by the order in which it took the writes, and only where late writes were tried.
+The tests inspect the order of writes in the database, and verify that stale writes were actually attempted.
 """
 
 import signal
@@ -37,23 +37,23 @@ class Ledger:
 
     @property
     def rejected(self) -> list[int]:
-        """The process of each write that was not taken."""
+        """The PID of each rejected write."""
         return [pid for _, pid in self._rows("SELECT fence, pid FROM refused ORDER BY number")]
 
     @property
     def last(self) -> tuple[int, int]:
-        """Fence and process of the last write that was taken."""
+        """The fencing token and PID of the last accepted write."""
         rows = self._rows("SELECT fence, pid FROM ledger ORDER BY number DESC LIMIT 1")
         return rows[0] if rows else (0, 0)
 
     @property
     def stale(self) -> int:
-        """Writes that were taken after one with a greater fence."""
+        """The number of writes accepted after a write with a higher fencing token."""
         fences = [fence for fence, _ in self._rows("SELECT fence, pid FROM ledger ORDER BY number")]
         return sum(fence < highest for fence, highest in zip(fences, accumulate(fences, max), strict=True))
 
     def is_unlocked(self) -> bool:
-        """Nobody was frozen within a write."""
+        """Return whether no process holds the database's write lock."""
         with closing(sqlite3.connect(self.path, timeout=LOCKED_S, isolation_level=None)) as database:
             try:
                 database.execute("BEGIN IMMEDIATE")
@@ -63,11 +63,11 @@ class Ledger:
 
 
 class StandbyGroup:
-    """Three candidates, of which one writes."""
+    """Three standby processes, of which the active one writes to the ledger."""
 
-    def __init__(self, cluster: LiveCluster, ledger: Ledger, how: str) -> None:
+    def __init__(self, cluster: LiveCluster, ledger: Ledger, mode: str) -> None:
         endpoints = ",".join(map(cluster.url, cluster.ids))
-        self._command = [sys.executable, "-m", "tests.live.naive_standby", endpoints, str(ledger.path), how]
+        self._command = [sys.executable, "-m", "tests.live.naive_standby", endpoints, str(ledger.path), mode]
         self._ledger = ledger
         self._candidates: dict[int, subprocess.Popen[bytes]] = {}
         for _ in range(3):
@@ -91,27 +91,27 @@ class StandbyGroup:
 
     @contextmanager
     def freeze_active(self) -> Iterator[int]:
-        """For longer than its session lives: until another has written. Gives its process id."""
-        bearer, fence = self.active_process(), self._ledger.last[0]
+        """Freeze the active process until another has taken over, and yield the frozen PID."""
+        active, fence = self.active_process(), self._ledger.last[0]
         while True:
-            bearer.send_signal(signal.SIGSTOP)
+            active.send_signal(signal.SIGSTOP)
             if self._ledger.is_unlocked():
                 break
-            bearer.send_signal(signal.SIGCONT)
+            active.send_signal(signal.SIGCONT)
         try:
             self.wait_for_takeover(fence)
-            yield bearer.pid
+            yield active.pid
         finally:
-            bearer.send_signal(signal.SIGCONT)
+            active.send_signal(signal.SIGCONT)
 
     def assert_stale_write_rejected(self) -> None:
-        with self.freeze_active() as late:
-            before = self._ledger.rejected.count(late)
-        eventually(lambda: self._ledger.rejected.count(late) > before, TIMEOUT_S, "the write of who was thawed")
+        with self.freeze_active() as stale_pid:
+            before = self._ledger.rejected.count(stale_pid)
+        eventually(lambda: self._ledger.rejected.count(stale_pid) > before, TIMEOUT_S, "the write of who was thawed")
 
     def kill_active(self) -> None:
-        bearer, fence = self.active_process(), self._ledger.last[0]
-        bearer.kill()
+        active, fence = self.active_process(), self._ledger.last[0]
+        active.kill()
         self.wait_for_takeover(fence)
         self.start()
 
@@ -122,36 +122,32 @@ def opened() -> Iterator[ExitStack]:
         yield stack
 
 
-def start_standbys(opened: ExitStack, cluster: LiveCluster, folder: Path, how: str) -> tuple[Ledger, StandbyGroup]:
-    ledger = Ledger(folder / "ledger.db")
-    field = StandbyGroup(cluster, ledger, how)
-    opened.callback(field.close)
-    return ledger, field
+def start_standbys(opened: ExitStack, cluster: LiveCluster, directory: Path, mode: str) -> tuple[Ledger, StandbyGroup]:
+    ledger = Ledger(directory / "ledger.db")
+    standbys = StandbyGroup(cluster, ledger, mode)
+    opened.callback(standbys.close)
+    return ledger, standbys
 
 
-def test_no_stale_write_is_taken_though_each_frozen_holder_tries_one(
-    shared: LiveCluster, tmp_path: Path, opened: ExitStack
-) -> None:
-    ledger, field = start_standbys(opened, shared, tmp_path, "guarded")
+def test_fence_guard_rejects_every_stale_write(shared: LiveCluster, tmp_path: Path, opened: ExitStack) -> None:
+    ledger, standbys = start_standbys(opened, shared, tmp_path, "guarded")
     for _ in range(2):
-        field.assert_stale_write_rejected()
-        field.kill_active()
+        standbys.assert_stale_write_rejected()
+        standbys.kill_active()
     leader = shared.leader()
     assert leader is not None
-    shared.signal(leader, signal.SIGSTOP)  # and now a whole machine, the one that leads the cluster
+    shared.signal(leader, signal.SIGSTOP)  # Also freeze the leader, as in a host failure.
     try:
-        field.assert_stale_write_rejected()
+        standbys.assert_stale_write_rejected()
     finally:
         shared.signal(leader, signal.SIGCONT)
     assert len(ledger.rejected) >= 3
     assert ledger.stale == 0
 
 
-def test_without_the_guard_the_same_holders_spoil_the_ledger(
-    shared: LiveCluster, tmp_path: Path, opened: ExitStack
-) -> None:
-    """So the test above looks at something that happens."""
-    ledger, field = start_standbys(opened, shared, tmp_path, "unguarded")
-    with field.freeze_active():
+def test_stale_writes_succeed_without_fence_guard(shared: LiveCluster, tmp_path: Path, opened: ExitStack) -> None:
+    """This control shows that the scenario above really produces stale writes."""
+    ledger, standbys = start_standbys(opened, shared, tmp_path, "unguarded")
+    with standbys.freeze_active():
         assert ledger.stale == 0
     eventually(lambda: ledger.stale, TIMEOUT_S, "a stale write")

@@ -33,15 +33,15 @@ class Candidates:
 
     @property
     def election_state(self) -> tuple[int, int]:
-        """The fence of the one that is active, 0 if there is none; and how many wait."""
+        """The active instance's fencing token (0 if there is none) and the number of standbys."""
         with quorate.Client(self._environment["QUORATE_ENDPOINTS"]) as client:
             info = client.election("billing/invoices").info()
         return info.leader.fence or 0 if info.leader else 0, info.waiting
 
     def status(self) -> list[dict[str, object]]:
-        asking = self.start("billing", "invoices", "--status", "-o", "json")
-        said, _ = asking.communicate(timeout=TIMEOUT_S)
-        return list(json.loads(said))
+        process = self.start("billing", "invoices", "--status", "-o", "json")
+        output, _ = process.communicate(timeout=TIMEOUT_S)
+        return list(json.loads(output))
 
     def close(self) -> None:
         for candidate in self._started:
@@ -56,9 +56,7 @@ def candidates(shared: LiveCluster) -> Iterator[Candidates]:
     candidates.close()
 
 
-def test_one_of_three_runs_the_command_and_another_does_when_it_was_killed(
-    candidates: Candidates, tmp_path: Path
-) -> None:
+def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidates, tmp_path: Path) -> None:
     file = tmp_path / "standby.yaml"
     file.write_text("group_id: billing\ntask_id: invoices\nliveness_check_interval: 2\n")
     started = [
@@ -70,14 +68,14 @@ def test_one_of_three_runs_the_command_and_another_does_when_it_was_killed(
         "one that runs, two that wait",
     )
     active, *waiting = candidates.status()
-    assert [active["state"], *(one["state"] for one in waiting)] == ["active", "waiting", "waiting"]
-    bearer = next(one for one in started if f":{one.pid} " in str(active["candidate"]))
-    assert bearer.stdout is not None
-    # On a busy machine the token may have moved on, and come back, before anybody looked.
-    assert str(active["fence"]) in (line.strip() for line in bearer.stdout)
-    bearer.kill()
+    assert [active["state"], *(candidate["state"] for candidate in waiting)] == ["active", "waiting", "waiting"]
+    active_process = next(candidate for candidate in started if f":{candidate.pid} " in str(active["candidate"]))
+    assert active_process.stdout is not None
+    # On a busy host, this process may already have been active more than once.
+    assert str(active["fence"]) in (line.strip() for line in active_process.stdout)
+    active_process.kill()
     eventually(lambda: candidates.election_state[0] > int(str(active["fence"])), TIMEOUT_S, "another that runs")
-    assert candidates.status()[0]["candidate"] in {one["candidate"] for one in waiting}
+    assert candidates.status()[0]["candidate"] in {candidate["candidate"] for candidate in waiting}
 
 
 @pytest.mark.parametrize(
@@ -91,7 +89,7 @@ def test_one_of_three_runs_the_command_and_another_does_when_it_was_killed(
         (["billing", "nobody", "--status"], 3, "Nobody stands by for billing/nobody"),
     ],
 )
-def test_a_candidate_ends_as_its_command_does_or_says_what_is_wrong(
+def test_standby_exit_codes_and_usage_errors(
     candidates: Candidates, arguments: list[str], code: int, said: str
 ) -> None:
     candidate = candidates.start(*arguments)

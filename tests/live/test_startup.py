@@ -1,4 +1,4 @@
-"""What keeps a peer from starting is one clear sentence and a non-zero exit code, and changes nothing."""
+"""Startup failures produce a clear error and a non-zero exit code, and leave the data unchanged."""
 
 import json
 import re
@@ -19,7 +19,7 @@ TIMEOUT_S = 30.0
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[LiveCluster]:
-    """A cluster of one peer, which does not run yet."""
+    """Provide a single-peer cluster that has not been started."""
     cluster = LiveCluster(tmp_path, "a")
     yield cluster
     cluster.stop()
@@ -27,7 +27,7 @@ def alone(tmp_path: Path) -> Iterator[LiveCluster]:
 
 @pytest.fixture(scope="module")
 def used_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data folder of a peer that was killed with something in its log."""
+    """Provide the data directory of a killed peer that has entries in its log."""
     cluster = LiveCluster(tmp_path_factory.mktemp("used"), "a")
     cluster.start()
     try:
@@ -46,26 +46,25 @@ def used(alone: LiveCluster, used_folder: Path) -> LiveCluster:
 
 
 def startup_error(cluster: LiveCluster) -> str:
-    """What a peer says that does not start; nothing of its data folder may have changed."""
+    """Run a peer that must fail to start without changing its data, and return its output."""
     before = contents(cluster)
     result = cluster.run("a")
-    said = result.stdout + result.stderr
-    assert result.returncode == 1, said
-    assert result.stderr.startswith("Error: "), said
-    assert "Traceback" not in said
-    assert "nobody foresaw" not in said
+    output = result.stdout + result.stderr
+    assert result.returncode == 1, output
+    assert result.stderr.startswith("Error: "), output
+    assert "Traceback" not in output
+    assert "nobody foresaw" not in output
     assert contents(cluster) == before
-    return said
+    return output
 
 
 def contents(cluster: LiveCluster) -> dict[str, bytes]:
-    """The lock only tells who had it last, and SQLite tidies its own files whenever they are opened."""
+    """Read the data files, except the lock file and the history database, which change whenever they are opened."""
     files = (cluster.directory / "data" / "a").glob("*")
     return {path.name: path.read_bytes() for path in files if not path.name.startswith(("lock", "history"))}
 
 
-def test_a_second_process_on_a_data_folder_is_refused_and_the_first_unharmed(alone: LiveCluster) -> None:
-    """It names the folder and the process that has it."""
+def test_second_process_cannot_use_locked_data_directory(alone: LiveCluster) -> None:
     alone.start()
     alone.wait_until_ready()
     result = alone.run("a")
@@ -77,8 +76,7 @@ def test_a_second_process_on_a_data_folder_is_refused_and_the_first_unharmed(alo
 
 
 @pytest.mark.parametrize("port", ["raft", "http"])
-def test_a_taken_port_is_said_in_words(alone: LiveCluster, port: str) -> None:
-    """Which address, and that something else listens there."""
+def test_port_in_use_is_reported(alone: LiveCluster, port: str) -> None:
     number = (alone.raft_port if port == "raft" else alone.http_port)["a"]
     with socket.create_server(("127.0.0.1", number)):
         result = alone.run("a")
@@ -88,43 +86,42 @@ def test_a_taken_port_is_said_in_words(alone: LiveCluster, port: str) -> None:
     assert "Traceback" not in result.stderr
 
 
-def flip_bit(path: Path, place: int) -> None:
+def flip_bit(path: Path, offset: int) -> None:
     data = bytearray(path.read_bytes())
-    data[place] ^= 0x01
+    data[offset] ^= 0x01
     path.write_bytes(data)
 
 
-def corrupt_wal(folder: Path) -> str:
-    segment = min(folder.glob("journal-*"))
+def corrupt_wal(directory: Path) -> str:
+    segment = min(directory.glob("journal-*"))
     flip_bit(segment, segment.read_bytes().index(b"builtin.echo"))
     return segment.name
 
 
-def corrupt_history(folder: Path) -> str:
-    for path in folder.glob("history.sqlite*"):
+def corrupt_history(directory: Path) -> str:
+    for path in directory.glob("history.sqlite*"):
         path.write_bytes(b"not a database, but long enough to be taken for one" * 100)
     return "history.sqlite"
 
 
-def corrupt_identity(folder: Path) -> str:
-    flip_bit(folder / "identity", 20)
+def corrupt_identity(directory: Path) -> str:
+    flip_bit(directory / "identity", 20)
     return "identity"
 
 
-def delete_wal(folder: Path) -> str:
-    for path in folder.glob("journal-*"):
+def delete_wal(directory: Path) -> str:
+    for path in directory.glob("journal-*"):
         path.unlink()
     return "journal"
 
 
 @pytest.mark.parametrize("damage", [corrupt_wal, corrupt_history, corrupt_identity, delete_wal])
-def test_damage_is_named_with_the_way_out(used: LiveCluster, damage: Callable[[Path], str]) -> None:
-    """What was acknowledged is never silently dropped."""
-    named = damage(used.directory / "data" / "a")
-    assert named in startup_error(used)
+def test_corrupt_data_prevents_startup_and_names_the_file(used: LiveCluster, damage: Callable[[Path], str]) -> None:
+    file_name = damage(used.directory / "data" / "a")
+    assert file_name in startup_error(used)
 
 
-def test_the_folder_of_another_cluster_is_refused(used: LiveCluster) -> None:
+def test_data_directory_of_another_cluster_is_rejected(used: LiveCluster) -> None:
     used.write_file("", name="another")
     assert "data/a" in startup_error(used)
 
@@ -140,39 +137,37 @@ MODULES = {
 
 
 @pytest.mark.parametrize("kind", MODULES)
-def test_a_module_that_cannot_serve_is_named_with_the_place(alone: LiveCluster, kind: str) -> None:
-    """A peer never comes up with fewer handlers than its file says."""
-    text, words, place = MODULES[kind]
+def test_handler_module_error_reports_file_and_line(alone: LiveCluster, kind: str) -> None:
+    text, expected, location = MODULES[kind]
     (alone.directory / "my_handlers.py").write_text(text)
     alone.write_file("modules: [my_handlers]\n")
-    said = startup_error(alone)
-    assert "my_handlers" in said
-    assert words in said
-    assert place in said
+    output = startup_error(alone)
+    assert "my_handlers" in output
+    assert expected in output
+    assert location in output
 
 
-def test_two_handlers_of_one_name_are_refused(alone: LiveCluster) -> None:
+def test_duplicate_handler_names_prevent_startup(alone: LiveCluster) -> None:
     text = "import quorate\n@quorate.task('mine')\ndef first(): ...\n@quorate.task('mine')\ndef second(): ...\n"
     (alone.directory / "my_handlers.py").write_text(text)
     alone.write_file("modules: [my_handlers]\n")
-    said = startup_error(alone)
-    assert "two handlers are named 'mine'" in said
-    assert "my_handlers.py:2" in said
-    assert "my_handlers.py:4" in said
+    output = startup_error(alone)
+    assert "two handlers are named 'mine'" in output
+    assert "my_handlers.py:2" in output
+    assert "my_handlers.py:4" in output
 
 
-def test_a_file_that_cannot_work_is_told_with_its_line(alone: LiveCluster) -> None:
+def test_config_error_reports_line_and_suggestion(alone: LiveCluster) -> None:
     alone.write_file("limits:\n  args_byte: 4096\n")
     assert re.search(r"cluster\.yaml:\d+: limits\.args_byte: .*did you mean `args_bytes`", startup_error(alone))
 
 
-def test_a_data_folder_that_cannot_be_made_is_named(alone: LiveCluster) -> None:
+def test_uncreatable_data_directory_is_reported(alone: LiveCluster) -> None:
     (alone.directory / "data").write_text("a file stands in the way")
     assert "data/a" in startup_error(alone)
 
 
-def test_modules_are_found_beside_the_cluster_file_from_wherever_the_peer_is_started(alone: LiveCluster) -> None:
-    """In child processes too."""
+def test_modules_next_to_cluster_file_are_importable(alone: LiveCluster) -> None:
     text = (
         "import os, quorate\n"
         "@quorate.task('mine.here')\ndef here(): return os.getpid()\n"
@@ -182,15 +177,14 @@ def test_modules_are_found_beside_the_cluster_file_from_wherever_the_peer_is_sta
     alone.write_file("modules: [my_handlers]\n")
     alone.start()
     alone.wait_until_ready()
-    here = alone.wait_for_task("a", alone.submit("a", "mine.here"))
-    there = alone.wait_for_task("a", alone.submit("a", "mine.there"))
-    assert here["result"] == alone.processes["a"].pid
-    assert isinstance(there["result"], int)
-    assert there["result"] != here["result"]
+    threaded = alone.wait_for_task("a", alone.submit("a", "mine.here"))
+    isolated = alone.wait_for_task("a", alone.submit("a", "mine.there"))
+    assert threaded["result"] == alone.processes["a"].pid
+    assert isinstance(isolated["result"], int)
+    assert isolated["result"] != threaded["result"]
 
 
-def test_a_signal_during_the_start_ends_it_in_peace(alone: LiveCluster) -> None:
-    """The peer is told while it imports its handlers; it leaves, and the folder is free again."""
+def test_sigterm_during_startup_exits_cleanly(alone: LiveCluster) -> None:
     flag = alone.directory / "importing"
     text = f"import pathlib, time, quorate\npathlib.Path({str(flag)!r}).touch()\ntime.sleep(1)\n"
     (alone.directory / "my_handlers.py").write_text(text + "@quorate.task('mine.a')\ndef a(): ...\n")
@@ -203,7 +197,7 @@ def test_a_signal_during_the_start_ends_it_in_peace(alone: LiveCluster) -> None:
     assert "started" not in alone.log("a")
 
 
-def test_a_second_signal_ends_a_stopping_peer_at_once(alone: LiveCluster) -> None:
+def test_second_sigterm_terminates_immediately(alone: LiveCluster) -> None:
     alone.start()
     alone.wait_until_ready()
     task = alone.submit("a", "builtin.sleep", args={"seconds": 60})
@@ -216,7 +210,7 @@ def test_a_second_signal_ends_a_stopping_peer_at_once(alone: LiveCluster) -> Non
     assert alone.wait_for_exit("a", within_s=3.0) == -signal.SIGTERM
 
 
-def test_the_log_is_json_when_asked_for_and_warns_of_insecure_at_every_start(alone: LiveCluster) -> None:
+def test_json_log_warns_about_insecure_at_every_start(alone: LiveCluster) -> None:
     alone.write_file("insecure: true\n")
     for start in (1, 2):
         alone.start(env={"QUORATE_PEER_LOG_FORMAT": "json"})
@@ -228,7 +222,7 @@ def test_the_log_is_json_when_asked_for_and_warns_of_insecure_at_every_start(alo
         assert len(warnings) == start
 
 
-def test_the_open_file_limit_is_raised_to_what_the_connections_need(alone: LiveCluster) -> None:
+def test_open_file_limit_is_raised_at_startup(alone: LiveCluster) -> None:
     alone.start()
     alone.wait_until_ready()
     limits = Path(f"/proc/{alone.processes['a'].pid}/limits").read_text()

@@ -1,4 +1,4 @@
-"""A cluster with TLS, made by `quorate certs create`: who may talk to it, and new certificates while it runs."""
+"""Authentication, certificate rotation and joining on a real cluster with TLS."""
 
 import http.client
 import json
@@ -22,7 +22,7 @@ from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
 CLOSED = "(?i)reset|closed|alert|eof|broken pipe"
-"""In whatever words the connection's end is told, which depend on the moment."""
+"""Matches the errors for a closed connection, which vary with timing."""
 TLS = "tls: {ca: certs/ca.pem, cert: 'certs/{id}.pem', key: 'certs/{id}.key'}\n"
 
 
@@ -33,7 +33,7 @@ def quorate(cluster: LiveCluster, *args: str) -> "subprocess.CompletedProcess[st
 
 
 class TlsCluster(LiveCluster):
-    """Asked with a certificate: the client's, unless another is named."""
+    """A cluster whose requests use the admin client certificate by default."""
 
     def url(self, peer: str) -> str:
         return f"https://127.0.0.1:{self.http_port[peer]}"
@@ -49,13 +49,13 @@ class TlsCluster(LiveCluster):
     def request_as(
         self, holder: str | None, peer: str, method: str, path: str, body: object = None, timeout_s: float = 15.0
     ) -> tuple[int, Any]:
-        """As `LiveCluster.ask`. holder: whose certificate is shown, None: nobody's."""
+        """Send a request with the certificate of `holder`, or without one if it is None."""
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": "application/json"}
         request = urllib.request.Request(self.url(peer) + path, data, headers, method=method)
         try:
-            with urllib.request.urlopen(request, timeout=timeout_s, context=self.context(holder)) as answer:
-                return answer.status, decode(answer.read())
+            with urllib.request.urlopen(request, timeout=timeout_s, context=self.context(holder)) as response:
+                return response.status, decode(response.read())
         except urllib.error.HTTPError as error:
             with error:
                 return error.code, decode(error.read())
@@ -70,18 +70,18 @@ def decode(body: bytes) -> Any:
         return body
 
 
-def context(folder: Path, holder: str | None, trusted: Path) -> ssl.SSLContext:
-    made = ssl.create_default_context(cafile=trusted)
+def context(directory: Path, holder: str | None, trusted: Path) -> ssl.SSLContext:
+    result = ssl.create_default_context(cafile=trusted)
     if holder is not None:
-        made.load_cert_chain(folder / f"{holder}.pem", folder / f"{holder}.key")
-    return made
+        result.load_cert_chain(directory / f"{holder}.pem", directory / f"{holder}.key")
+    return result
 
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
     cluster = TlsCluster(tmp_path_factory.mktemp("tls"), more=TLS)
-    made = quorate(cluster, "certs", "create", str(cluster.file))
-    assert made.returncode == 0, made.stderr
+    result = quorate(cluster, "certs", "create", str(cluster.file))
+    assert result.returncode == 0, result.stderr
     cluster.start()
     try:
         cluster.wait_until_ready()
@@ -92,48 +92,45 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
 
 @pytest.fixture(scope="module")
 def foreign(tmp_path_factory: pytest.TempPathFactory, secured: TlsCluster) -> Path:
-    """Certificates of another cluster's authority, for the same names."""
-    folder = tmp_path_factory.mktemp("foreign")
-    file = folder / "cluster.yaml"
+    """Create certificates with the same names but from another CA."""
+    directory = tmp_path_factory.mktemp("foreign")
+    file = directory / "cluster.yaml"
     file.write_text(secured.file.read_text())
     assert quorate(secured, "certs", "create", str(file)).returncode == 0
-    return folder / "certs"
+    return directory / "certs"
 
 
-def test_a_client_with_a_certificate_is_served_under_its_name(secured: TlsCluster) -> None:
-    told = secured.wait_for_task("b", secured.submit("a", "builtin.echo", args={"x": 1}))
-    assert (told["state"], told["principal"]) == ("succeeded", "client/admin")
+def test_client_certificate_determines_principal(secured: TlsCluster) -> None:
+    response = secured.wait_for_task("b", secured.submit("a", "builtin.echo", args={"x": 1}))
+    assert (response["state"], response["principal"]) == ("succeeded", "client/admin")
 
 
-def test_the_command_finds_addresses_and_certificates_in_the_cluster_file(secured: TlsCluster) -> None:
-    done = quorate(secured, "--cluster", str(secured.file), "submit", "builtin.echo", "x=1", "--wait", "-o", "json")
-    assert done.returncode == 0, done.stderr
-    assert '"succeeded"' in done.stdout
+def test_cli_reads_endpoints_and_certificates_from_cluster_file(secured: TlsCluster) -> None:
+    result = quorate(secured, "--cluster", str(secured.file), "submit", "builtin.echo", "x=1", "--wait", "-o", "json")
+    assert result.returncode == 0, result.stderr
+    assert '"succeeded"' in result.stdout
 
 
-def test_without_a_certificate_nothing_is_served(secured: TlsCluster) -> None:
+def test_request_without_certificate_is_rejected(secured: TlsCluster) -> None:
     assert secured.request_as(None, "a", "POST", "/v1/tasks", {"handler": "builtin.noop"})[0] in (0, 401)
     assert secured.request_as(None, "a", "GET", "/v1/tasks")[0] in (0, 401)
 
 
-def test_without_tls_nothing_is_served(secured: TlsCluster) -> None:
+def test_plaintext_request_is_rejected(secured: TlsCluster) -> None:
     plain = LiveCluster.url(secured, "a")
     with pytest.raises((http.client.HTTPException, OSError), match=CLOSED):
         urllib.request.urlopen(f"{plain}/livez", timeout=10)
 
 
-def test_a_certificate_of_another_authority_is_refused_though_the_names_are_right(
-    secured: TlsCluster, foreign: Path
-) -> None:
-    """On both ports."""
-    stranger = context(foreign, "admin", secured.directory / "certs" / "ca.pem")
+def test_certificate_from_another_ca_is_rejected_on_both_ports(secured: TlsCluster, foreign: Path) -> None:
+    untrusted = context(foreign, "admin", secured.directory / "certs" / "ca.pem")
     with pytest.raises(OSError, match=CLOSED):
-        urllib.request.urlopen(f"{secured.url('a')}/v1/tasks", timeout=10, context=stranger)
+        urllib.request.urlopen(f"{secured.url('a')}/v1/tasks", timeout=10, context=untrusted)
     assert not completes_handshake(secured, context(foreign, "b", secured.directory / "certs" / "ca.pem"))
 
 
 def completes_handshake(cluster: TlsCluster, tls: ssl.SSLContext, peer: str = "b") -> bool:
-    """Whether a hello as `peer` on the Raft port of a is answered."""
+    """Return whether peer a accepts a Raft handshake that claims to come from `peer`."""
     tls.check_hostname = False
     sent = encode_hello(Hello(1, "live", "", peer, "0" * 32, 1, {}, 0))
     try:
@@ -147,9 +144,7 @@ def completes_handshake(cluster: TlsCluster, tls: ssl.SSLContext, peer: str = "b
         return False
 
 
-def test_a_client_certificate_does_not_make_a_peer(secured: TlsCluster) -> None:
-    """A role is part of a certificate, and so is the id: neither admin nor c may speak as b on the Raft port; and
-    nobody comes in without one."""
+def test_raft_port_requires_matching_peer_certificate(secured: TlsCluster) -> None:
     ca = secured.directory / "certs" / "ca.pem"
     assert not completes_handshake(secured, secured.context("admin"))
     assert not completes_handshake(secured, secured.context("c"), peer="b")
@@ -158,9 +153,7 @@ def test_a_client_certificate_does_not_make_a_peer(secured: TlsCluster) -> None:
     assert secured.view("a")["partitions"] == []
 
 
-def test_new_certificates_are_taken_while_running(secured: TlsCluster) -> None:
-    """`quorate certs rotate`: no peer is restarted, new connections show the new ones, the cluster keeps its leader,
-    and a peer that is started afterwards is let in."""
+def test_certificate_rotation_needs_no_restart_or_election(secured: TlsCluster) -> None:
     before, view = serial(secured, "a"), secured.view("a")
     rotated = quorate(secured, "certs", "rotate", str(secured.file))
     assert rotated.returncode == 0, rotated.stderr
@@ -181,42 +174,45 @@ def serial(cluster: TlsCluster, peer: str) -> object:
         socket.create_connection(("127.0.0.1", cluster.http_port[peer]), timeout=10) as plain,
         cluster.context("admin").wrap_socket(plain, server_hostname="127.0.0.1") as connection,
     ):
-        shown = connection.getpeercert()
-        assert shown is not None
-        return shown["serialNumber"]
+        certificate = connection.getpeercert()
+        assert certificate is not None
+        return certificate["serialNumber"]
 
 
-def test_a_damaged_certificate_keeps_a_peer_from_starting_in_words(secured: TlsCluster, foreign: Path) -> None:
-    """And a running one goes on with its last good one."""
+def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsCluster, foreign: Path) -> None:
     pem = secured.directory / "certs" / "c.pem"
     good = pem.read_bytes()
     pem.write_bytes((foreign / "c.pem").read_bytes())
     try:
-        refused = secured.run("c")
-        assert refused.returncode == 1
-        assert "tls" in refused.stderr
-        assert "Traceback" not in refused.stderr
+        result = secured.run("c")
+        assert result.returncode == 1
+        assert "tls" in result.stderr
+        assert "Traceback" not in result.stderr
         eventually(lambda: secured.is_ready("c") and "new_files_refused" in secured.log("c"), 20.0, "it is told")
     finally:
         pem.write_bytes(good)
 
 
-def test_a_newcomer_joins_with_a_token_and_gets_its_certificate(secured: TlsCluster) -> None:
-    """From nothing, by the command that was printed; the same command again starts the same peer."""
-    made = quorate(secured, "--cluster", str(secured.file), "members", "invite")
-    assert made.returncode == 0, made.stderr
-    words = made.stdout.split()[1:]
-    elsewhere = [*words[:-1], words[-1][:-43] + "x" * 43, "--folder", str(secured.directory / "elsewhere")]
-    fooled = quorate(secured, *elsewhere)
-    assert (fooled.returncode, "The token was not sent" in fooled.stderr) == (1, True), fooled.stderr
+def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsCluster) -> None:
+    result = quorate(secured, "--cluster", str(secured.file), "members", "invite")
+    assert result.returncode == 0, result.stderr
+    arguments = result.stdout.split()[1:]
+    wrong_fingerprint = [
+        *arguments[:-1],
+        arguments[-1][:-43] + "x" * 43,
+        "--folder",
+        str(secured.directory / "elsewhere"),
+    ]
+    rejected = quorate(secured, *wrong_fingerprint)
+    assert (rejected.returncode, "The token was not sent" in rejected.stderr) == (1, True), rejected.stderr
 
-    newcomer = secured.directory / "newcomer"
-    joined = quorate(secured, *words, "--folder", str(newcomer), "--no-start")
+    join_directory = secured.directory / "newcomer"
+    joined = quorate(secured, *arguments, "--folder", str(join_directory), "--no-start")
     assert joined.returncode == 0, joined.stderr
     peer = joined.stderr.split()[3].rstrip(",")
-    again = [sys.executable, "-m", "quorate.cli", *words, "--folder", str(newcomer)]
-    with (newcomer / "log").open("wb") as log:
-        process = subprocess.Popen(again, stdout=log, stderr=log, cwd="/", env=secured.environment({}))
+    command = [sys.executable, "-m", "quorate.cli", *arguments, "--folder", str(join_directory)]
+    with (join_directory / "log").open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log, cwd="/", env=secured.environment({}))
     try:
         eventually(lambda: member(secured, peer).get("session"), START_TIMEOUT_S, "it runs tasks")
         assert member(secured, peer)["role"] == "nonvoter"
@@ -224,7 +220,7 @@ def test_a_newcomer_joins_with_a_token_and_gets_its_certificate(secured: TlsClus
         process.kill()
         process.wait()
 
-    for file in (newcomer / "certs").glob(f"{peer}.*"):
+    for file in (join_directory / "certs").glob(f"{peer}.*"):
         shutil.copy(file, secured.directory / "certs")
     assert secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 200
     assert quorate(secured, "--cluster", str(secured.file), "members", "remove", peer).returncode == 0
@@ -234,14 +230,14 @@ def test_a_newcomer_joins_with_a_token_and_gets_its_certificate(secured: TlsClus
 
 
 def member(cluster: TlsCluster, peer: str) -> Any:
-    return next((one for one in cluster.view("a")["peers"] if one["id"] == peer), {})
+    return next((entry for entry in cluster.view("a")["peers"] if entry["id"] == peer), {})
 
 
-def test_beyond_loopback_nothing_listens_without_tls(tmp_path: Path) -> None:
+def test_non_loopback_address_requires_tls(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     cluster.file.write_text(cluster.file.read_text().replace("127.0.0.1", "192.0.2.1"))
-    refused = cluster.run("a")
-    assert refused.returncode == 1
-    assert "without `tls`" in refused.stderr
+    result = cluster.run("a")
+    assert result.returncode == 1
+    assert "without `tls`" in result.stderr
     assert not (tmp_path / "data").exists()
-    assert str(ROOT) not in refused.stderr
+    assert str(ROOT) not in result.stderr

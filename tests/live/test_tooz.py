@@ -1,6 +1,6 @@
-"""The driver for tooz against three peers: OpenStack's own tests of drivers, as tooz ships them, and tests of ours.
+"""The tooz driver against a real cluster, using tooz's own driver test suite and additional tests.
 
-`make test` runs the tests in QUICK, `make soak` and `pytest -m soak tests/live/test_tooz.py` the others.
+Upstream tests outside QUICK run only with `make soak` or `pytest -m soak tests/live/test_tooz.py`.
 """
 
 import os
@@ -38,7 +38,7 @@ QUICK = {
 SUITES = (test_coordination.TestAPI, test_partitioner.TestPartitioner)
 TESTS = [(suite, name) for suite in SUITES for name in unittest.TestLoader().getTestCaseNames(suite)]
 
-# OpenStack's tests leave coordinators behind that were never stopped.
+# The upstream tests do not stop all of their coordinators.
 pytestmark = pytest.mark.filterwarnings("default")
 
 
@@ -51,10 +51,10 @@ def url(lasting_cluster: LiveCluster) -> str:
     ("suite", "name"),
     [pytest.param(*test, id=test[1], marks=() if test[1] in QUICK else pytest.mark.soak) for test in TESTS],
 )
-def test_openstacks_tests_of_a_driver_pass(
+def test_upstream_tooz_suite(
     suite: type[unittest.TestCase], name: str, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """None is skipped but for a reason that stands above."""
+    """An upstream test may be skipped only if it is listed in SKIPPED."""
     monkeypatch.setenv("TOOZ_TEST_URL", url)
     result = unittest.TestResult()
     suite(name).run(result)
@@ -92,7 +92,7 @@ def other(url: str) -> Iterator[QuorateDriver]:
 
 @pytest.fixture
 def silent(url: str) -> Iterator[QuorateDriver]:
-    """Must be heard of every second, and is not."""
+    """Provide a coordinator with a 1 s timeout that sends no heartbeats."""
     coordinator = get_coordinator(url + "?timeout=1", b"m2")
     assert isinstance(coordinator, QuorateDriver)
     coordinator.start()
@@ -100,31 +100,28 @@ def silent(url: str) -> Iterator[QuorateDriver]:
     coordinator.stop()
 
 
-def test_who_joins_while_a_group_is_deleted_keeps_it(
+def test_concurrent_join_prevents_group_deletion(
     member: QuorateDriver, other: QuorateDriver, group: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if nobody was there when the other looked for members."""
     member.create_group(group).get()
-    look = ToozGroups._holders
+    list_holders = ToozGroups._holders
     joined: list[str] = []
 
-    def look_and_let_join(groups: ToozGroups, name: str) -> tuple[PartyInfo, ...]:
-        found = look(groups, name)
+    def list_then_join(groups: ToozGroups, name: str) -> tuple[PartyInfo, ...]:
+        holders = list_holders(groups, name)
         if not joined:
             joined.append(name)
             other.join_group(group).get()
-        return found
+        return holders
 
-    monkeypatch.setattr(ToozGroups, "_holders", look_and_let_join)
+    monkeypatch.setattr(ToozGroups, "_holders", list_then_join)
     with pytest.raises(GroupNotEmpty):
         member.delete_group(group).get()
     assert joined
     assert other.get_members(group).get() == {b"m2"}
 
 
-def test_who_joins_a_group_that_was_just_deleted_is_told_and_is_no_member(
-    member: QuorateDriver, other: QuorateDriver, group: bytes
-) -> None:
+def test_joining_deleted_group_fails(member: QuorateDriver, other: QuorateDriver, group: bytes) -> None:
     member.create_group(group).get()
     member.delete_group(group).get()
     with pytest.raises(GroupNotCreated):
@@ -133,10 +130,9 @@ def test_who_joins_a_group_that_was_just_deleted_is_told_and_is_no_member(
     assert member.get_members(group).get() == set()
 
 
-def test_a_member_that_is_silent_for_too_long_loses_all_and_is_told(
+def test_missed_heartbeats_release_locks_and_memberships(
     member: QuorateDriver, silent: QuorateDriver, group: bytes
 ) -> None:
-    """With its process alive: what counts are heartbeats."""
     lock, same = silent.get_lock(group), member.get_lock(group)
     member.create_group(group).get()
     silent.join_group(group).get()
@@ -149,15 +145,15 @@ def test_a_member_that_is_silent_for_too_long_loses_all_and_is_told(
     eventually(lambda: not member.get_members(group).get(), within_s=10)
     with pytest.raises(ToozError, match="not heard for 1 s"):
         silent.heartbeat()
-    silent.join_group(group).get()  # it was told, and begins anew
+    silent.join_group(group).get()  # After reporting the expiry, the coordinator works again.
 
 
-def test_a_forked_process_is_told_to_start_a_coordinator_of_its_own(
+def test_coordinator_rejects_use_after_fork(
     member: QuorateDriver, group: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would wait for ever for threads that it has not inherited."""
+    """A forked child would otherwise wait forever for threads that it did not inherit."""
     with monkeypatch.context() as forked:
         forked.setattr(os, "getpid", lambda: 1)
-        for ask in (member.get_groups, member.heartbeat, member.get_lock(group).acquire):
+        for operation in (member.get_groups, member.heartbeat, member.get_lock(group).acquire):
             with pytest.raises(ToozError, match="needs its own"):
-                ask()
+                operation()

@@ -1,4 +1,4 @@
-"""Whoever has not shown who he is costs the healthy ones nothing, on either port."""
+"""Unauthenticated connections on either port do not affect healthy peers and clients."""
 
 import http.client
 import resource
@@ -18,7 +18,7 @@ from tests.polling import eventually
 
 HALF_OPEN = 2_000
 ADDRESSES = 25
-"""Strangers come from many places, each with fewer connections than one address may have."""
+"""The flood uses enough source addresses to stay below the per-address limit."""
 
 GARBAGE = {
     "an HTTP request": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -41,18 +41,17 @@ INVALID_HELLOS = {
 
 
 def is_closed_silently(cluster: LiveCluster, sent: bytes) -> bool:
-    """At once: well before the deadline of those who say nothing."""
-    with socket.create_connection(("127.0.0.1", cluster.raft_port["a"]), timeout=4) as stranger:
-        stranger.sendall(sent)
+    """Return whether the peer closes the connection without replying, before the handshake timeout."""
+    with socket.create_connection(("127.0.0.1", cluster.raft_port["a"]), timeout=4) as connection:
+        connection.sendall(sent)
         try:
-            return stranger.recv(4096) == b""
+            return connection.recv(4096) == b""
         except ConnectionResetError:
             return True
 
 
 @pytest.mark.parametrize("what", [*GARBAGE, *INVALID_HELLOS])
-def test_a_stranger_on_the_raft_port_is_shown_out_at_once(shared: LiveCluster, what: str) -> None:
-    """And told nothing, not even who we are; the leader and the log are as they were."""
+def test_raft_port_closes_invalid_handshake_without_reply(shared: LiveCluster, what: str) -> None:
     before = shared.view("a")
     assert is_closed_silently(shared, {**GARBAGE, **INVALID_HELLOS}[what])
     after = shared.view("a")
@@ -60,36 +59,34 @@ def test_a_stranger_on_the_raft_port_is_shown_out_at_once(shared: LiveCluster, w
     assert after["partitions"] == []
 
 
-def test_a_peer_that_is_no_member_hears_just_that_and_is_shown_out(shared: LiveCluster) -> None:
-    """It knows the cluster by name, and its operator wants to know what is missing."""
-    with socket.create_connection(("127.0.0.1", shared.raft_port["a"]), timeout=4) as stranger:
-        stranger.sendall(hello(peer="z"))
-        assert b"'z' is not a member of this cluster" in stranger.recv(4096)
-        assert stranger.recv(4096) == b""
+def test_non_member_receives_rejection_reason(shared: LiveCluster) -> None:
+    with socket.create_connection(("127.0.0.1", shared.raft_port["a"]), timeout=4) as connection:
+        connection.sendall(hello(peer="z"))
+        assert b"'z' is not a member of this cluster" in connection.recv(4096)
+        assert connection.recv(4096) == b""
 
 
-def test_each_kind_of_stranger_is_logged_once(shared: LiveCluster) -> None:
-    """However often it comes."""
+def test_repeated_rejection_is_logged_once(shared: LiveCluster) -> None:
     for _ in range(20):
         assert is_closed_silently(shared, INVALID_HELLOS["a peer of another cluster"])
     eventually(lambda: shared.log("a").count("wrong_cluster") == 1, 5.0, "one line in the log")
 
 
-def test_who_says_nothing_on_the_raft_port_is_closed_in_time(shared: LiveCluster) -> None:
-    began = time.monotonic()
-    with socket.create_connection(("127.0.0.1", shared.raft_port["a"]), timeout=15) as stranger:
-        stranger.sendall(b"QUORATE")
-        assert stranger.recv(100) == b""
-    assert 2.0 < time.monotonic() - began < 10.0
+def test_incomplete_handshake_times_out(shared: LiveCluster) -> None:
+    started = time.monotonic()
+    with socket.create_connection(("127.0.0.1", shared.raft_port["a"]), timeout=15) as connection:
+        connection.sendall(b"QUORATE")
+        assert connection.recv(100) == b""
+    assert 2.0 < time.monotonic() - started < 10.0
 
 
 @contextmanager
 def raised_open_file_limit() -> Iterator[None]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = 2 * HALF_OPEN + 500
-    if hard != resource.RLIM_INFINITY and hard < wanted:
-        pytest.skip(f"{hard} open files at most are allowed here, this needs {wanted}")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
+    needed = 2 * HALF_OPEN + 500
+    if hard != resource.RLIM_INFINITY and hard < needed:
+        pytest.skip(f"{hard} open files at most are allowed here, this needs {needed}")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, needed), hard))
     try:
         yield
     finally:
@@ -97,7 +94,7 @@ def raised_open_file_limit() -> Iterator[None]:
 
 
 class ConnectionFlood:
-    """Connections that are opened and then only held; who is shown out comes back."""
+    """Opens idle connections and reopens each one that the server closes."""
 
     def __init__(self, *ports: int) -> None:
         self._open = selectors.DefaultSelector()
@@ -105,7 +102,7 @@ class ConnectionFlood:
         self.opened = 0
 
     def run(self, for_s: float) -> None:
-        """Some hundred at a time, so that this process stays no bottleneck of its own."""
+        """Open connections for `for_s` seconds, in small batches so that the test process is not the bottleneck."""
         until = time.monotonic() + for_s
         while time.monotonic() < until:
             for _ in range(min(20, len(self._to_open))):
@@ -139,42 +136,40 @@ class ConnectionFlood:
 
 
 class HealthyClient:
-    """A client that keeps its connection and asks for one task after the other."""
+    """A client that submits tasks sequentially on one keep-alive connection."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", cluster.http_port["a"], timeout=15)
 
     def time_submission(self) -> float:
-        """How long one took (s)."""
-        began = time.monotonic()
+        """Submit a task and return the latency in seconds."""
+        started = time.monotonic()
         body = b'{"handler": "builtin.noop"}'
         self._connection.request("POST", "/v1/tasks", body, {"Content-Type": "application/json"})
-        answer = self._connection.getresponse()
-        answer.read()
-        assert answer.status == 201
-        return time.monotonic() - began
+        response = self._connection.getresponse()
+        response.read()
+        assert response.status == 201
+        return time.monotonic() - started
 
     def close(self) -> None:
         self._connection.close()
 
 
 @pytest.mark.timeout(180)
-def test_two_thousand_half_open_connections_on_both_ports_cost_the_healthy_nothing(shared: LiveCluster) -> None:
-    """They come, are shown out and come back for some seconds; a client at work, and a newcomer, see no refusal, no
-    slow answer, and the cluster keeps its leader."""
+def test_connection_flood_does_not_affect_clients_or_leadership(shared: LiveCluster) -> None:
     healthy = HealthyClient(shared)
     before = sorted(healthy.time_submission() for _ in range(100))
     term = shared.view("a")["term"]
     with raised_open_file_limit(), ExitStack() as stack:
-        crowd = ConnectionFlood(shared.http_port["a"], shared.raft_port["a"])
-        stack.callback(crowd.close)
-        crowd.run(for_s=2.0)
+        flood = ConnectionFlood(shared.http_port["a"], shared.raft_port["a"])
+        stack.callback(flood.close)
+        flood.run(for_s=2.0)
         during = []
         for _ in range(100):
-            crowd.run(for_s=0.03)
+            flood.run(for_s=0.03)
             during.append(healthy.time_submission())
-        assert crowd.opened > HALF_OPEN
-        assert shared.request("a", "GET", "/v1/tasks?limit=1")[0] == 200  # a newcomer
+        assert flood.opened > HALF_OPEN
+        assert shared.request("a", "GET", "/v1/tasks?limit=1")[0] == 200  # Uses a new connection.
     healthy.close()
     during.sort()
     assert during[50] < 5 * before[50] + 0.05

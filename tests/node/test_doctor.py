@@ -1,4 +1,4 @@
-"""The doctor looks at file, machine, disk and neighbours, and says what to do about what it finds."""
+"""The diagnostics of `quorate doctor`."""
 
 import json
 import resource
@@ -34,12 +34,12 @@ from tests.node.security.certificates import cluster
 EXAMPLE = Path(__file__).resolve().parents[2] / "cluster.example.yaml"
 
 
-def plaintext_config(folder: Path) -> ClusterConfig:
-    return structs.replace(cluster(folder), tls=None)
+def plaintext_config(directory: Path) -> ClusterConfig:
+    return structs.replace(cluster(directory), tls=None)
 
 
-def found(findings: list[Diagnostic], what: str) -> Diagnostic:
-    (finding,) = [each for each in findings if each.what.startswith(what)]
+def found(findings: list[Diagnostic], subject: str) -> Diagnostic:
+    (finding,) = [item for item in findings if item.what.startswith(subject)]
     assert finding.detail
     assert bool(finding.fix) == (finding.level != "ok"), "what is wrong has a fix, what is right needs none"
     return finding
@@ -52,7 +52,7 @@ def with_address(config: ClusterConfig, number: int, **addresses: Address) -> Cl
 
 
 class StubPeerHandler(BaseHTTPRequestHandler):
-    """A peer's HTTP as far as the doctor looks at it."""
+    """An HTTP handler that responds with a configurable body and Date header."""
 
     @staticmethod
     def date() -> str:
@@ -72,17 +72,17 @@ class StubPeerHandler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Tests are silent."""
+        """Suppress request logging."""
 
 
 @contextmanager
 def stub_http_server(
     body: bytes | Callable[[], bytes], date: Callable[[], str] = str, context: ssl.SSLContext | None = None
 ) -> Iterator[Address]:
-    """Both are called when it is asked, because the doctor has looked at much else by then."""
-    told = body if callable(body) else lambda: body
-    told_now = {"body": staticmethod(told), "date": staticmethod(date)}
-    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ToldNow", (StubPeerHandler,), told_now))
+    """Serve HTTP. `body` and `date` are evaluated per request so that their timestamps are current."""
+    get_body = body if callable(body) else lambda: body
+    attributes = {"body": staticmethod(get_body), "date": staticmethod(date)}
+    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ToldNow", (StubPeerHandler,), attributes))
     if context is not None:
         server.socket = context.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
@@ -95,23 +95,21 @@ def stub_http_server(
         server.server_close()
 
 
-def test_a_sound_file_on_a_sound_machine_has_no_problem(tmp_path: Path) -> None:
+def test_example_config_has_no_problems(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(EXAMPLE.read_text())
     findings = doctor.diagnose(path)
     assert [finding for finding in findings if finding.level == "problem"] == []
-    for what in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
-        assert any(finding.what.startswith(what) for finding in findings), what
-    assert sorted(each.name for each in tmp_path.iterdir()) == ["cluster.yaml"], "the doctor leaves nothing behind"
+    for subject in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
+        assert any(finding.what.startswith(subject) for finding in findings), subject
+    assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], "the doctor leaves nothing behind"
 
 
-def test_plug_ins_are_shown_and_one_that_cannot_be_used_is_a_problem(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     points = {plugins.STRATEGIES.group: [EntryPoint("mine", f"{__name__}:found", plugins.STRATEGIES.group)]}
     monkeypatch.setattr(plugins, "entry_points", lambda group: points.get(group, []))
-    bad = found(doctor.check(plaintext_config(tmp_path)), "plug-ins")
-    assert (bad.level, "cannot be called with 3 arguments" in bad.detail) == ("problem", True)
+    diagnostic = found(doctor.check(plaintext_config(tmp_path)), "plug-ins")
+    assert (diagnostic.level, "cannot be called with 3 arguments" in diagnostic.detail) == ("problem", True)
     points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.placement.strategies:load", "")]
     assert found(doctor.check(plaintext_config(tmp_path)), "plug-ins quorate.strategies").detail == "mine"
 
@@ -125,16 +123,13 @@ def test_plug_ins_are_shown_and_one_that_cannot_be_used_is_a_problem(
         ("failing.recovery.peer_lost", {"failing": FailuresConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
     ],
 )
-def test_a_plug_in_that_is_named_and_not_installed_here_is_a_problem(
-    tmp_path: Path, key: str, named: dict[str, object]
-) -> None:
-    """As it would keep the peer from starting."""
+def test_missing_configured_plugin_is_a_problem(tmp_path: Path, key: str, named: dict[str, object]) -> None:
     findings = doctor.check(structs.replace(plaintext_config(tmp_path), **named))
     (finding,) = [finding for finding in findings if key in finding.what]
     assert (finding.level, "'nowhere'" in finding.detail) == ("problem", True)
 
 
-def test_the_problems_of_a_file_are_findings_with_line_key_and_fix(tmp_path: Path) -> None:
+def test_config_errors_become_diagnostics(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text("cluster: shop\npeeers: []\n")
     findings = doctor.diagnose(path)
@@ -143,18 +138,18 @@ def test_the_problems_of_a_file_are_findings_with_line_key_and_fix(tmp_path: Pat
     assert "did you mean `peers`?" in findings[1].fix
 
 
-def test_warnings_of_the_file_are_findings(tmp_path: Path) -> None:
+def test_config_warnings_become_diagnostics(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(EXAMPLE.read_text() + "insecure: true\n")
     assert found(doctor.diagnose(path), f"{path}:").level == "warning"
 
 
-def test_a_peer_that_is_not_in_the_list_is_a_problem(tmp_path: Path) -> None:
+def test_unknown_peer_id_is_a_problem(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "z")
     assert "got the peer 'z'" in found(findings, "configuration").detail
 
 
-def test_missing_certificates_are_a_problem_of_each_local_peer(tmp_path: Path) -> None:
+def test_missing_certificates_are_problems(tmp_path: Path) -> None:
     findings = doctor.check(cluster(tmp_path), "a")
     problems = [finding for finding in findings if finding.level == "problem"]
     assert [finding.what for finding in problems] == [
@@ -164,7 +159,7 @@ def test_missing_certificates_are_a_problem_of_each_local_peer(tmp_path: Path) -
     ]
 
 
-def test_a_module_nobody_has_is_a_problem(tmp_path: Path) -> None:
+def test_missing_handler_module_is_a_problem(tmp_path: Path) -> None:
     (tmp_path / "shop_handlers.py").write_text("raise SystemExit('the doctor runs no user code')\n")
     config = structs.replace(plaintext_config(tmp_path), modules=("no_such_module.x", "shop_handlers"))
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
@@ -173,7 +168,7 @@ def test_a_module_nobody_has_is_a_problem(tmp_path: Path) -> None:
     assert found(findings, "module shop_handlers").level == "ok"
 
 
-def test_another_engine_than_the_audited_one_is_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_modified_pysyncobj_is_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj_adapter, "AUDITED_SHA256", "0" * 64)
     pysyncobj_adapter.audited_code.cache_clear()
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "pysyncobj")
@@ -181,7 +176,7 @@ def test_another_engine_than_the_audited_one_is_a_problem(tmp_path: Path, monkey
     assert "reinstall pysyncobj==0.3.17" in finding.fix
 
 
-def test_an_open_file_limit_below_the_connections_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_low_open_file_limit_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "open-file limit")
     assert finding.level == "warning"
@@ -189,39 +184,38 @@ def test_an_open_file_limit_below_the_connections_is_a_warning(tmp_path: Path, m
 
 
 @pytest.mark.parametrize(("free", "level"), [(1 << 40, "ok"), (100 << 20, "warning"), (1 << 20, "problem")])
-def test_little_free_space_is_told(tmp_path: Path, free: int, level: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_low_disk_space_is_reported(tmp_path: Path, free: int, level: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(1 << 41, 0, free))
     assert found(doctor.check(plaintext_config(tmp_path), "a"), "free space").level == level
 
 
-def test_a_slow_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "measure_flush_latency", lambda _: FlushLatency(9.0, 40.0, 200))
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "flush latency")
     assert finding.level == "warning"
     assert "p50 9.00 ms, p99 40.00 ms over 200 flushes" in finding.detail
 
 
-def test_the_flush_is_measured_and_leaves_nothing(tmp_path: Path) -> None:
+def test_flush_probe_leaves_no_files(tmp_path: Path) -> None:
     latency = measure_flush_latency(tmp_path)
     assert 0 < latency.p50_ms <= latency.p99_ms
     assert probe.MIN_FLUSHES <= latency.flushes <= probe.MAX_FLUSHES
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_data_folder_others_may_write_in_is_a_warning(tmp_path: Path) -> None:
+def test_world_writable_data_directory_is_a_warning(tmp_path: Path) -> None:
     config = plaintext_config(tmp_path)
-    folder = config.peers[0].data
-    folder.mkdir(parents=True)
-    folder.chmod(0o777)
+    directory = config.peers[0].data
+    directory.mkdir(parents=True)
+    directory.chmod(0o777)
     finding = found(doctor.check(config, "a"), "data folder")
     assert finding.level == "warning"
-    assert finding.fix == f"chmod 700 {folder}"
+    assert finding.fix == f"chmod 700 {directory}"
 
 
-def test_a_peer_that_does_not_answer_is_a_warning(tmp_path: Path) -> None:
-    """Nothing listens there; the cluster may simply not be running yet."""
+def test_unreachable_peer_is_a_warning(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "a")
-    assert {each.what[:12] for each in findings if each.what.startswith("peer ")} == {
+    assert {item.what[:12] for item in findings if item.what.startswith("peer ")} == {
         "peer b, Raft",
         "peer b, HTTP",
         "peer c, Raft",
@@ -232,7 +226,7 @@ def test_a_peer_that_does_not_answer_is_a_warning(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("ahead_s", "level"), [(0, "ok"), (1.5, "warning"), (-1.5, "warning"), (60, "problem")])
-def test_the_clock_of_a_peer_is_compared_with_ours(tmp_path: Path, ahead_s: float, level: str) -> None:
+def test_clock_skew_is_reported(tmp_path: Path, ahead_s: float, level: str) -> None:
     with stub_http_server(lambda: json.dumps({"wall_ms": (time.time() + ahead_s) * 1000}).encode()) as address:
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     finding = found(findings, "peer b, HTTP")
@@ -241,7 +235,7 @@ def test_the_clock_of_a_peer_is_compared_with_ours(tmp_path: Path, ahead_s: floa
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"wall_ms": "x"}', b'{"wall_ms": null}', b"\xff" * 100])
-def test_the_date_header_serves_where_the_body_does_not_tell(tmp_path: Path, body: bytes) -> None:
+def test_clock_probe_falls_back_to_date_header(tmp_path: Path, body: bytes) -> None:
     for ahead_s, level in ((0, "ok"), (3600, "problem")):
         date = partial(_date_in, ahead_s)
         with stub_http_server(body, date) as address:
@@ -249,7 +243,7 @@ def test_the_date_header_serves_where_the_body_does_not_tell(tmp_path: Path, bod
         assert found(findings, "peer b, HTTP").level == level
 
 
-def test_a_peer_that_tells_no_time_is_a_warning(tmp_path: Path) -> None:
+def test_response_without_time_is_a_warning(tmp_path: Path) -> None:
     with stub_http_server(b"{}", lambda: "not a date") as address:
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     assert found(findings, "peer b, HTTP").level == "warning"
@@ -257,11 +251,11 @@ def test_a_peer_that_tells_no_time_is_a_warning(tmp_path: Path) -> None:
 
 @contextmanager
 def raft_port(context: ssl.SSLContext) -> Iterator[Address]:
-    """Shakes hands with one connection."""
+    """Accept one TLS connection."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.settimeout(10)
 
-        def greet() -> None:
+        def accept() -> None:
             connection, _ = listening.accept()
             with connection:
                 connection.settimeout(5)
@@ -269,9 +263,9 @@ def raft_port(context: ssl.SSLContext) -> Iterator[Address]:
                     with context.wrap_socket(connection, server_side=True) as secured:
                         secured.recv(1)
                 except OSError:
-                    return  # the doctor went away, as it should
+                    return  # The probe disconnects after the handshake.
 
-        thread = threading.Thread(target=greet)
+        thread = threading.Thread(target=accept)
         thread.start()
         yield Address("127.0.0.1", listening.getsockname()[1])
         thread.join()
@@ -285,7 +279,7 @@ def _wall_ms_now() -> bytes:
     return json.dumps({"wall_ms": time.time() * 1000}).encode()
 
 
-def test_with_tls_a_peer_is_recognised_by_its_certificate(tmp_path: Path) -> None:
+def test_tls_probe_accepts_expected_peer(tmp_path: Path) -> None:
     config = cluster(tmp_path)
     certs.create(config, tmp_path)
     tls = ReloadableTls(config, "b")
@@ -295,7 +289,7 @@ def test_with_tls_a_peer_is_recognised_by_its_certificate(tmp_path: Path) -> Non
     assert found(findings, "peer b, HTTP").level == "ok"
 
 
-def test_with_tls_another_peer_at_the_address_is_told(tmp_path: Path) -> None:
+def test_tls_probe_detects_wrong_peer(tmp_path: Path) -> None:
     config = cluster(tmp_path)
     certs.create(config, tmp_path)
     with raft_port(ReloadableTls(config, "c").raft_server) as raft:
@@ -303,7 +297,7 @@ def test_with_tls_another_peer_at_the_address_is_told(tmp_path: Path) -> None:
     assert "answers as peer 'c', expected peer 'b'" in found(findings, "peer b, Raft").detail
 
 
-def test_with_tls_a_stranger_at_the_address_is_told(tmp_path: Path) -> None:
+def test_tls_probe_detects_untrusted_certificate(tmp_path: Path) -> None:
     config, other = cluster(tmp_path / "ours"), cluster(tmp_path / "theirs")
     certs.create(config, tmp_path / "ours")
     certs.create(other, tmp_path / "theirs")

@@ -1,4 +1,4 @@
-"""The faster event loop is an extra: installed it is used, absent it is not missed."""
+"""A standalone peer uses uvloop if it is installed."""
 
 import asyncio
 import sys
@@ -9,15 +9,13 @@ import pytest
 from quorate.node import process
 
 
-def test_without_the_extra_the_plain_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What everything is tested on."""
+def test_asyncio_loop_is_used_without_uvloop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     assert process._loop_factory() is asyncio.new_event_loop
 
 
-def test_with_the_extra_its_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To install it is to ask for it."""
+def test_uvloop_is_used_if_installed(monkeypatch: pytest.MonkeyPatch) -> None:
     extra = ModuleType("uvloop")
-    extra.new_event_loop = asyncio.SelectorEventLoop  # type: ignore[attr-defined]  # a stand-in for the real one
+    extra.new_event_loop = asyncio.SelectorEventLoop  # type: ignore[attr-defined]  # A fake module.
     monkeypatch.setitem(sys.modules, "uvloop", extra)
     assert process._loop_factory() is asyncio.SelectorEventLoop

@@ -1,8 +1,8 @@
-"""What a peer says of itself from its start on."""
+"""Readiness checks of the peer server."""
 
 from quorate.node.server import check_admitted
 
 
-def test_a_recovered_peer_is_ready_though_those_it_left_turn_it_away() -> None:
+def test_leader_is_ready_even_if_former_members_reject_it() -> None:
     assert check_admitted("it says: two clusters of one name", is_leader=True).ok
     assert not check_admitted("it says: two clusters of one name", is_leader=False).ok

@@ -1,4 +1,4 @@
-"""Every field of `limits` and `timeouts` has a reader."""
+"""Every key in the cluster file reaches the component that uses it."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -36,7 +36,7 @@ PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), P
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 
 READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "stop_s": "stopping"}
-"""Read where it is needed; what follows from it is tested there."""
+"""Keys that are read directly at run time and tested with their component."""
 
 
 def all_settings(config: ClusterConfig) -> tuple[object, ...]:
@@ -54,43 +54,47 @@ def fields(section: type[msgspec.Struct]) -> list[str]:
 
 
 @pytest.mark.parametrize("name", fields(LimitsConfig))
-def test_every_limit_of_the_file_reaches_a_part(name: str) -> None:
+def test_every_limit_affects_component_settings(name: str) -> None:
     changed = structs.replace(CONFIG.limits, **{name: getattr(CONFIG.limits, name) + 1})
     assert all_settings(structs.replace(CONFIG, limits=changed)) != all_settings(CONFIG)
 
 
 @pytest.mark.parametrize("name", fields(TimeoutsConfig))
-def test_every_timeout_of_the_file_reaches_a_part(name: str) -> None:
+def test_every_timeout_affects_component_settings(name: str) -> None:
     changed = structs.replace(CONFIG.timeouts, **{name: getattr(CONFIG.timeouts, name) + 1})
     assert all_settings(structs.replace(CONFIG, timeouts=changed)) != all_settings(CONFIG)
 
 
-def test_a_staged_task_is_held_to_what_holds_for_a_request() -> None:
+def test_staging_uses_request_limits() -> None:
     limits, timeouts = LimitsConfig(args_bytes=2_048), TimeoutsConfig(attempt_s=7.5)
-    rules = staging_settings(structs.replace(CONFIG, limits=limits, timeouts=timeouts))
-    assert rules.args_max_bytes == 2_048
-    assert rules.attempt_timeout_ms == 7_500
+    settings = staging_settings(structs.replace(CONFIG, limits=limits, timeouts=timeouts))
+    assert settings.args_max_bytes == 2_048
+    assert settings.attempt_timeout_ms == 7_500
 
 
-def by_name(_wanted: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> list[str]:
+def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> list[str]:
     return sorted(candidate.peer for candidate in candidates)
 
 
-def test_a_peer_has_what_its_machine_has_unless_the_file_says_otherwise() -> None:
+def test_configured_resources_override_detected_ones() -> None:
     peer = structs.replace(PEER, resources={"cpu": 1.5, "licences": 3.0}, labels={"zone": "1"}, cost=2.5)
     config = structs.replace(CONFIG, peers=(peer,))
-    told = session_info(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerRegistry(()), 4, ("by-name",))
-    assert told.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
-    assert (told.labels, told.cost, told.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
+    info = session_info(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerRegistry(()), 4, ("by-name",))
+    assert info.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
+    assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 
 
-def test_strategy_and_weights_of_the_file_reach_the_planner() -> None:
+def test_placement_config_reaches_planner() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name", WeightsConfig(1, 2, 3)))
-    made = peer_settings(config, "a", resolve_placement(config, {"by-name": by_name}), None, {}, {}).placement
-    assert (made.default, made.weights, made.plugins) == ("by-name", Weights(1, 2, 3), {"by-name": by_name})
+    placement = peer_settings(config, "a", resolve_placement(config, {"by-name": by_name}), None, {}, {}).placement
+    assert (placement.default, placement.weights, placement.plugins) == (
+        "by-name",
+        Weights(1, 2, 3),
+        {"by-name": by_name},
+    )
 
 
-def test_a_strategy_that_this_peer_does_not_have_keeps_it_from_starting() -> None:
+def test_unknown_strategy_is_rejected() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name"))
     with pytest.raises(ConfigError, match=r"placement.strategy: got 'by-name', expected one of capability, cost"):
         resolve_placement(config, {})
@@ -101,10 +105,10 @@ class LastFirst:
         return facts.now_ms
 
 
-def test_the_policy_that_the_file_names_is_the_one_that_is_installed() -> None:
+def test_priority_policy_is_resolved_by_name() -> None:
     installed = {"last-first": LastFirst()}
     assert resolve_policy(CONFIG, installed) is None
-    named = structs.replace(CONFIG, policy="last-first")
-    assert resolve_policy(named, installed) is installed["last-first"]
+    configured = structs.replace(CONFIG, policy="last-first")
+    assert resolve_policy(configured, installed) is installed["last-first"]
     with pytest.raises(ConfigError, match=r"policy: got 'last-first', expected one of none: no policy is installed"):
-        resolve_policy(named, {})
+        resolve_policy(configured, {})

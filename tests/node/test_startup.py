@@ -1,4 +1,4 @@
-"""From the start until it serves, a peer says what it waits for."""
+"""Logging of startup progress."""
 
 from msgspec.structs import replace
 from structlog.testing import capture_logs
@@ -9,7 +9,7 @@ from tests.node.http.fake_peer import FakePeer
 
 
 class StartingPeer:
-    """A peer that is not ready yet, on a clock moved by hand."""
+    """A fake peer that is not ready yet, with a manual clock."""
 
     def __init__(self, status: PeerStatus) -> None:
         self.now = 100.0
@@ -31,7 +31,7 @@ class StartingPeer:
         return [f"{line['event']} {line['state']}" for line in lines]
 
 
-async def test_it_is_told_when_it_changes_and_no_more_once_the_peer_has_served() -> None:
+async def test_startup_phases_are_logged_until_ready() -> None:
     peer = StartingPeer(FakePeer().status())
     assert peer.logs_after(0.0) == ["waiting restarted"]
     peer.quorum_seen_at = float("-inf")
@@ -47,7 +47,7 @@ async def test_it_is_told_when_it_changes_and_no_more_once_the_peer_has_served()
     assert "served 1" in peer.reporter.check.detail
 
 
-async def test_a_snapshot_on_its_way_is_told_with_how_much_of_it_is_here() -> None:
+async def test_snapshot_download_progress_is_logged() -> None:
     peer = StartingPeer(FakePeer().status())
     peer.snapshot_progress = (3_000_000, 12_000_000)
     with capture_logs() as lines:

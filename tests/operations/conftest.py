@@ -1,4 +1,4 @@
-"""Three peers under supervisors, ended with the test whatever happens."""
+"""Fixtures for the runbook tests."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.operations.supervised_cluster import SupervisedCluster
 
 @pytest.fixture
 def machines(tmp_path: Path) -> Iterator[SupervisedCluster]:
-    """Running and ready."""
+    """Start three supervised peers and wait until they are ready."""
     machines = SupervisedCluster(tmp_path)
     try:
         machines.boot()

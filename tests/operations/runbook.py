@@ -1,7 +1,7 @@
-"""Runs the commands of a page of `docs/operations` as they stand there.
+"""Execute the `console` blocks of a page in `docs/operations`.
 
-Law: what a page shows is what happens. Its commands are run in one shell, in order; each must succeed, and print the
-lines that the page shows below it (`...` stands for anything, and lines may be left out).
+The commands run in order in one shell. Each must succeed and print the lines shown below it. `...` matches any text,
+and the page may omit lines.
 """
 
 import re
@@ -14,34 +14,32 @@ from tests.operations.supervised_cluster import SupervisedCluster
 
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 400.0
-"""All commands of a page, on a busy machine."""
+"""Time allowed for all commands of one page on a busy host."""
 
 
 class Step(NamedTuple):
     command: str
     expected: list[str]
-    """Lines that the page says it prints."""
+    """The output lines that the page shows."""
 
 
 def parse_steps(page: Path) -> list[Step]:
-    found: list[Step] = []
+    steps: list[Step] = []
     for block in BLOCK.findall(page.read_text("utf-8")):
         for line in block.replace("\\\n", " ").splitlines():
             if line.startswith("$ "):
-                found.append(Step(line[2:], []))
+                steps.append(Step(line[2:], []))
             else:
-                found[-1].expected.append(line)
-    assert found, f"{page} shows no command"
-    return found
+                steps[-1].expected.append(line)
+    assert steps, f"{page} shows no command"
+    return steps
 
 
 def run_runbook(name: str, machines: SupervisedCluster) -> None:
-    """Follow the page of that name, where its cluster file lies. Raises AssertionError naming the first command that
-    went otherwise.
-    """
-    run = parse_steps(ROOT / "docs" / "operations" / f"{name}.md")
-    script = [f"echo '@@'; {{ {step.command}\n}} || {{ echo '@@'; exit 1; }}" for step in run]
-    done = subprocess.run(
+    """Run a page's commands in the cluster's directory. Raises AssertionError at the first mismatch."""
+    steps = parse_steps(ROOT / "docs" / "operations" / f"{name}.md")
+    script = [f"echo '@@'; {{ {step.command}\n}} || {{ echo '@@'; exit 1; }}" for step in steps]
+    result = subprocess.run(
         ["bash", "-c", "\n".join(script)],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -51,10 +49,10 @@ def run_runbook(name: str, machines: SupervisedCluster) -> None:
         timeout=TIMEOUT_S,
         check=False,
     )
-    printed = done.stdout.split("@@\n")[1:]
-    for step, output in zip(run, printed, strict=False):
-        told = " ".join(output.split())
+    printed = result.stdout.split("@@\n")[1:]
+    for step, output in zip(steps, printed, strict=False):
+        normalized = " ".join(output.split())
         for line in step.expected:
-            words = ".*".join(re.escape(" ".join(part.split())) for part in line.split("..."))
-            assert re.search(words, told), f"`{step.command}` did not print {line!r}, but:\n{output}"
-    assert done.returncode == 0, f"`{run[len(printed) - 2].command}` failed:\n{done.stdout[-3000:]}"
+            pattern = ".*".join(re.escape(" ".join(part.split())) for part in line.split("..."))
+            assert re.search(pattern, normalized), f"`{step.command}` did not print {line!r}, but:\n{output}"
+    assert result.returncode == 0, f"`{steps[len(printed) - 2].command}` failed:\n{result.stdout[-3000:]}"

@@ -1,7 +1,6 @@
-"""Peers under a supervisor, with the commands by which operators reach it.
+"""A local cluster with stand-ins for `ssh`, `sudo` and `systemctl`, so that runbooks work unchanged.
 
-`ssh HOST`, `sudo` and `systemctl start|stop|restart quorate@ID` do here what they do on machines of their own: a peer
-that ends is started again unless it was stopped.
+As under systemd, a peer that exits is restarted unless it was stopped explicitly.
 """
 
 import os
@@ -45,11 +44,11 @@ _SHIMS = {
 
 
 class SupervisedCluster(LiveCluster):
-    """As `LiveCluster`, each peer under its supervisor."""
+    """A `LiveCluster` in which each peer runs under a supervisor script."""
 
-    def __init__(self, folder: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
-        super().__init__(folder, peers, more, name)
-        self._bin = folder / "bin"
+    def __init__(self, directory: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
+        super().__init__(directory, peers, more, name)
+        self._bin = directory / "bin"
         self._bin.mkdir()
         for shim, text in _SHIMS.items():
             path = self._bin / shim
@@ -66,13 +65,13 @@ class SupervisedCluster(LiveCluster):
             subprocess.run(command, env=self.environment({}), check=False, timeout=60)
 
     def boot(self) -> None:
-        """All of them, until they are ready."""
+        """Start all peers and wait until they are ready."""
         self.systemctl("start", *self.ids)
         for peer in self.ids:
             eventually(lambda peer=peer: self.is_ready(peer), 90.0, f"peer {peer} is ready")  # type: ignore[misc]  # mypy: default of a lambda
 
     def shut_down(self) -> None:
-        """Whatever became of them."""
+        """Kill all peers, including those that joined later, and wait for their supervisors to exit."""
         for peer in {*self.ids, *(file.stem for file in self.directory.glob("*.pid"))}:
             (self.directory / f"{peer}.stopped").touch()
         for file in self.directory.glob("*.pid"):

@@ -1,4 +1,4 @@
-"""Every page of `docs/operations` does what it says, followed word for word on real processes."""
+"""Run every runbook in `docs/operations` against real processes."""
 
 import threading
 from collections.abc import Iterator
@@ -15,18 +15,17 @@ PAGES = sorted(page.stem for page in (ROOT / "docs" / "operations").glob("*.md")
 
 
 STOPPED_PEERS = {"recovery": ("b", "c")}
-"""Peers that are gone when somebody opens that page."""
+"""Peers to stop before running each page."""
 ZERO_DOWNTIME_PAGES = ("rolling", "replacement")
-"""Pages that promise that nobody notices."""
+"""Pages whose procedure must not cause any client errors."""
 PAUSE_S = 0.05
-"""Between two requests of whoever should notice nothing; the commands of the page need the processor, too."""
+"""Pause between background requests, which leaves CPU time for the runbook's commands."""
 
 
-@pytest.mark.slow  # real processes are started, stopped and waited for
+@pytest.mark.slow  # Starts and stops real processes.
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", PAGES)
-def test_a_runbook_does_what_it_says(page: str, machines: SupervisedCluster) -> None:
-    """Each of its commands succeeds and prints what the page shows."""
+def test_runbook_commands_produce_documented_output(page: str, machines: SupervisedCluster) -> None:
     machines.systemctl("stop", *STOPPED_PEERS.get(page, ()))
     with assert_no_downtime(machines) if page in ZERO_DOWNTIME_PAGES else nullcontext():
         run_runbook(page, machines)
@@ -34,10 +33,8 @@ def test_a_runbook_does_what_it_says(page: str, machines: SupervisedCluster) -> 
 
 @contextmanager
 def assert_no_downtime(machines: SupervisedCluster) -> Iterator[None]:
-    """A client that was told of the peers there are now is refused nothing meanwhile, and gets every result; also the
-    last one, when all is done.
-    """
-    over = threading.Event()
+    """Assert that a client configured with the initial peers gets every result during and after the block."""
+    stopped = threading.Event()
     results: list[object] = []
     failures: list[Exception] = []
 
@@ -45,10 +42,10 @@ def assert_no_downtime(machines: SupervisedCluster) -> Iterator[None]:
         with Client([machines.url(peer) for peer in machines.ids], timeout=60) as client:
             last = False
             while not last:
-                last = over.wait(PAUSE_S)
+                last = stopped.wait(PAUSE_S)
                 try:
                     results.append(client.run("builtin.echo", number=len(results)))
-                except Exception as error:  # noqa: BLE001  # whatever it is, it is told below
+                except Exception as error:  # noqa: BLE001  # Asserted below.
                     failures.append(error)
 
     worker = threading.Thread(target=work)
@@ -56,7 +53,7 @@ def assert_no_downtime(machines: SupervisedCluster) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        stopped.set()
         worker.join()
     assert not failures
     assert results == [{"number": number} for number in range(len(results))]

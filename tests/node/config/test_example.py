@@ -1,4 +1,4 @@
-"""`cluster.example.yaml` is true: it loads, and shows every field with its default."""
+"""`cluster.example.yaml` is valid and shows every key with its default."""
 
 import re
 from pathlib import Path
@@ -31,12 +31,12 @@ EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
 
 
 def example_keys() -> set[str]:
-    """Every key of the file, commented out or not; `true:` begins an explanation, `shop` is the name of a principal."""
-    words = re.findall(r"^[ #-]*([a-z_]+):(?!//)", EXAMPLE.read_text("utf-8"), re.MULTILINE)
-    return set(words) - {"true", "shop"}
+    """Return all keys in the example, including commented ones, except the sample principal name."""
+    keys = re.findall(r"^[ #-]*([a-z_]+):(?!//)", EXAMPLE.read_text("utf-8"), re.MULTILINE)
+    return set(keys) - {"true", "shop"}
 
 
-def test_the_example_starts_three_peers_without_a_warning() -> None:
+def test_example_loads_without_warnings() -> None:
     for peer_id in ("a", "b", "c"):
         config = load(EXAMPLE, peer_id)
         assert [peer.id for peer in config.peers] == ["a", "b", "c"]
@@ -65,12 +65,12 @@ FAILURE_SECTIONS = (FailuresConfig, RetryConfig, HandlerBreakerConfig, PeerBreak
         *FAILURE_SECTIONS,
     ],
 )
-def test_the_example_shows_every_field(kind: type[msgspec.Struct]) -> None:
-    wanted = {field.name for field in structs.fields(kind)} - INTERNAL_FIELDS
-    assert wanted <= example_keys()
+def test_example_shows_every_key(kind: type[msgspec.Struct]) -> None:
+    expected = {field.name for field in structs.fields(kind)} - INTERNAL_FIELDS
+    assert expected <= example_keys()
 
 
-def test_the_example_shows_no_field_that_is_not_there() -> None:
+def test_example_has_no_unknown_keys() -> None:
     files = (TlsConfig, TokensConfig, PrincipalConfig)
     placement = (PlacementConfig, WeightsConfig)
     sections = (LimitsConfig, TimeoutsConfig, DrillsConfig, LeaderConfig, VotersConfig)
@@ -80,7 +80,7 @@ def test_the_example_shows_no_field_that_is_not_there() -> None:
 
 
 @pytest.mark.parametrize(("section", "kind"), [("limits", LimitsConfig), ("timeouts", TimeoutsConfig)])
-def test_what_is_commented_out_is_the_default(section: str, kind: type[msgspec.Struct]) -> None:
+def test_commented_values_match_defaults(section: str, kind: type[msgspec.Struct]) -> None:
     text = EXAMPLE.read_text("utf-8")
     body = re.search(rf"^{section}:\n((?:  .*\n)+)", text, re.MULTILINE)
     assert body is not None
@@ -89,8 +89,7 @@ def test_what_is_commented_out_is_the_default(section: str, kind: type[msgspec.S
     assert {name: float(value) for name, value in values.items()} == defaults
 
 
-def test_uncommenting_everything_gives_a_file_that_loads(tmp_path: Path) -> None:
-    """A user who takes a comment sign away gets what the comment promised."""
+def test_example_loads_with_every_key_uncommented(tmp_path: Path) -> None:
     lines = []
     for line in EXAMPLE.read_text("utf-8").splitlines():
         if line in ("modules: []", "http_allow: []"):

@@ -1,4 +1,4 @@
-"""What the cluster file points at is looked at before a peer starts: certificate, key, tokens, data folder."""
+"""Validation of the certificate, key, token file and data directory before startup."""
 
 import os
 from datetime import UTC, datetime, timedelta
@@ -32,7 +32,7 @@ CA_LINE, CERT_LINE, KEY_LINE, TOKENS_LINE = 7, 8, 9, 11
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """A cluster file with everything it points at, as the commands make it."""
+    """Create a cluster file with valid certificates and tokens."""
     path = tmp_path / "cluster.yaml"
     path.write_text(FILE)
     certs.create(load(path), tmp_path / "certs")
@@ -45,42 +45,42 @@ def config_of(file: Path) -> ClusterConfig:
 
 
 def problem_of(file: Path, peer_id: str = "a") -> ConfigProblem:
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as raised:
         load(file, peer_id)
-    (problem,) = refused.value.problems
+    (problem,) = raised.value.problems
     assert problem.file == str(file)
     assert problem.fix
     return problem
 
 
-def test_what_the_commands_make_is_accepted_without_a_warning(file: Path) -> None:
+def test_generated_files_load_without_warnings(file: Path) -> None:
     for peer_id in ("a", "b", "c"):
         assert load(file, peer_id).warnings == ()
 
 
-def test_without_a_peer_nothing_but_the_file_is_looked_at(tmp_path: Path) -> None:
-    """So that `certs create` can read a file whose certificates are not there yet."""
+def test_files_are_not_checked_without_peer_id(tmp_path: Path) -> None:
+    """`quorate certs create` must be able to load the file before the certificates exist."""
     path = tmp_path / "cluster.yaml"
     path.write_text(FILE)
     assert load(path).tls is not None
 
 
-def test_missing_files_are_all_told_at_once(tmp_path: Path) -> None:
+def test_all_missing_files_are_reported_together(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(FILE)
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as raised:
         load(path, "a")
-    told = [(problem.line, problem.key) for problem in refused.value.problems]
-    assert told == [
+    reported = [(problem.line, problem.key) for problem in raised.value.problems]
+    assert reported == [
         (CA_LINE, "tls.ca"),
         (CERT_LINE, "tls.cert"),
         (KEY_LINE, "tls.key"),
         (TOKENS_LINE, "tokens.file"),
     ]
-    for problem in refused.value.problems[:3]:
+    for problem in raised.value.problems[:3]:
         assert "does not exist" in problem.message
         assert "quorate certs create FILE" in problem.fix
-    assert "quorate tokens create CLUSTER_FILE NAME" in refused.value.problems[3].fix
+    assert "quorate tokens create CLUSTER_FILE NAME" in raised.value.problems[3].fix
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_missing_files_are_all_told_at_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "content", [b"", b"nonsense", b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"]
 )
-def test_a_damaged_file_is_told(file: Path, name: str, line: int, key: str, got: str, content: bytes) -> None:
+def test_corrupt_pem_file_is_reported(file: Path, name: str, line: int, key: str, got: str, content: bytes) -> None:
     (file.parent / "certs" / name).write_bytes(content)
     problem = problem_of(file)
     assert (problem.line, problem.key) == (line, key)
@@ -105,8 +105,8 @@ def test_a_damaged_file_is_told(file: Path, name: str, line: int, key: str, got:
     ("name", "line", "key"),
     [("ca.pem", CA_LINE, "tls.ca"), ("a.pem", CERT_LINE, "tls.cert"), ("a.key", KEY_LINE, "tls.key")],
 )
-def test_an_unreadable_file_is_told(file: Path, name: str, line: int, key: str) -> None:
-    """A folder in its place cannot be read by anybody, the superuser included."""
+def test_unreadable_pem_file_is_reported(file: Path, name: str, line: int, key: str) -> None:
+    """The file is replaced by a directory, so that reading fails even for root."""
     path = file.parent / "certs" / name
     path.unlink()
     path.mkdir(mode=0o700)
@@ -117,12 +117,12 @@ def test_an_unreadable_file_is_told(file: Path, name: str, line: int, key: str) 
 
 
 def copy_certificates(file: Path, *pairs: tuple[str, str]) -> None:
-    folder = file.parent / "certs"
+    directory = file.parent / "certs"
     for source, target in pairs:
-        (folder / target).write_bytes((folder / source).read_bytes())
+        (directory / target).write_bytes((directory / source).read_bytes())
 
 
-def test_the_certificate_of_another_peer_is_told(file: Path) -> None:
+def test_certificate_of_another_peer_is_rejected(file: Path) -> None:
     copy_certificates(file, ("b.pem", "a.pem"), ("b.key", "a.key"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
@@ -130,7 +130,7 @@ def test_the_certificate_of_another_peer_is_told(file: Path) -> None:
     assert "its own certificate" in problem.fix
 
 
-def test_the_certificate_of_a_client_is_told(file: Path) -> None:
+def test_client_certificate_is_rejected(file: Path) -> None:
     copy_certificates(file, ("admin.pem", "a.pem"), ("admin.key", "a.key"))
     with pytest.raises(
         ConfigError, match=r"certificate of client 'admin', expected peer 'a'.*\n.*lacks server or client"
@@ -138,14 +138,14 @@ def test_the_certificate_of_a_client_is_told(file: Path) -> None:
         load(file, "a")
 
 
-def test_the_certificate_of_another_cluster_is_told(file: Path) -> None:
+def test_certificate_of_another_cluster_is_rejected(file: Path) -> None:
     file.write_text(FILE.replace("cluster: shop", "cluster: mall"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
     assert "certificate of the cluster 'shop', expected 'mall'" in problem.message
 
 
-def test_the_certificate_of_another_ca_is_told(file: Path, tmp_path: Path) -> None:
+def test_certificate_from_another_ca_is_rejected(file: Path, tmp_path: Path) -> None:
     certs.create(config_of(file), tmp_path / "others")
     (tmp_path / "others" / "ca.pem").replace(file.parent / "certs" / "ca.pem")
     problem = problem_of(file)
@@ -154,7 +154,7 @@ def test_the_certificate_of_another_ca_is_told(file: Path, tmp_path: Path) -> No
     assert "certs create" in problem.fix
 
 
-def test_a_key_that_does_not_belong_is_told(file: Path) -> None:
+def test_mismatched_private_key_is_rejected(file: Path) -> None:
     copy_certificates(file, ("b.key", "a.key"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (KEY_LINE, "tls.key")
@@ -168,7 +168,7 @@ def test_a_key_that_does_not_belong_is_told(file: Path) -> None:
         (now_utc() + timedelta(days=2), "valid only from", "clock"),
     ],
 )
-def test_a_certificate_of_another_time_is_told(
+def test_certificate_outside_validity_period_is_rejected(
     file: Path, moment: datetime, got: str, fix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rotate_at(config_of(file), file.parent / "certs", moment, monkeypatch)
@@ -178,7 +178,7 @@ def test_a_certificate_of_another_time_is_told(
     assert fix in problem.fix
 
 
-def test_a_certificate_that_soon_expires_is_a_warning(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expiring_certificate_causes_warning(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     moment = now_utc() - timedelta(days=certs.LEAF_DAYS - 10, minutes=-5)
     rotate_at(config_of(file), file.parent / "certs", moment, monkeypatch)
     (warning,) = load(file, "a").warnings
@@ -187,7 +187,7 @@ def test_a_certificate_that_soon_expires_is_a_warning(file: Path, monkeypatch: p
     assert "certs rotate" in warning.fix
 
 
-def test_secrets_that_others_may_read_are_a_warning(file: Path) -> None:
+def test_secrets_readable_by_others_cause_warning(file: Path) -> None:
     (file.parent / "certs" / "a.key").chmod(0o640)
     (file.parent / "tokens.yaml").chmod(0o604)
     warnings = load(file, "a").warnings
@@ -200,14 +200,14 @@ def test_secrets_that_others_may_read_are_a_warning(file: Path) -> None:
         assert "chmod 600" in warning.fix
 
 
-def test_a_damaged_tokens_file_is_told(file: Path) -> None:
+def test_invalid_token_file_is_reported(file: Path) -> None:
     (file.parent / "tokens.yaml").write_text("ci: not-a-hash\n")
     problem = problem_of(file)
     assert (problem.line, problem.key) == (TOKENS_LINE, "tokens.file")
     assert "something else than the sha256" in problem.message
 
 
-def test_a_data_folder_that_is_a_file_is_told(file: Path) -> None:
+def test_data_path_must_be_a_directory(file: Path) -> None:
     (file.parent / "data").mkdir()
     (file.parent / "data" / "a").touch()
     problem = problem_of(file)
@@ -215,26 +215,26 @@ def test_a_data_folder_that_is_a_file_is_told(file: Path) -> None:
     assert "which is a file, expected a folder" in problem.message
 
 
-def test_a_data_folder_that_cannot_be_made_is_told(file: Path) -> None:
+def test_uncreatable_data_directory_is_reported(file: Path) -> None:
     (file.parent / "data").touch()
     problem = problem_of(file, "b")
     assert (problem.line, problem.key) == (4, "peers[1].data")
     assert "cannot be made" in problem.message
 
 
-def create_data_directory(folder: Path, cluster: str, peer: str) -> Path:
-    """A data folder as a running peer leaves it."""
-    folder.mkdir(parents=True)
-    mine = DiskIdentity(cluster, peer, "d1", 1, "f1", {peer: "d1"}, role="voter", config_index=0, flushed=0)
-    (_, write, *_) = write_identity(mine)
+def create_data_directory(directory: Path, cluster: str, peer: str) -> Path:
+    """Create a data directory with the identity of the given cluster and peer."""
+    directory.mkdir(parents=True)
+    identity = DiskIdentity(cluster, peer, "d1", 1, "f1", {peer: "d1"}, role="voter", config_index=0, flushed=0)
+    (_, write, *_) = write_identity(identity)
     assert isinstance(write, Write)
-    (folder / NAME).write_bytes(write.data)
-    (folder / "lock").touch()
-    (folder / "history.sqlite").touch()
-    return folder
+    (directory / NAME).write_bytes(write.data)
+    (directory / "lock").touch()
+    (directory / "history.sqlite").touch()
+    return directory
 
 
-def test_the_folder_of_this_very_peer_is_accepted(file: Path) -> None:
+def test_own_data_directory_is_accepted(file: Path) -> None:
     create_data_directory(file.parent / "data" / "a", "shop", "a")
     assert load(file, "a").warnings == ()
 
@@ -246,7 +246,7 @@ def test_the_folder_of_this_very_peer_is_accepted(file: Path) -> None:
         ("shop", "b", "belongs to peer 'b', this peer is 'a'"),
     ],
 )
-def test_the_folder_of_somebody_else_is_told(file: Path, cluster: str, peer: str, got: str) -> None:
+def test_data_directory_of_another_peer_or_cluster_is_rejected(file: Path, cluster: str, peer: str, got: str) -> None:
     create_data_directory(file.parent / "data" / "a", cluster, peer)
     problem = problem_of(file)
     assert (problem.line, problem.key) == (3, "peers[0].data")
@@ -254,41 +254,40 @@ def test_the_folder_of_somebody_else_is_told(file: Path, cluster: str, peer: str
 
 
 @pytest.mark.parametrize("content", [b"", b"nonsense", b"QRTIDNT1\x00\x00\x00\x00"])
-def test_a_damaged_identity_is_told(file: Path, content: bytes) -> None:
-    folder = create_data_directory(file.parent / "data" / "a", "shop", "a")
-    (folder / NAME).write_bytes(content)
+def test_corrupt_identity_file_is_reported(file: Path, content: bytes) -> None:
+    directory = create_data_directory(file.parent / "data" / "a", "shop", "a")
+    (directory / NAME).write_bytes(content)
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
     assert "identity" in problem.message
 
 
-def test_a_log_without_an_identity_is_told(file: Path) -> None:
-    folder = create_data_directory(file.parent / "data" / "a", "shop", "a")
-    (folder / NAME).unlink()
-    (folder / "journal-1").write_bytes(b"entries")
+def test_wal_without_identity_file_is_reported(file: Path) -> None:
+    directory = create_data_directory(file.parent / "data" / "a", "shop", "a")
+    (directory / NAME).unlink()
+    (directory / "journal-1").write_bytes(b"entries")
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
     assert "journal-1" in problem.message
 
 
 @pytest.mark.parametrize("data", ["x" * 300, "loop/x"])
-def test_a_path_that_leads_nowhere_does_no_harm(file: Path, data: str) -> None:
-    """Too long a name, or links in a circle: told here or at the start, in words."""
+def test_overlong_path_or_symlink_loop_does_not_crash_loader(file: Path, data: str) -> None:
     (file.parent / "loop").symlink_to("loop")
     file.write_text(FILE.replace("data: data/a", f"data: {data}"))
     try:
         load(file, "a")
-    except ConfigError as refused:
-        told = [problem.key for problem in refused.problems]
+    except ConfigError as raised:
+        reported = [problem.key for problem in raised.problems]
     else:
-        told = []
-    assert told in ([], ["peers[0].data"])
+        reported = []
+    assert reported in ([], ["peers[0].data"])
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="the superuser may write everywhere")
-def test_a_data_folder_without_permission_is_told(file: Path) -> None:
-    folder = file.parent / "data" / "a"
-    folder.mkdir(parents=True, mode=0o500)
+def test_unwritable_data_directory_is_reported(file: Path) -> None:
+    directory = file.parent / "data" / "a"
+    directory.mkdir(parents=True, mode=0o500)
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
     assert "may not read and write" in problem.message

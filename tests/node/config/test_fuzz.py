@@ -1,4 +1,4 @@
-"""Whatever stands in a file, the answer is a configuration, or problems with file, message and fix."""
+"""Fuzz the loader: any input yields either a configuration or well-formed problems."""
 
 from pathlib import Path
 
@@ -52,8 +52,8 @@ def assert_loads_or_reports(path: Path, content: bytes) -> None:
     problems: list[ConfigProblem] = []
     try:
         config = load(path, "a")
-    except ConfigError as refused:
-        problems = refused.problems
+    except ConfigError as error:
+        problems = error.problems
         config = None
     assert (config is None) == bool(problems)
     for problem in problems:
@@ -64,12 +64,12 @@ def assert_loads_or_reports(path: Path, content: bytes) -> None:
 
 
 @given(content=st.binary(max_size=200))
-def test_any_bytes_are_read_or_refused_with_words(path: Path, content: bytes) -> None:
+def test_loader_handles_arbitrary_bytes(path: Path, content: bytes) -> None:
     assert_loads_or_reports(path, content)
 
 
 @given(pieces=st.lists(st.sampled_from(FRAGMENTS), max_size=30))
-def test_any_pile_of_yaml_is_read_or_refused_with_words(path: Path, pieces: list[bytes]) -> None:
+def test_loader_handles_arbitrary_yaml_fragments(path: Path, pieces: list[bytes]) -> None:
     assert_loads_or_reports(path, b"".join(pieces))
 
 
@@ -80,8 +80,8 @@ def test_any_pile_of_yaml_is_read_or_refused_with_words(path: Path, pieces: list
         max_size=4,
     )
 )
-def test_a_cluster_file_with_pieces_put_in_or_cut_out(path: Path, cuts: list[tuple[int, int, bytes]]) -> None:
+def test_loader_handles_mutated_example_file(path: Path, cuts: list[tuple[int, int, bytes]]) -> None:
     content = EXAMPLE
-    for place, length, piece in cuts:
-        content = content[:place] + piece + content[place + length :]
+    for offset, length, fragment in cuts:
+        content = content[:offset] + fragment + content[offset + length :]
     assert_loads_or_reports(path, content)

@@ -1,4 +1,4 @@
-"""A cluster file is validated as a whole, and every mistake in it is told with file, line, key and fix."""
+"""The loader reports every error in a cluster file with its line, key and a suggested fix."""
 
 from pathlib import Path
 
@@ -25,27 +25,27 @@ peers:
 """
 
 
-def write_config(folder: Path, text: str | bytes) -> Path:
-    path = folder / "cluster.yaml"
+def write_config(directory: Path, text: str | bytes) -> Path:
+    path = directory / "cluster.yaml"
     path.write_bytes(text.encode() if isinstance(text, str) else text)
     return path
 
 
-def problems_of(folder: Path, text: str | bytes, peer_id: str | None = None) -> list[ConfigProblem]:
-    path = write_config(folder, text)
-    before = sorted(folder.rglob("*"))
-    with pytest.raises(ConfigError) as refused:
+def problems_of(directory: Path, text: str | bytes, peer_id: str | None = None) -> list[ConfigProblem]:
+    path = write_config(directory, text)
+    before = sorted(directory.rglob("*"))
+    with pytest.raises(ConfigError) as raised:
         load(path, peer_id)
-    assert sorted(folder.rglob("*")) == before, "a refused file leaves nothing behind"
-    for problem in refused.value.problems:
+    assert sorted(directory.rglob("*")) == before, "a refused file leaves nothing behind"
+    for problem in raised.value.problems:
         assert problem.file == str(path)
         assert problem.message
         assert problem.fix
-        assert str(problem) in str(refused.value)
-    return refused.value.problems
+        assert str(problem) in str(raised.value)
+    return raised.value.problems
 
 
-def test_a_minimal_file_means_the_defaults_of_the_contract(tmp_path: Path) -> None:
+def test_minimal_file_uses_documented_defaults(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID), "b")
     assert config.warnings == ()
     assert config.limits.args_bytes == config.limits.result_bytes == 256 * 1024
@@ -61,13 +61,13 @@ def test_a_minimal_file_means_the_defaults_of_the_contract(tmp_path: Path) -> No
     assert config.timeouts.request_s == 10
 
 
-def test_what_apply_enforces_has_the_same_defaults_in_the_file_and_in_the_log(tmp_path: Path) -> None:
+def test_default_limits_match_state_machine_defaults(tmp_path: Path) -> None:
     from quorate.consensus.protocol.commands import Limits
 
     assert load(write_config(tmp_path, VALID)).replicated_limits == Limits()
 
 
-def test_paths_count_from_the_folder_of_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paths_are_relative_to_cluster_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = write_config(tmp_path, VALID)
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
@@ -76,7 +76,7 @@ def test_paths_count_from_the_folder_of_the_file(tmp_path: Path, monkeypatch: py
     assert load("../cluster.yaml").peer("a").data.resolve() == tmp_path / "data/a"
 
 
-def test_a_peer_may_have_workers_of_its_own(tmp_path: Path) -> None:
+def test_peer_can_override_worker_settings(tmp_path: Path) -> None:
     text = VALID + "    workers: {min: 1, max: 3}\nworkers: {max: 7}\n"
     config = load(write_config(tmp_path, text))
     assert config.workers_of("c").max == 3
@@ -84,13 +84,12 @@ def test_a_peer_may_have_workers_of_its_own(tmp_path: Path) -> None:
     assert config.workers_of("a").min == 2
 
 
-def test_words_that_old_yaml_takes_for_something_else_stay_words(tmp_path: Path) -> None:
-    """`no` is a region (Norway), not false; 1:30 is no number."""
+def test_yaml_1_1_booleans_are_parsed_as_strings(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID + "    region: no\n"))
     assert config.peer("c").region == "no"
 
 
-def test_an_ipv6_address_stands_in_brackets(tmp_path: Path) -> None:
+def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID.replace("127.0.0.1:7101", "'[::1]:7101'")))
     assert config.peer("a").raft.host == "::1"
     assert str(config.peer("a").raft) == "[::1]:7101"
@@ -168,7 +167,7 @@ def test_an_ipv6_address_stands_in_brackets(tmp_path: Path) -> None:
         ("data: data/a", "data: data/a\n    resources: [cpu]", 7, "peers[0].resources", "a list", "name a line"),
         ("data: data/a", "data: data/a\n    labels: {zone: 1}", 7, "peers[0].labels.zone", "got 1", "quoted"),
         ("data: data/a", "data: data/a\n    cost: -1", 7, "peers[0].cost", "got -1", "a number from 0"),
-        # --- among the peers
+        # --- conflicts between peers
         ("id: b", "id: a", 7, "peers[1].id", "got the id a, which is already taken in line 3", "an id of its own"),
         ("127.0.0.1:8102", "localhost:7101", 9, "peers[1].http", "port 7101, which is already taken in line 4", "own"),
         (
@@ -181,7 +180,7 @@ def test_an_ipv6_address_stands_in_brackets(tmp_path: Path) -> None:
         ),
         ("data: data/b", "data: ./data/c/../a", 10, "peers[1].data", "already taken in line 6", "a folder of its own"),
         ("id: b", "id: B", 7, "peers[1].id", "got 'B', expected 1 to 31", "write 1 to 31"),
-        # --- relations
+        # --- cross-field checks
         (
             "cluster: shop",
             "cluster: shop\nworkers: {min: 9, max: 3}",
@@ -272,7 +271,7 @@ def test_an_ipv6_address_stands_in_brackets(tmp_path: Path) -> None:
             "got 5, expected more than two renewals (5)",
             "lower `session_renew_s`",
         ),
-        # --- beyond loopback
+        # --- non-loopback addresses
         (
             "127.0.0.1:8103",
             "10.0.0.3:8103",
@@ -299,16 +298,16 @@ def test_an_ipv6_address_stands_in_brackets(tmp_path: Path) -> None:
         ("cluster: shop", "cluster: shop\n\tx: 1", 2, "", "this is not YAML", "indentation is by spaces"),
     ],
 )
-def test_each_mistake_is_told_with_its_line_key_and_fix(
+def test_error_reports_line_key_and_fix(
     tmp_path: Path, old: str, new: str, line: int, key: str, got: str, fix: str
 ) -> None:
     assert old in VALID
     problems = problems_of(tmp_path, VALID.replace(old, new, 1))
-    told = [problem for problem in problems if problem.key == key]
-    assert told, [str(problem) for problem in problems]
-    assert told[0].line == line
-    assert got in told[0].message
-    assert fix in told[0].fix
+    matching = [problem for problem in problems if problem.key == key]
+    assert matching, [str(problem) for problem in problems]
+    assert matching[0].line == line
+    assert got in matching[0].message
+    assert fix in matching[0].fix
 
 
 @pytest.mark.parametrize(
@@ -325,24 +324,24 @@ def test_each_mistake_is_told_with_its_line_key_and_fix(
     ],
     ids=["empty", "comments", "list", "bytes", "documents", "bell", "deep", "long"],
 )
-def test_what_is_no_cluster_file_at_all_is_told_so(tmp_path: Path, content: bytes, got: str) -> None:
+def test_malformed_file_is_rejected(tmp_path: Path, content: bytes, got: str) -> None:
     (problem,) = problems_of(tmp_path, content)
     assert got in problem.message
 
 
-def test_a_file_that_is_not_there_is_told_so(tmp_path: Path) -> None:
+def test_missing_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"nowhere\.yaml: cannot be read: No such file"):
         load(tmp_path / "nowhere.yaml")
 
 
-def test_a_peer_that_is_not_in_the_list_is_told_who_is(tmp_path: Path) -> None:
+def test_unknown_peer_id_error_lists_valid_ids(tmp_path: Path) -> None:
     (problem,) = problems_of(tmp_path, VALID, "z")
     assert (problem.key, problem.line) == ("peers", 2)
     assert "'z'" in problem.message
     assert "use one of a, b, c" in problem.fix
 
 
-def test_too_many_peers_or_none_are_refused(tmp_path: Path) -> None:
+def test_peer_count_is_bounded(tmp_path: Path) -> None:
     more = "".join(
         f"  - {{id: p{n}, raft: '127.0.0.1:{9000 + n}', http: '127.0.0.1:{9100 + n}', data: d{n}}}\n" for n in range(13)
     )
@@ -353,7 +352,7 @@ def test_too_many_peers_or_none_are_refused(tmp_path: Path) -> None:
         assert got in problem.message
 
 
-def test_all_mistakes_are_told_together_in_the_order_of_the_file(tmp_path: Path) -> None:
+def test_all_errors_are_reported_in_line_order(tmp_path: Path) -> None:
     text = VALID.replace("id: b", "id: B").replace("127.0.0.1:7103", "127.0.0.1:7101").replace("shop", "shop\nfoo: 1")
     text += "timeouts: {election_min_ms: 200}\nlimits: {poison_limit: 0, args_byte: 1}\n"
     problems = problems_of(tmp_path, text)
@@ -367,16 +366,15 @@ def test_all_mistakes_are_told_together_in_the_order_of_the_file(tmp_path: Path)
     ]
 
 
-def test_a_wrong_value_does_not_make_its_whole_section_look_wrong(tmp_path: Path) -> None:
-    """What the rules say of defaults that stand in for a wrong value would be no mistake of the user's."""
-    beyond = VALID.replace("127.0.0.1:7101", "10.0.0.1:7101") + "tls: {ca: 5, cert: x, key: y}\n"
-    assert [problem.key for problem in problems_of(tmp_path, beyond)] == ["tls.ca"]
+def test_invalid_value_causes_no_follow_on_errors(tmp_path: Path) -> None:
+    non_loopback = VALID.replace("127.0.0.1:7101", "10.0.0.1:7101") + "tls: {ca: 5, cert: x, key: y}\n"
+    assert [problem.key for problem in problems_of(tmp_path, non_loopback)] == ["tls.ca"]
     slow = VALID + "timeouts: {heartbeat_ms: 500, election_min_ms: slow, election_max_ms: 9000}\n"
     assert [problem.key for problem in problems_of(tmp_path, slow)] == ["timeouts.election_min_ms"]
 
 
-def warnings_of(folder: Path, text: str) -> list[ConfigProblem]:
-    config: ClusterConfig = load(write_config(folder, text))
+def warnings_of(directory: Path, text: str) -> list[ConfigProblem]:
+    config: ClusterConfig = load(write_config(directory, text))
     return list(config.warnings)
 
 
@@ -392,43 +390,41 @@ def warnings_of(folder: Path, text: str) -> list[ConfigProblem]:
         (VALID + "timeouts: {election_max_ms: 700}\n", 15, "timeouts.election_max_ms", "close to", "best to 1200"),
     ],
 )
-def test_what_is_allowed_but_unwise_is_a_warning(
-    tmp_path: Path, text: str, line: int, key: str, got: str, fix: str
-) -> None:
+def test_risky_setting_causes_warning(tmp_path: Path, text: str, line: int, key: str, got: str, fix: str) -> None:
     (warning,) = warnings_of(tmp_path, text)
     assert (warning.line, warning.key) == (line, key)
     assert got in warning.message
     assert fix in warning.fix
 
 
-def test_beyond_loopback_insecure_is_the_only_way_round_and_warns(tmp_path: Path) -> None:
-    beyond = VALID.replace("127.0.0.1:7101", "10.0.0.1:7101")
-    assert [problem.key for problem in problems_of(tmp_path, beyond)] == ["peers[0].raft"]
-    assert [problem.key for problem in problems_of(tmp_path, beyond + "insecure: false\n")] == ["peers[0].raft"]
-    assert [problem.key for problem in problems_of(tmp_path, beyond + "tls:\n")] == ["peers[0].raft"]
-    config = load(write_config(tmp_path, beyond + "insecure: true\n"))
+def test_non_loopback_address_requires_tls_or_insecure(tmp_path: Path) -> None:
+    non_loopback = VALID.replace("127.0.0.1:7101", "10.0.0.1:7101")
+    assert [problem.key for problem in problems_of(tmp_path, non_loopback)] == ["peers[0].raft"]
+    assert [problem.key for problem in problems_of(tmp_path, non_loopback + "insecure: false\n")] == ["peers[0].raft"]
+    assert [problem.key for problem in problems_of(tmp_path, non_loopback + "tls:\n")] == ["peers[0].raft"]
+    config = load(write_config(tmp_path, non_loopback + "insecure: true\n"))
     assert [warning.key for warning in config.warnings] == ["insecure"]
     assert not config.http_requires_auth
 
 
-def test_http_wants_a_login_wherever_there_are_certificates_or_tokens(tmp_path: Path) -> None:
+def test_tls_or_tokens_enable_http_authentication(tmp_path: Path) -> None:
     tls = "tls: {ca: ca.pem, cert: '{id}.pem', key: '{id}.key'}\n"
-    for text, wanted in (
+    for text, expected in (
         ("", False),
         (tls, True),
         ("tokens: {file: t.yaml}\n", True),
         (tls + "insecure: true\n", False),
         ("tokens: {file: t.yaml}\ninsecure: true\n", True),
     ):
-        assert load(write_config(tmp_path, VALID + text)).http_requires_auth is wanted
+        assert load(write_config(tmp_path, VALID + text)).http_requires_auth is expected
 
 
-def test_a_configuration_built_in_code_obeys_the_same_rules(tmp_path: Path) -> None:
+def test_config_built_in_code_is_validated(tmp_path: Path) -> None:
     from msgspec import structs
 
     from quorate.node.config import validation
 
     config = load(write_config(tmp_path, VALID))
-    twice = structs.replace(config, peers=(config.peers[0], config.peers[0]))
-    problems, _ = validation.check_config(twice)
+    duplicated = structs.replace(config, peers=(config.peers[0], config.peers[0]))
+    problems, _ = validation.check_config(duplicated)
     assert {problem.key for problem in problems} == {"peers[1].id", "peers[1].raft", "peers[1].http", "peers[1].data"}

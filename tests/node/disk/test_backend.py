@@ -1,4 +1,4 @@
-"""A storage of one's own, as a package brings it."""
+"""Storage backends provided by plugins."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ def elsewhere(folder, loop, on_flushed, on_failed):
 
 @pytest.fixture
 def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
-    """A cluster of one, in whose program the package is installed."""
+    """Provide a single-peer cluster with a storage plugin installed."""
     packages = tmp_path / "packages"
     info = packages / "shop_storage-1.0.dist-info"
     info.mkdir(parents=True)
@@ -29,18 +29,17 @@ def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
     return LiveCluster(tmp_path, "a")
 
 
-def test_a_peer_keeps_its_log_where_a_plug_in_puts_it(alone: LiveCluster) -> None:
-    """And finds it there when it comes back."""
+def test_storage_plugin_persists_wal_across_restart(alone: LiveCluster) -> None:
     alone.file.write_text(alone.file.read_text() + "\nstorage: elsewhere\n")
     with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
         held = client.options(held=True).submit("builtin.noop").id
-    journals = [path.parent.name for path in alone.file.parent.rglob("journal-*")]
-    assert set(journals) == {"own"}
+    wal_directories = [path.parent.name for path in alone.file.parent.rglob("journal-*")]
+    assert set(wal_directories) == {"own"}
     with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
         assert client.task(held).state is quorate.State.HELD
 
 
-def test_one_that_is_not_installed_is_refused_by_name(alone: LiveCluster) -> None:
+def test_unknown_storage_plugin_is_rejected(alone: LiveCluster) -> None:
     alone.file.write_text(alone.file.read_text() + "\nstorage: nowhere\n")
     with pytest.raises(ConfigError, match="expected one of elsewhere"), quorate.Peer(alone.file, "a"):
         pass

@@ -1,4 +1,4 @@
-"""Laws of the data folder: order, durability, one process, and an end at the first error."""
+"""Write ordering, durability, locking and error handling of the data directory."""
 
 import asyncio
 import errno
@@ -22,13 +22,13 @@ from quorate.node.disk.writer import OsFileSystem
 from tests.polling import eventually_async
 
 HAS_RWF_DSYNC = hasattr(os, "RWF_DSYNC")
-"""Not a Python that was built for old C libraries, as conda's are."""
+"""False for Python builds that target an old libc, such as conda's."""
 FLUSHED_APPEND = ["pwritev"] if HAS_RWF_DSYNC else ["pwrite", "fdatasync"]
 requires_rwf_dsync = pytest.mark.skipif(not HAS_RWF_DSYNC, reason="this Python was built without RWF_DSYNC")
 
 
 class RecordingFileSystem(OsFileSystem):
-    """The real files, with a log of calls, a gate to hold the flusher at, and a fault per call name."""
+    """A real file system that records calls, can block them on `gate`, and can inject errors."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -47,7 +47,7 @@ class RecordingFileSystem(OsFileSystem):
         self._record("open")
         return super().open(path, flags, mode)
 
-    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:  # type: ignore[override]  # a method over a static one
+    def pwrite(self, fd: int, data: bytes, offset: int, /) -> int:  # type: ignore[override]  # Overrides a static method.
         self._record("pwrite")
         return os.pwrite(fd, data[: self.max_write_bytes], offset)
 
@@ -71,7 +71,7 @@ class RecordingFileSystem(OsFileSystem):
 
 
 class ManualFlush:
-    """An AsyncFlush that is done when the test says so, with the result the test says."""
+    """An `AsyncFlush` that the test completes manually."""
 
     def __init__(self) -> None:
         self.eventfd, self._write_fd = os.pipe()
@@ -101,47 +101,47 @@ class ManualFlush:
 
 
 class DiskHarness:
-    """What a peer's shell sees. `kernel`: None for the thread alone."""
+    """A `DirectoryDisk` that records its callbacks. If `kernel` is None, it flushes in a thread."""
 
-    def __init__(self, folder: Path, files: RecordingFileSystem, kernel: AsyncFlush | None) -> None:
+    def __init__(self, directory: Path, files: RecordingFileSystem, kernel: AsyncFlush | None) -> None:
         self.files = files
         self.tickets: list[int] = []
         self.failures: list[OSError] = []
         loop = asyncio.get_running_loop()
-        self.disk = DirectoryDisk(folder, loop, self.tickets.extend, self.failures.append, files, kernel)
+        self.disk = DirectoryDisk(directory, loop, self.tickets.extend, self.failures.append, files, kernel)
 
     async def run(self, *ops: DiskOp) -> None:
-        """Submit and wait until it is flushed, or the disk failed."""
+        """Submit a batch and wait until it is flushed or the disk fails."""
         ticket = max(self.tickets, default=0) + 1
         self.disk.submit(ticket, ops)
         await wait_until(lambda: ticket in self.tickets or self.failures)
 
 
 async def wait_until(predicate: Callable[[], object]) -> None:
-    async def look() -> object:
+    async def check() -> object:
         return predicate()
 
-    await eventually_async(look, 5)
+    await eventually_async(check, 5)
 
 
 @pytest.fixture(params=["thread", "kernel"])
 async def shell(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[DiskHarness]:
-    """Both ways of flushing keep the same laws."""
+    """Run the test with both flush implementations."""
     kernel = AioFsync.open() if request.param == "kernel" else None
     if request.param == "kernel" and kernel is None:
         pytest.skip("this kernel or sandbox has no asynchronous flush")
-    made = DiskHarness(tmp_path, RecordingFileSystem(), kernel)
-    yield made
-    made.files.gate.set()
-    made.disk.close()
+    instance = DiskHarness(tmp_path, RecordingFileSystem(), kernel)
+    yield instance
+    instance.files.gate.set()
+    instance.disk.close()
 
 
 @pytest.fixture
 async def threaded(tmp_path: Path) -> AsyncIterator[DiskHarness]:
-    made = DiskHarness(tmp_path, RecordingFileSystem(), None)
-    yield made
-    made.files.gate.set()
-    made.disk.close()
+    instance = DiskHarness(tmp_path, RecordingFileSystem(), None)
+    yield instance
+    instance.files.gate.set()
+    instance.disk.close()
 
 
 @pytest.fixture
@@ -151,15 +151,15 @@ def by_hand() -> ManualFlush:
 
 @pytest.fixture
 async def handed(tmp_path: Path, by_hand: ManualFlush) -> AsyncIterator[DiskHarness]:
-    """With an open file `journal`, and a flush the test completes."""
-    made = DiskHarness(tmp_path, RecordingFileSystem(), by_hand)
-    await made.run(Create("journal", 1000))
-    made.files.calls.clear()
-    yield made
-    made.disk.close()
+    """Provide a disk with an open file named `journal` and manually completed flushes."""
+    instance = DiskHarness(tmp_path, RecordingFileSystem(), by_hand)
+    await instance.run(Create("journal", 1000))
+    instance.files.calls.clear()
+    yield instance
+    instance.disk.close()
 
 
-async def test_a_flushed_batch_is_what_a_reader_finds(shell: DiskHarness) -> None:
+async def test_flushed_operations_are_visible_to_reads(shell: DiskHarness) -> None:
     await shell.run(Create("a", 10), Write("a", 2, b"xyz"))
     assert shell.disk.read("a") == b"\0\0xyz\0\0\0\0\0"
     assert shell.disk.read_at("a", 3, 2) == b"yz"
@@ -172,7 +172,7 @@ async def test_a_flushed_batch_is_what_a_reader_finds(shell: DiskHarness) -> Non
 
 
 @requires_rwf_dsync
-async def test_a_plain_append_is_one_system_call(threaded: DiskHarness) -> None:
+async def test_contiguous_append_uses_one_system_call(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 1000))
     threaded.files.calls.clear()
     await threaded.run(Write("journal", 0, b"abc"), Write("journal", 3, b"def"), Sync("journal"))
@@ -180,19 +180,19 @@ async def test_a_plain_append_is_one_system_call(threaded: DiskHarness) -> None:
     assert threaded.disk.read_at("journal", 0, 6) == b"abcdef"
 
 
-async def test_scattered_writes_are_flushed_once_at_the_end(threaded: DiskHarness) -> None:
+async def test_scattered_writes_share_one_flush(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 1000))
     threaded.files.calls.clear()
     await threaded.run(Write("journal", 500, b"abc"), Write("journal", 0, b"def"))
     assert threaded.files.calls == ["pwrite", "pwrite", "fdatasync"]
 
 
-async def test_a_rename_is_durable_in_its_folder_and_never_overtakes_the_bytes(shell: DiskHarness) -> None:
+async def test_rename_syncs_data_before_and_directory_after(shell: DiskHarness) -> None:
     await shell.run(Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
     assert shell.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
 
 
-async def test_waiting_appends_to_one_file_share_one_flush_and_are_reported_in_order(threaded: DiskHarness) -> None:
+async def test_pending_appends_are_merged_and_reported_in_order(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 1000))
     threaded.files.calls.clear()
     threaded.files.gate.clear()
@@ -205,7 +205,7 @@ async def test_waiting_appends_to_one_file_share_one_flush_and_are_reported_in_o
     assert threaded.disk.read_at("journal", 0, 150) == b"".join(b"%03d" % n for n in range(50))
 
 
-async def test_batches_of_different_files_are_never_merged(threaded: DiskHarness) -> None:
+async def test_batches_for_different_files_are_not_merged(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 100), Create("vote", 100))
     threaded.files.calls.clear()
     threaded.files.gate.clear()
@@ -232,7 +232,7 @@ async def test_short_writes_are_continued(shell: DiskHarness) -> None:
         ("rename", errno.EIO, "meta"),
     ],
 )
-async def test_the_first_error_is_told_once_and_nothing_is_done_afterwards(
+async def test_first_error_is_reported_once_and_stops_all_writes(
     shell: DiskHarness, call: str, code: int, word: str
 ) -> None:
     shell.files.faults[call] = code
@@ -250,7 +250,7 @@ async def test_the_first_error_is_told_once_and_nothing_is_done_afterwards(
     assert len(shell.failures) == 1
 
 
-async def test_a_failed_flush_is_never_tried_again(threaded: DiskHarness) -> None:
+async def test_failed_flush_is_not_retried(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 100))
     threaded.files.calls.clear()
     threaded.files.faults[FLUSHED_APPEND[-1]] = errno.EIO
@@ -260,7 +260,7 @@ async def test_a_failed_flush_is_never_tried_again(threaded: DiskHarness) -> Non
 
 
 @requires_rwf_dsync
-async def test_a_kernel_without_flushing_writes_gets_a_flush_of_its_own(threaded: DiskHarness) -> None:
+async def test_falls_back_to_fdatasync_without_rwf_dsync(threaded: DiskHarness) -> None:
     await threaded.run(Create("journal", 100))
     threaded.files.calls.clear()
     threaded.files.faults["pwritev"] = errno.EOPNOTSUPP
@@ -270,9 +270,7 @@ async def test_a_kernel_without_flushing_writes_gets_a_flush_of_its_own(threaded
     assert not threaded.failures
 
 
-async def test_a_disk_that_does_not_keep_up_is_a_failure_not_an_endless_queue(
-    threaded: DiskHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_pending_bytes_limit_fails_the_disk(threaded: DiskHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(directory, "MAX_PENDING_BYTES", 1000)
     threaded.files.gate.clear()
     threaded.disk.submit(1, [Write("a", 0, bytes(800))])
@@ -285,13 +283,13 @@ async def test_a_disk_that_does_not_keep_up_is_a_failure_not_an_endless_queue(
 
 
 @pytest.mark.parametrize("name", ["", "../x", "a/b", "lock", "history.sqlite-wal", "."])
-async def test_only_plain_names_are_written(shell: DiskHarness, name: str) -> None:
+async def test_invalid_file_names_are_rejected(shell: DiskHarness, name: str) -> None:
     with pytest.raises(ValueError, match="plain file name"):
         shell.disk.submit(1, [Write(name, 0, b"1")])
-    assert shell.files.calls == ["open"]  # the folder itself
+    assert shell.files.calls == ["open"]  # Only the directory was opened.
 
 
-async def test_close_first_executes_what_was_submitted(tmp_path: Path) -> None:
+async def test_close_executes_pending_batches(tmp_path: Path) -> None:
     shell = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
     await shell.run(Create("journal", 100))
     for n in range(20):
@@ -303,13 +301,12 @@ async def test_close_first_executes_what_was_submitted(tmp_path: Path) -> None:
     assert shell.disk.read_at("journal", 0, 21) == b"x" * 20 + b"\0"
 
 
-async def test_free_space_is_that_of_the_folder(shell: DiskHarness, tmp_path: Path) -> None:
+async def test_free_bytes_matches_file_system(shell: DiskHarness, tmp_path: Path) -> None:
     state = os.statvfs(tmp_path)
     assert abs(shell.disk.free_bytes() - state.f_bavail * state.f_frsize) < 1 << 30
 
 
-async def test_two_processes_never_share_a_folder(shell: DiskHarness, tmp_path: Path) -> None:
-    """The second is told the first one's process id, and changes nothing."""
+async def test_directory_lock_is_exclusive(shell: DiskHarness, tmp_path: Path) -> None:
     with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*folder of its own"):
         DiskHarness(tmp_path, RecordingFileSystem(), None)
     await shell.run(Write("a", 0, b"still works"))
@@ -318,8 +315,8 @@ async def test_two_processes_never_share_a_folder(shell: DiskHarness, tmp_path: 
 
 FORKS_AND_DIES = """
 import os, pathlib, sys
-from quorate.node.disk.lock import FolderLock
-FolderLock(pathlib.Path(sys.argv[1]))
+from quorate.node.disk.lock import DirectoryLock
+DirectoryLock(pathlib.Path(sys.argv[1]))
 reader, writer = os.pipe()
 if os.fork() == 0:
     os.write(writer, b"1")
@@ -330,16 +327,14 @@ os._exit(0)
 """
 
 
-def test_a_forked_child_does_not_keep_the_folder_shut(tmp_path: Path) -> None:
+def test_forked_child_does_not_retain_directory_lock(tmp_path: Path) -> None:
     command = [sys.executable, "-c", FORKS_AND_DIES, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=Path(__file__).parents[3]) as parent:
         assert parent.wait(20) == 0
         DirectoryLock(tmp_path).release()
 
 
-async def test_a_small_append_is_flushed_by_the_kernel_and_reported_only_then(
-    handed: DiskHarness, by_hand: ManualFlush
-) -> None:
+async def test_small_append_is_reported_after_async_flush(handed: DiskHarness, by_hand: ManualFlush) -> None:
     handed.disk.submit(2, [Write("journal", 0, b"abc"), Sync("journal")])
     assert handed.files.calls == ["pwrite"]
     assert len(by_hand.started) == 1
@@ -355,7 +350,7 @@ async def test_a_small_append_is_flushed_by_the_kernel_and_reported_only_then(
     assert handed.files.calls == ["pwrite"] * 3
 
 
-async def test_a_flush_the_kernel_reports_as_failed_ends_the_disk(handed: DiskHarness, by_hand: ManualFlush) -> None:
+async def test_async_flush_error_fails_the_disk(handed: DiskHarness, by_hand: ManualFlush) -> None:
     handed.disk.submit(2, [Write("journal", 0, b"abc")])
     handed.disk.submit(3, [Write("journal", 3, b"def")])
     by_hand.complete(errno.EIO)
@@ -366,14 +361,14 @@ async def test_a_flush_the_kernel_reports_as_failed_ends_the_disk(handed: DiskHa
     assert "journal" in str(handed.failures[0])
 
 
-async def test_where_the_kernel_says_not_now_the_thread_flushes(handed: DiskHarness, by_hand: ManualFlush) -> None:
+async def test_thread_flushes_when_async_submit_fails(handed: DiskHarness, by_hand: ManualFlush) -> None:
     by_hand.refuses = True
     await handed.run(Write("journal", 0, b"abc"))
     assert handed.files.calls == ["pwrite", *FLUSHED_APPEND]
     assert handed.disk.read_at("journal", 0, 3) == b"abc"
 
 
-async def test_large_writes_and_new_files_never_hold_the_loop_up(handed: DiskHarness, by_hand: ManualFlush) -> None:
+async def test_large_writes_and_new_files_use_flusher_thread(handed: DiskHarness, by_hand: ManualFlush) -> None:
     await handed.run(Write("journal", 0, bytes(directory.MAX_LOOP_WRITE_BYTES + 1)))
     await handed.run(Write("new", 0, b"1"))
     assert by_hand.started == []
@@ -381,8 +376,8 @@ async def test_large_writes_and_new_files_never_hold_the_loop_up(handed: DiskHar
     assert len(by_hand.started) == 1
 
 
-async def test_a_busy_loop_does_not_keep_a_flush_waiting(tmp_path: Path) -> None:
-    """A loop that is never idle, and gives the interpreter away for moments only, starves threads for seconds."""
+async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:
+    """A busy event loop can starve a flusher thread of the GIL for seconds. The AIO flush must avoid that."""
     if (kernel := AioFsync.open()) is None:
         pytest.skip("this kernel or sandbox has no asynchronous flush")
     kernel.close()
@@ -391,7 +386,7 @@ async def test_a_busy_loop_does_not_keep_a_flush_waiting(tmp_path: Path) -> None
     disk = open_disk(tmp_path, asyncio.get_running_loop(), tickets.extend, failures.append)
     disk.submit(1, [Create("journal", 100_000)])
     await wait_until(lambda: tickets == [1])
-    began = time.monotonic()
+    started = time.monotonic()
     for ticket in range(2, 52):
         disk.submit(ticket, [Write("journal", ticket, b"x")])
         while tickets[-1] != ticket:
@@ -399,6 +394,6 @@ async def test_a_busy_loop_does_not_keep_a_flush_waiting(tmp_path: Path) -> None
             while time.perf_counter() < spin_until:
                 math.sqrt(2)
             await asyncio.sleep(0)
-    assert time.monotonic() - began < 2.5
+    assert time.monotonic() - started < 2.5
     disk.close()
     assert not failures

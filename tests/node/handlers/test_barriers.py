@@ -1,4 +1,4 @@
-"""Arrivals that a handler stages."""
+"""Barrier arrivals and latch countdowns that a handler stages."""
 
 from typing import Any
 
@@ -9,15 +9,15 @@ from quorate.scheduling.model.effects import StagedArrival
 from tests.node.handlers.test_effects import context_with
 
 
-def test_an_arrival_comes_with_the_result_and_waits_for_nobody() -> None:
-    context, line = context_with()
+def test_arrival_is_staged_without_blocking() -> None:
+    context, channel = context_with()
     context.arrive("step", 3, timeout=5)
     context.count_down("ready", 2, party="db")
     barrier, latch = context.effects
     assert barrier == StagedArrival("barrier", "shop", "step", context.task, 3, 5_000, "break", "again", 600_000)
     assert isinstance(latch, StagedArrival)
     assert (latch.kind, latch.party, latch.parties, latch.style) == ("latch", "db", 2, "once")
-    assert line.requests == []
+    assert channel.requests == []
 
 
 @pytest.mark.parametrize(
@@ -31,9 +31,9 @@ def test_an_arrival_comes_with_the_result_and_waits_for_nobody() -> None:
         ({"name": "step", "parties": 2, "namespace": "a b"}, "namespace"),
     ],
 )
-def test_what_cannot_be_is_refused_when_it_is_staged(said: dict[str, Any], field: str) -> None:
+def test_invalid_arrival_is_rejected(said: dict[str, Any], field: str) -> None:
     context, _ = context_with()
-    with pytest.raises(InvalidEffectError) as refused:
+    with pytest.raises(InvalidEffectError) as raised:
         context.arrive(**said)
-    assert refused.value.field == field
+    assert raised.value.field == field
     assert context.effects == ()

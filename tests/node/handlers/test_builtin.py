@@ -1,4 +1,4 @@
-"""The handlers that are always there keep to the contract, and to what the cluster file allows."""
+"""The built-in handlers and their restrictions."""
 
 import threading
 import time
@@ -31,33 +31,33 @@ def run(registry: HandlerRegistry, name: str, args: Any = None, **fields: Any) -
     return invoke_handler(handler, attempt, Context(attempt, StagingSettings()), 256 * 1024)
 
 
-def message_of(ending: AttemptOutcome) -> str:
-    assert isinstance(ending, Failed), ending
-    return ending.error.message
+def message_of(outcome: AttemptOutcome) -> str:
+    assert isinstance(outcome, Failed), outcome
+    return outcome.error.message
 
 
-def test_the_shell_is_off_unless_enabled() -> None:
+def test_shell_is_disabled_by_default() -> None:
     always = ("builtin.echo", "builtin.fail", "builtin.http", "builtin.noop", "builtin.sleep")
     assert builtin_registry().names() == always
     assert builtin_registry(with_shell=True).names() == tuple(sorted((*always, "builtin.shell")))
 
 
 @pytest.mark.parametrize("args", [{}, [], {"a": [1, None]}, [1, "two", {"three": 3}]])
-def test_echo_returns_its_arguments_and_noop_takes_any(args: Any) -> None:
+def test_echo_returns_arguments_and_noop_ignores_them(args: Any) -> None:
     assert value_of(run(builtin_registry(), "builtin.echo", args)) == args
     assert value_of(run(builtin_registry(), "builtin.noop", args)) is None
 
 
-def test_fail_fails_that_many_attempts_and_then_succeeds() -> None:
+def test_fail_succeeds_after_given_number_of_attempts() -> None:
     args = {"message": "down", "type": "GatewayDown", "times": 2}
     for attempt in (1, 2):
-        ending = run(builtin_registry(), "builtin.fail", args, attempt=attempt)
-        assert error_type(ending) == "GatewayDown"
-        assert message_of(ending) == "down"
+        outcome = run(builtin_registry(), "builtin.fail", args, attempt=attempt)
+        assert error_type(outcome) == "GatewayDown"
+        assert message_of(outcome) == "down"
     assert value_of(run(builtin_registry(), "builtin.fail", args, attempt=3)) == {"attempt": 3}
 
 
-def test_fail_without_a_number_of_times_fails_always() -> None:
+def test_fail_always_fails_by_default() -> None:
     assert error_type(run(builtin_registry(), "builtin.fail", attempt=99)) == "Failure"
 
 
@@ -72,45 +72,45 @@ def test_fail_without_a_number_of_times_fails_always() -> None:
         ("builtin.fail", {"type": 5}, "type"),
     ],
 )
-def test_wrong_values_are_named(name: str, args: dict[str, Any], field: str) -> None:
-    ending = run(builtin_registry(), name, args)
-    assert error_type(ending) == "ValueError"
-    assert message_of(ending).startswith(f"{field}:")
+def test_invalid_argument_is_named_in_error(name: str, args: dict[str, Any], field: str) -> None:
+    outcome = run(builtin_registry(), name, args)
+    assert error_type(outcome) == "ValueError"
+    assert message_of(outcome).startswith(f"{field}:")
 
 
-async def test_sleep_wakes_when_it_is_cancelled() -> None:
-    async with pool_harness(registry=builtin_registry()) as watched:
-        attempt = watched.start("builtin.sleep", {"seconds": 3600})
-        await watched.wait_until(lambda: watched.pool.queued == 0, "it sleeps")
-        watched.pool.cancel(attempt.task, attempt.fence)
-        assert await watched.outcome(attempt) == Returned("cancelled")
+async def test_sleep_wakes_on_cancellation() -> None:
+    async with pool_harness(registry=builtin_registry()) as harness:
+        attempt = harness.start("builtin.sleep", {"seconds": 3600})
+        await harness.wait_until(lambda: harness.pool.queued == 0, "it sleeps")
+        harness.pool.cancel(attempt.task, attempt.fence)
+        assert await harness.outcome(attempt) == Returned("cancelled")
 
 
 # --- shell ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_command_gives_its_output_and_a_failing_one_its_code() -> None:
+def test_shell_reports_output_and_exit_code() -> None:
     registry = builtin_registry(with_shell=True)
-    ran = value_of(run(registry, "builtin.shell", {"command": "echo out; echo err >&2"}))
-    assert ran == {"code": 0, "stdout": "out\n", "stderr": "err\n"}
+    result = value_of(run(registry, "builtin.shell", {"command": "echo out; echo err >&2"}))
+    assert result == {"code": 0, "stdout": "out\n", "stderr": "err\n"}
     failed = run(registry, "builtin.shell", {"command": "echo why >&2; exit 3"})
     assert error_type(failed) == "CommandFailed"
     assert isinstance(failed, Failed)
     assert (failed.error.code, failed.error.message) == ("3", "why\n")
 
 
-def test_of_endless_output_the_end_is_kept() -> None:
-    ran = value_of(run(builtin_registry(with_shell=True), "builtin.shell", {"command": "seq 1 100000"}))
-    assert len(ran["stdout"]) == 64 * 1024
-    assert ran["stdout"].endswith("100000\n")
+def test_shell_keeps_tail_of_long_output() -> None:
+    result = value_of(run(builtin_registry(with_shell=True), "builtin.shell", {"command": "seq 1 100000"}))
+    assert len(result["stdout"]) == 64 * 1024
+    assert result["stdout"].endswith("100000\n")
 
 
-async def test_a_cancelled_command_is_killed_with_all_it_started() -> None:
-    async with pool_harness(registry=builtin_registry(with_shell=True)) as watched:
-        attempt = watched.start("builtin.shell", {"command": "sleep 3600 & sleep 3600"})
-        await watched.wait_until(lambda: watched.pool.queued == 0, "it runs")
-        watched.pool.cancel(attempt.task, attempt.fence)
-        assert await watched.outcome(attempt) == Returned("cancelled")
+async def test_shell_command_is_killed_on_cancellation() -> None:
+    async with pool_harness(registry=builtin_registry(with_shell=True)) as harness:
+        attempt = harness.start("builtin.shell", {"command": "sleep 3600 & sleep 3600"})
+        await harness.wait_until(lambda: harness.pool.queued == 0, "it runs")
+        harness.pool.cancel(attempt.task, attempt.fence)
+        assert await harness.outcome(attempt) == Returned("cancelled")
 
 
 # --- http ----------------------------------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ class StubHandler(BaseHTTPRequestHandler):
         self.wfile.write(b'"' + b"x" * 300_000 + b'"' if self.path.endswith("/large") else b'{"ok":true}')
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - http.server's name
-        """Tests are quiet."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
@@ -159,14 +159,14 @@ def site() -> Iterator[tuple[str, type[StubHandler]]]:
     server.server_close()
 
 
-def test_http_calls_what_is_allowed_and_carries_the_tasks_id_against_repetition(
+def test_http_sends_request_with_task_id_as_idempotency_key(
     site: tuple[str, type[StubHandler]],
 ) -> None:
-    url, seen = site
+    url, server = site
     args = {"url": f"{url}/v1/pay?x=1", "method": "POST", "headers": {"X-A": "b"}, "body": {"cents": 5}}
-    answer = value_of(run(builtin_registry(f"{url}/v1/"), "builtin.http", args))
-    assert (answer["status"], answer["body"]) == (200, {"ok": True})
-    ((method, path, headers, body),) = seen.seen
+    response = value_of(run(builtin_registry(f"{url}/v1/"), "builtin.http", args))
+    assert (response["status"], response["body"]) == (200, {"ok": True})
+    ((method, path, headers, body),) = server.seen
     assert (method, path, body) == ("POST", "/v1/pay?x=1", b'{"cents":5}')
     assert headers["Idempotency-Key"] == make_attempt("x").task
     assert (headers["X-A"], headers["Content-Type"]) == ("b", "application/json")
@@ -184,18 +184,16 @@ def test_http_calls_what_is_allowed_and_carries_the_tasks_id_against_repetition(
         ("/v1\\..\\secret", "ValueError"),
     ],
 )
-def test_what_is_not_under_an_allowed_prefix_is_never_called(
-    site: tuple[str, type[StubHandler]], path: str, error: str
-) -> None:
-    url, seen = site
+def test_http_rejects_path_outside_allowed_prefix(site: tuple[str, type[StubHandler]], path: str, error: str) -> None:
+    url, server = site
     assert error_type(run(builtin_registry(f"{url}/v1/"), "builtin.http", {"url": url + path})) == error
-    assert not seen.seen
+    assert not server.seen
 
 
-def test_another_host_port_scheme_or_a_user_in_the_url_is_not_the_allowed_place(
+def test_http_rejects_other_origins_and_credentials_in_url(
     site: tuple[str, type[StubHandler]],
 ) -> None:
-    url, seen = site
+    url, server = site
     host = url.removeprefix("http://")
     for other in (
         f"https://{host}/v1/",
@@ -210,32 +208,32 @@ def test_another_host_port_scheme_or_a_user_in_the_url_is_not_the_allowed_place(
             "ValueError",
         }
     assert error_type(run(builtin_registry(), "builtin.http", {"url": f"{url}/v1/"})) == "UrlNotAllowed"
-    assert not seen.seen
+    assert not server.seen
 
 
-def test_an_error_status_fails_with_its_number_and_a_redirect_is_an_answer(site: tuple[str, type[StubHandler]]) -> None:
-    url, seen = site
+def test_http_fails_on_error_status_and_does_not_follow_redirects(site: tuple[str, type[StubHandler]]) -> None:
+    url, server = site
     registry = builtin_registry(f"{url}/v1/")
     missing = run(registry, "builtin.http", {"url": f"{url}/v1/missing"})
     assert error_type(missing) == "HttpError"
     assert isinstance(missing, Failed)
     assert missing.error.code == "404"
-    away = value_of(run(registry, "builtin.http", {"url": f"{url}/v1/away"}))
-    assert (away["status"], away["headers"]["location"]) == (302, "/secret")
-    assert [path for _, path, _, _ in seen.seen] == ["/v1/missing", "/v1/away"]
+    redirect = value_of(run(registry, "builtin.http", {"url": f"{url}/v1/away"}))
+    assert (redirect["status"], redirect["headers"]["location"]) == (302, "/secret")
+    assert [path for _, path, _, _ in server.seen] == ["/v1/missing", "/v1/away"]
 
 
-def test_an_answer_beyond_the_limit_fails_by_name(site: tuple[str, type[StubHandler]]) -> None:
+def test_http_rejects_oversized_response(site: tuple[str, type[StubHandler]]) -> None:
     url, _ = site
     assert error_type(run(builtin_registry(f"{url}/"), "builtin.http", {"url": f"{url}/large"})) == "AnswerTooLarge"
 
 
-async def test_a_cancelled_call_lets_go_of_a_server_that_does_not_answer(site: tuple[str, type[StubHandler]]) -> None:
-    url, seen = site
-    async with pool_harness(registry=builtin_registry(f"{url}/")) as watched:
-        attempt = watched.start("builtin.http", {"url": f"{url}/slow"})
-        await watched.wait_until(lambda: len(seen.seen) == 1, "the server has the request")
-        began = time.monotonic()
-        watched.pool.cancel(attempt.task, attempt.fence)
-        assert await watched.outcome(attempt) == Returned("cancelled")
-        assert time.monotonic() - began < 10
+async def test_http_request_is_aborted_on_cancellation(site: tuple[str, type[StubHandler]]) -> None:
+    url, server = site
+    async with pool_harness(registry=builtin_registry(f"{url}/")) as harness:
+        attempt = harness.start("builtin.http", {"url": f"{url}/slow"})
+        await harness.wait_until(lambda: len(server.seen) == 1, "the server has the request")
+        started = time.monotonic()
+        harness.pool.cancel(attempt.task, attempt.fence)
+        assert await harness.outcome(attempt) == Returned("cancelled")
+        assert time.monotonic() - started < 10

@@ -1,4 +1,4 @@
-"""What a handler sees and may ask for."""
+"""The handler context: signals, deadlines and staged tasks."""
 
 import contextvars
 import threading
@@ -24,21 +24,21 @@ def context() -> Context:
     return context_of("t.add")
 
 
-def test_there_is_no_context_outside_a_handler_nor_in_threads_that_were_not_given_it(context: Context) -> None:
+def test_current_raises_outside_handler_and_in_new_threads(context: Context) -> None:
     with pytest.raises(NoContextError):
         current()
     token = handlers_context.set_current(context)
     try:
         seen: list[object] = []
 
-        def look() -> None:
+        def read_context() -> None:
             try:
                 seen.append(current())
             except NoContextError as error:
                 seen.append(error)
 
         inherited = contextvars.copy_context()
-        for target in (look, lambda: inherited.run(look)):
+        for target in (read_context, lambda: inherited.run(read_context)):
             thread = threading.Thread(target=target)
             thread.start()
             thread.join()
@@ -48,7 +48,7 @@ def test_there_is_no_context_outside_a_handler_nor_in_threads_that_were_not_give
         handlers_context.reset_current(token)
 
 
-def test_an_occasion_is_told_with_its_schedule_and_everything_else_has_none(context: Context) -> None:
+def test_occurrence_is_set_only_for_scheduled_runs(context: Context) -> None:
     assert (context.schedule, context.occurrence) == ("", None)
     fired = context_of("t.add", schedule="shop/report", occasion_ms=1_767_225_600_000)
     assert (fired.schedule, fired.occurrence) == ("shop/report", datetime(2026, 1, 1, tzinfo=UTC))
@@ -56,7 +56,7 @@ def test_an_occasion_is_told_with_its_schedule_and_everything_else_has_none(cont
     assert (triggered.schedule, triggered.occurrence) == ("shop/report", None)
 
 
-def test_notices_read_like_events_and_keep_their_first_reason(context: Context) -> None:
+def test_signal_keeps_first_reason(context: Context) -> None:
     assert not context.cancelled
     assert not context.cancelled.wait(0)
     context.cancelled.set("timeout")
@@ -68,15 +68,15 @@ def test_notices_read_like_events_and_keep_their_first_reason(context: Context) 
 
 
 @pytest.mark.parametrize("notice", ["cancelled", "lost"])
-def test_sleep_ends_early_on_either_notice(context: Context, notice: str) -> None:
+def test_sleep_wakes_on_either_signal(context: Context, notice: str) -> None:
     assert context.sleep(0.001)
-    teller = threading.Timer(0.05, getattr(context, notice).tell, ["because"])
-    teller.start()
+    timer = threading.Timer(0.05, getattr(context, notice).set, ["because"])
+    timer.start()
     assert not context.sleep(3600)
-    teller.join()
+    timer.join()
 
 
-def test_the_deadline_is_the_earlier_of_the_attempts_and_the_tasks() -> None:
+def test_deadline_is_earlier_of_timeout_and_task_deadline() -> None:
     now_ms = int(time.time() * 1000)
     by_timeout = context_of("t.add", timeout_s=10, deadline_ms=now_ms + 60_000).deadline
     by_task = context_of("t.add", timeout_s=60, deadline_ms=now_ms + 10_000).deadline
@@ -90,21 +90,21 @@ def test_the_deadline_is_the_earlier_of_the_attempts_and_the_tasks() -> None:
     assert context_of("t.add", deadline_ms=now_ms - 1).deadline.remaining_s == 0
 
 
-def test_a_staged_task_belongs_to_its_submitter_and_inherits_the_namespace(context: Context) -> None:
+def test_staged_task_inherits_principal_and_namespace(context: Context) -> None:
     handle = context.submit("t.add", a=1)
     (staged,) = context.staged
     assert (staged.id, staged.handler, staged.args) == (handle.id, "t.add", b'{"a":1}')
     assert (staged.principal, staged.namespace) == ("ann", "shop")
 
 
-def test_every_attempt_of_a_task_stages_under_the_same_ids_so_none_can_stage_twice() -> None:
+def test_staged_task_ids_are_stable_across_attempts() -> None:
     first, second = (context_of("t.add", attempt=attempt) for attempt in (1, 2))
-    ids = [[made.submit("t.add", a=n).id for n in range(3)] for made in (first, second)]
+    ids = [[attempt_context.submit("t.add", a=n).id for n in range(3)] for attempt_context in (first, second)]
     assert ids[0] == ids[1]
     assert len(set(ids[0])) == 3
 
 
-def test_a_staged_task_may_wait_for_another_and_use_its_result(context: Context) -> None:
+def test_staged_task_can_depend_on_another_staged_task(context: Context) -> None:
     first = context.submit("t.add", a=1)
     reference = {"$result": first.id}
     context.submit(add.options(after=[first], priority=3, labels={"k": "v"}), reference)
@@ -114,7 +114,7 @@ def test_a_staged_task_may_wait_for_another_and_use_its_result(context: Context)
     assert first.id.encode() in second.args
 
 
-def test_waiting_inside_for_what_was_staged_raises_at_once(context: Context) -> None:
+def test_waiting_for_staged_task_raises(context: Context) -> None:
     with pytest.raises(RuntimeError, match="awaited inside"):
         context.submit("t.add", a=1).result(timeout=5)
 
@@ -137,16 +137,14 @@ def test_waiting_inside_for_what_was_staged_raises_at_once(context: Context) -> 
         ({"ref": "a"}, "ref"),
     ],
 )
-def test_a_field_that_cannot_be_is_refused_by_name_and_nothing_is_staged(
-    context: Context, options: dict[str, Any], field: str
-) -> None:
+def test_submit_rejects_invalid_option(context: Context, options: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidEffectError) as caught:
         context.submit(add.options(**options), 1)
     assert caught.value.field == field
     assert context.staged == ()
 
 
-def test_sizes_and_values_are_checked_when_staged(context: Context) -> None:
+def test_submit_rejects_invalid_arguments(context: Context) -> None:
     for value in (object(), "x" * 256 * 1024, "\ud800"):
         with pytest.raises(InvalidEffectError) as caught:
             context.submit("t.show", value=value)
@@ -158,7 +156,7 @@ def test_sizes_and_values_are_checked_when_staged(context: Context) -> None:
     assert context.staged == ()
 
 
-def test_one_attempt_stages_at_most_what_one_request_may_carry(context: Context) -> None:
+def test_total_size_of_staged_tasks_is_limited(context: Context) -> None:
     value = "x" * 200_000
     fit = STAGED_MAX_BYTES // 200_050
     for _ in range(fit):
@@ -168,6 +166,6 @@ def test_one_attempt_stages_at_most_what_one_request_may_carry(context: Context)
     assert len(context.staged) == fit
 
 
-def test_the_log_says_which_attempt_speaks(context: Context) -> None:
+def test_logger_is_bound_to_attempt(context: Context) -> None:
     bound = context.log._context
     assert (bound["task"], bound["attempt"], bound["handler"]) == (context.task, 1, "t.add")

@@ -1,4 +1,4 @@
-"""What a handler stages is looked at when it is staged, and refused to it at once with the field named."""
+"""Validation of staged effects, key-value reads and checkpoints in the handler context."""
 
 from collections.abc import Callable
 
@@ -28,24 +28,24 @@ SETTINGS = StagingSettings(
 
 
 class ScriptedChannel:
-    """A peer that answers what the test says."""
+    """An RPC channel that records requests and returns predefined responses."""
 
-    def __init__(self, *answers: RpcResponse) -> None:
-        self.responses = list(answers)
+    def __init__(self, *responses: RpcResponse) -> None:
+        self.responses = list(responses)
         self.requests: list[RpcRequest] = []
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        if isinstance(question, GetDefaults):
+    def call(self, request: RpcRequest) -> RpcResponse:
+        if isinstance(request, GetDefaults):
             return DefaultsReply(None, None, None)
-        self.requests.append(question)
+        self.requests.append(request)
         return self.responses.pop(0)
 
 
-def context_with(*answers: RpcResponse, saved: tuple[SavedCheckpoint, ...] = ()) -> tuple[Context, ScriptedChannel]:
-    line = ScriptedChannel(*answers)
+def context_with(*responses: RpcResponse, saved: tuple[SavedCheckpoint, ...] = ()) -> tuple[Context, ScriptedChannel]:
+    channel = ScriptedChannel(*responses)
     context = Context(msgspec.structs.replace(make_attempt("t.add"), saved=saved), SETTINGS)
-    context.channel = line
-    return context, line
+    context.channel = channel
+    return context, channel
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def context() -> Context:
     return context_with()[0]
 
 
-def test_effects_are_collected_in_order_in_the_tasks_own_namespace(context: Context) -> None:
+def test_effects_keep_order_and_default_to_task_namespace(context: Context) -> None:
     context.put("a", {"n": 1}, expect=3)
     context.delete("b", namespace="open")
     context.event("paid", 5)
@@ -81,16 +81,16 @@ def test_effects_are_collected_in_order_in_the_tasks_own_namespace(context: Cont
         (lambda c: c.event("paid", "x" * 1_100), "data"),
     ],
 )
-def test_what_cannot_be_staged_is_refused_at_once_and_nothing_is_staged(
+def test_invalid_effect_is_rejected_and_not_staged(
     context: Context, ask: Callable[[Context], object], field: str
 ) -> None:
-    with pytest.raises(InvalidEffectError) as refused:
+    with pytest.raises(InvalidEffectError) as raised:
         ask(context)
-    assert refused.value.field == field
+    assert raised.value.field == field
     assert (context.effects, context.staged) == ((), ())
 
 
-def test_a_task_in_a_namespace_the_principal_may_not_use_is_refused_at_once(context: Context) -> None:
+def test_submit_rejects_forbidden_namespace(context: Context) -> None:
     class Elsewhere:
         def request(self) -> dict[str, object]:
             return {"handler": "t.add", "namespace": "other"}
@@ -100,29 +100,29 @@ def test_a_task_in_a_namespace_the_principal_may_not_use_is_refused_at_once(cont
     assert context.staged == ()
 
 
-def test_events_of_an_attempt_have_a_limit(context: Context) -> None:
+def test_event_count_is_limited(context: Context) -> None:
     for _ in range(EVENTS_MAX):
         context.event("tick")
     with pytest.raises(InvalidEffectError, match="16 events"):
         context.event("tick")
 
 
-def test_all_that_is_staged_shares_one_limit_of_bytes() -> None:
+def test_total_effect_size_is_limited() -> None:
     context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
     context.put("a", "x" * (3 * 1024 * 1024 - 10))
     with pytest.raises(InvalidEffectError, match="4,194,304 bytes together"):
         context.put("b", "x" * (3 * 1024 * 1024 - 10))
 
 
-def test_a_value_is_asked_of_the_cluster_and_told_with_its_version() -> None:
-    context, line = context_with(ValueReply(b'{"n":1}', 7), ValueReply(None, 0))
+def test_get_returns_value_and_version() -> None:
+    context, channel = context_with(ValueReply(b'{"n":1}', 7), ValueReply(None, 0))
     assert context.get("k") == ({"n": 1}, 7)
     assert context.get("nothing") == (None, 0)
-    assert line.requests == [GetValue("shop", "k"), GetValue("shop", "nothing")]
+    assert channel.requests == [GetValue("shop", "k"), GetValue("shop", "nothing")]
 
 
 @pytest.mark.parametrize(
-    ("answer", "error"),
+    ("response", "error"),
     [
         (Refused("stale_fence", "another has it"), StaleFenceError),
         (Refused("no_quorum"), OperationTimeoutError),
@@ -130,46 +130,44 @@ def test_a_value_is_asked_of_the_cluster_and_told_with_its_version() -> None:
         (Refused("too_many_bytes", "full"), OperationFailedError),
     ],
 )
-def test_a_checkpoint_that_is_not_saved_raises_and_says_why(
-    answer: RpcResponse, error: type[OperationFailedError]
-) -> None:
-    context, line = context_with(answer)
+def test_failed_checkpoint_raises_matching_error(response: RpcResponse, error: type[OperationFailedError]) -> None:
+    context, channel = context_with(response)
     with pytest.raises(error):
         context.checkpoint({"n": 1})
-    (asked,) = line.requests
-    assert isinstance(asked, SaveCheckpoint)
-    assert (asked.task, asked.fence) == (context.task, context.fence)
+    (request,) = channel.requests
+    assert isinstance(request, SaveCheckpoint)
+    assert (request.task, request.fence) == (context.task, context.fence)
 
 
 def saved(number: int, state: bytes, checksum: bytes | None = None) -> SavedCheckpoint:
     return SavedCheckpoint(number, 1, 1, 0, state, checksum or checksum_of(state))
 
 
-def test_a_checkpoint_with_a_wrong_checksum_is_passed_over_and_that_is_recorded() -> None:
-    context, line = context_with(Done(), saved=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
+def test_checkpoint_with_bad_checksum_is_skipped_and_rejected() -> None:
+    context, channel = context_with(Done(), saved=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
     assert context.restored == 1
-    assert line.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
+    assert channel.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
 
 
-def test_a_check_that_raises_fails_the_attempt_and_rejects_nothing() -> None:
-    context, line = context_with(saved=(saved(1, b"1"),))
+def test_validator_exception_does_not_reject_checkpoint() -> None:
+    context, channel = context_with(saved=(saved(1, b"1"),))
 
     def broken(_state: object) -> bool:
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         context.restore(check=broken)
-    assert line.requests == []
+    assert channel.requests == []
 
 
-def test_without_a_sound_checkpoint_the_attempt_begins_anew() -> None:
-    context, line = context_with(Done(), Unknown(), saved=(saved(2, b"2"), saved(1, b"1")))
+def test_restore_returns_none_without_valid_checkpoint() -> None:
+    context, channel = context_with(Done(), Unknown(), saved=(saved(2, b"2"), saved(1, b"1")))
     assert context.restore(check=lambda _state: False) is None
     assert context.restored is None
-    assert len(line.requests) == 2
+    assert len(channel.requests) == 2
 
 
-def test_a_checkpoint_is_due_when_the_declared_interval_has_passed() -> None:
+def test_checkpoint_is_due_after_interval() -> None:
     context, _ = context_with(Done(["1"]))
     seen = [context.checkpoint_due]
     context.definition = Handler("t.add", print, checkpoint_interval_s=1000.0)
@@ -181,15 +179,15 @@ def test_a_checkpoint_is_due_when_the_declared_interval_has_passed() -> None:
     assert seen == [False, False, True, False]
 
 
-def test_what_a_child_process_says_it_has_staged_is_looked_at_again() -> None:
+def test_child_process_effects_are_verified() -> None:
     attempt = make_attempt("t.add")
     assert verify_child_effects(attempt, SETTINGS, (), (PutValue("shop", "k", b"1"),)) == ""
     assert "may not submit in namespace 'other'" in verify_child_effects(
         attempt, SETTINGS, (), (PutValue("other", "k", b"1"),)
     )
-    free = Context(attempt, StagingSettings())
-    free.submit("t.add")
-    (task,) = free.staged
+    unrestricted = Context(attempt, StagingSettings())
+    unrestricted.submit("t.add")
+    (task,) = unrestricted.staged
     assert verify_child_effects(attempt, SETTINGS, (task,), ()) == ""
     assert "principal" in verify_child_effects(
         attempt, SETTINGS, (msgspec.structs.replace(task, principal="root"),), ()

@@ -1,4 +1,4 @@
-"""What a member of a group submits."""
+"""Tasks staged by a member of a group."""
 
 import msgspec
 import pytest
@@ -23,29 +23,29 @@ def context_in(mode: str) -> Context:
     return Context(msgspec.structs.replace(make_attempt("t.add"), group=GROUP, mode=mode), DEFAULT_STAGING)
 
 
-def test_what_a_member_submits_joins_its_group_unless_it_is_submitted_apart() -> None:
+def test_staged_task_joins_group_unless_detached() -> None:
     context = context_in("parallel")
     context.submit("t.add", a=1)
     context.submit_detached("t.add", a=2)
-    inside, apart = context.staged
-    assert inside.options is not None
-    assert (inside.options.group, inside.options.stage) == (GROUP, "child")
-    assert apart.options is None
+    member, detached = context.staged
+    assert member.options is not None
+    assert (member.options.group, member.options.stage) == (GROUP, "child")
+    assert detached.options is None
 
 
-def test_what_a_step_of_a_saga_submits_may_say_how_it_is_undone() -> None:
+def test_staged_task_can_have_compensation_only_in_saga() -> None:
     context = context_in("saga")
-    undo = {"handler": "t.undo", "args": [{"$result": "self"}]}
-    context.submit(RawRequest({"handler": "t.add", "args": {"a": 1}, "compensate": undo}))
+    compensation = {"handler": "t.undo", "args": [{"$result": "self"}]}
+    context.submit(RawRequest({"handler": "t.add", "args": {"a": 1}, "compensate": compensation}))
     (task,) = context.staged
     assert task.options is not None
     assert task.options.compensate is not None
     assert task.options.compensate.needs == (task.id,)
     with pytest.raises(InvalidEffectError, match="compensate"):
-        context_in("parallel").submit(RawRequest({"handler": "t.add", "compensate": undo}))
+        context_in("parallel").submit(RawRequest({"handler": "t.add", "compensate": compensation}))
 
 
-def test_a_child_process_cannot_stage_into_another_group() -> None:
+def test_child_process_cannot_stage_into_another_group() -> None:
     context = context_in("parallel")
     context.submit("t.add", a=1)
     other = msgspec.structs.replace(make_attempt("t.add"), group="")

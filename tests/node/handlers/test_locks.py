@@ -12,51 +12,51 @@ from quorate.scheduling.model.effects import StagedRelease
 from tests.node.handlers.test_effects import context_with
 
 
-def test_a_lock_hangs_on_the_attempt_and_is_released_with_the_block() -> None:
-    context, line = context_with(Done(["1", "7"]), Done())
+def test_lock_is_owned_by_attempt_and_released_on_exit() -> None:
+    context, channel = context_with(Done(["1", "7"]), Done())
     with context.lock("door") as held:
         assert (held.fence, held.lost) == (7, False)
-    acquire, release = line.requests
+    acquire, release = channel.requests
     assert isinstance(acquire, Acquire)
     assert (acquire.lease, acquire.names) == (f"{context.task}.{context.fence}", ("door",))
     assert isinstance(release, Release)
     assert (release.fence, release.key) == (7, acquire.key)
 
 
-def test_who_waits_asks_for_his_turn_until_it_comes() -> None:
-    context, line = context_with(Unknown(), Done(["3"]), Done(), Done(["8", "9"]), Done(), Done())
+def test_acquire_polls_until_granted() -> None:
+    context, channel = context_with(Unknown(), Done(["3"]), Done(), Done(["8", "9"]), Done(), Done())
     with context.lock("b", "a") as held:
         assert held.fences == {"a": 8, "b": 9}
-    assert line.requests[0] == line.requests[1], "an unanswered request is repeated as it was"
-    assert line.requests[2:4] == [AwaitGrant(3), AwaitGrant(3)]
+    assert channel.requests[0] == channel.requests[1], "an unanswered request is repeated as it was"
+    assert channel.requests[2:4] == [AwaitGrant(3), AwaitGrant(3)]
 
 
-def test_who_is_told_to_stop_leaves_the_line() -> None:
-    context, line = context_with(Done(["3"]), Done())
+def test_cancelled_attempt_withdraws_lock_request() -> None:
+    context, channel = context_with(Done(["3"]), Done())
     context.cancelled.set("timeout")
     with pytest.raises(OperationFailedError) as stopped:
         context.lock("door").acquire()
     assert stopped.value.reason == "timeout"
-    assert [type(question) for question in line.requests] == [Withdraw]
+    assert [type(request) for request in channel.requests] == [Withdraw]
 
 
 @pytest.mark.parametrize(("answer", "reason"), [("given_up", "held"), ("deadlock", "deadlock"), ("held", "held")])
-def test_a_wait_in_vain_says_why(answer: str, reason: str) -> None:
+def test_failed_acquire_reports_reason(answer: str, reason: str) -> None:
     context, _ = context_with(Done(["3"]), Refused(answer, "why"))
-    with pytest.raises(OperationFailedError) as refused:
+    with pytest.raises(OperationFailedError) as raised:
         context.lock("door", wait=5).acquire()
-    assert refused.value.reason == reason
+    assert raised.value.reason == reason
 
 
-def test_a_staged_release_comes_with_the_result() -> None:
-    context, line = context_with(Done(["1", "7"]))
+def test_staged_release_becomes_an_effect() -> None:
+    context, channel = context_with(Done(["1", "7"]))
     with context.lock("door") as held:
         context.release(held)
     assert context.effects == (StagedRelease("lock", "shop", "door", 7),)
-    assert len(line.requests) == 1
+    assert len(channel.requests) == 1
 
 
-def test_a_lock_taken_away_within_the_block_is_told_at_its_end() -> None:
+def test_revoked_lock_raises_on_exit() -> None:
     def use(error: Exception | None) -> None:
         with context_with(Done(["1", "7"]), Refused("not_held", "broken"))[0].lock("door"):
             if error is not None:
@@ -68,12 +68,12 @@ def test_a_lock_taken_away_within_the_block_is_told_at_its_end() -> None:
         use(ZeroDivisionError())
 
 
-def test_of_several_the_others_are_let_go_when_one_was_taken_away() -> None:
-    context, line = context_with(Done(["1", "7", "8"]), Refused("not_held", "broken"), Done())
+def test_release_continues_after_one_lock_was_revoked() -> None:
+    context, channel = context_with(Done(["1", "7", "8"]), Refused("not_held", "broken"), Done())
     held = context.lock("a", "b").acquire()
     with pytest.raises(OperationFailedError, match="broken"):
         held.release()
-    assert [question.name for question in line.requests[1:]] == ["a", "b"]  # type: ignore[union-attr]  # two releases
+    assert [request.name for request in channel.requests[1:]] == ["a", "b"]  # type: ignore[union-attr]  # two releases
 
 
 @pytest.mark.parametrize(
@@ -89,9 +89,9 @@ def test_of_several_the_others_are_let_go_when_one_was_taken_away() -> None:
         (lambda c: c.semaphore("a", limit=2, permits=3), "permits"),
     ],
 )
-def test_what_cannot_be_asked_for_is_refused_at_once(ask: Callable[[Context], object], field: str) -> None:
-    context, line = context_with()
-    with pytest.raises(InvalidEffectError) as refused:
+def test_invalid_lock_options_are_rejected_locally(ask: Callable[[Context], object], field: str) -> None:
+    context, channel = context_with()
+    with pytest.raises(InvalidEffectError) as raised:
         ask(context)
-    assert refused.value.field == field
-    assert line.requests == []
+    assert raised.value.field == field
+    assert channel.requests == []

@@ -1,4 +1,4 @@
-"""What a handler sees when its peer is cut off."""
+"""Handler behavior when the peer is partitioned from the quorum."""
 
 import asyncio
 
@@ -38,16 +38,16 @@ def sleeps() -> bool:
     [("stop", Returned("lost")), ("finish", b"true"), ("continue", b"true")],
     ids=lambda v: str(v)[:8],
 )
-def test_it_is_told_in_every_mode_and_stopped_in_one(
+def test_lost_lease_stops_handler_only_in_stop_mode(
     function: object, mode: OnPartition, ending: AttemptOutcome | bytes
 ) -> None:
     context = Context(attempt(mode), DEFAULT_STAGING)
     context.lost.set("lost")
-    ended = invoke_handler(Handler("h", function), context._attempt, context, 1_000)  # type: ignore[arg-type]
-    assert (ended.result if isinstance(ended, Succeeded) else ended) == ending
+    actual = invoke_handler(Handler("h", function), context._attempt, context, 1_000)  # type: ignore[arg-type]
+    assert (actual.result if isinstance(actual, Succeeded) else actual) == ending
 
 
-def test_what_is_begun_on_an_island_has_no_fence_and_every_guard_refuses_it() -> None:
+def test_attempt_in_minority_partition_has_no_fencing_token() -> None:
     fence = Context(attempt("continue", fence=0), DEFAULT_STAGING).fence
     assert fence is None
     with pytest.raises(FenceRejectedError):

@@ -1,4 +1,4 @@
-"""What a peer serves: all its modules hold, or it does not start."""
+"""Loading and registration of handlers."""
 
 import sys
 from collections.abc import Callable, Iterator
@@ -14,7 +14,7 @@ Write = Callable[[str, str], str]
 
 @pytest.fixture
 def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Write]:
-    """Writes a module (`a/b` for one in a package) and gives its import name; forgotten after the test."""
+    """Provide a function that writes a temporary module and returns its import name."""
     monkeypatch.syspath_prepend(str(tmp_path))
     before = set(sys.modules)
 
@@ -32,7 +32,7 @@ def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Write]:
 ONE = "import quorate.tasks as q\n@q.task('{name}')\ndef work() -> None: ...\n"
 
 
-def test_a_module_serves_what_it_and_the_submodules_it_imports_hold(write: Write) -> None:
+def test_load_registers_handlers_of_imported_submodules(write: Write) -> None:
     write("shopx/payment", ONE.format(name="shopx.charge"))
     write("shopx/unused", ONE.format(name="shopx.unused"))
     package = write("shopx/__init__", "import shopx.payment\n" + ONE.format(name="shopx.ship"))
@@ -43,7 +43,7 @@ def test_a_module_serves_what_it_and_the_submodules_it_imports_hold(write: Write
     assert registry.get("shopx.unused") is None
 
 
-def test_one_handler_seen_through_two_modules_is_one_handler(write: Write) -> None:
+def test_reexported_handler_is_registered_once(write: Write) -> None:
     write("onex", ONE.format(name="x.one"))
     write("twox", "from onex import work\n")
     registry = HandlerRegistry()
@@ -52,15 +52,15 @@ def test_one_handler_seen_through_two_modules_is_one_handler(write: Write) -> No
     assert registry.names() == ("x.one",)
 
 
-def test_two_handlers_of_one_name_are_refused_with_both_places_and_the_first_stays(write: Write) -> None:
+def test_duplicate_handler_error_shows_both_locations(write: Write) -> None:
     write("firstx", ONE.format(name="x.same"))
     write("secondx", "\n\n" + ONE.format(name="x.same"))
     registry = HandlerRegistry()
     registry.load("firstx")
-    kept = registry.get("x.same")
+    original = registry.get("x.same")
     with pytest.raises(DuplicateHandlerError, match=r"firstx\.py:2 and at .*secondx\.py:4"):
         registry.load("secondx")
-    assert registry.get("x.same") is kept
+    assert registry.get("x.same") is original
 
 
 @pytest.mark.parametrize(
@@ -72,9 +72,7 @@ def test_two_handlers_of_one_name_are_refused_with_both_places_and_the_first_sta
         ("import sys\nsys.exit(1)\n", "SystemExit", 2),
     ],
 )
-def test_a_module_that_does_not_load_is_named_with_line_and_exception(
-    write: Write, code: str, words: str, line: int
-) -> None:
+def test_import_error_reports_file_and_line(write: Write, code: str, words: str, line: int) -> None:
     name = write("brokenx", code)
     registry = HandlerRegistry()
     with pytest.raises(HandlerModuleError) as caught:
@@ -86,7 +84,7 @@ def test_a_module_that_does_not_load_is_named_with_line_and_exception(
     assert len(registry) == 0
 
 
-def test_a_module_that_is_not_there_or_holds_nothing_is_refused_by_name(write: Write) -> None:
+def test_missing_or_empty_module_is_rejected(write: Write) -> None:
     empty = write("emptyx", "x = 1\n")
     registry = HandlerRegistry()
     with pytest.raises(HandlerModuleError, match="no module 'missingx' on the import path"):
@@ -95,7 +93,7 @@ def test_a_module_that_is_not_there_or_holds_nothing_is_refused_by_name(write: W
         registry.load(empty)
 
 
-def test_an_embedding_program_may_give_its_handlers_itself() -> None:
+def test_handlers_can_be_passed_directly() -> None:
     @task("x.local")
     def local() -> None: ...
 
@@ -103,7 +101,7 @@ def test_an_embedding_program_may_give_its_handlers_itself() -> None:
     assert registry.names() == ("x.local",)
 
 
-def test_isolation_by_process_needs_a_handler_that_a_child_can_import() -> None:
+def test_process_isolation_requires_importable_handler() -> None:
     @task("x.local", isolation="process")
     def local() -> None: ...
 
@@ -111,10 +109,10 @@ def test_isolation_by_process_needs_a_handler_that_a_child_can_import() -> None:
         HandlerRegistry([local])
 
 
-def test_what_is_no_handler_is_refused_by_name_and_nothing_is_served() -> None:
+def test_undecorated_function_is_rejected() -> None:
     registry = HandlerRegistry()
     with pytest.raises(
         TypeError, match=r"got <built-in function len>, expected a function under `@quorate.task\(...\)`"
     ):
-        registry.add(len)  # type: ignore[arg-type]  # what is tested
+        registry.add(len)  # type: ignore[arg-type]  # Deliberately invalid.
     assert not registry.names()

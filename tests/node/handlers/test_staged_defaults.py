@@ -1,4 +1,4 @@
-"""A task that a handler submits by bare name is filled in as one that is submitted over HTTP."""
+"""A task staged by handler name gets the same defaults as one submitted over HTTP."""
 
 import msgspec
 import pytest
@@ -27,24 +27,26 @@ class DefaultsChannel:
         self.defaults = DefaultsReply(declared, retry, configured)
         self.requests: list[RpcRequest] = []
 
-    def call(self, question: RpcRequest) -> RpcResponse:
-        self.requests.append(question)
+    def call(self, request: RpcRequest) -> RpcResponse:
+        self.requests.append(request)
         return self.defaults
 
 
-def stage_tasks(line: DefaultsChannel, *names: str, attempt: Attempt | None = None, **options: object) -> list[NewTask]:
+def stage_tasks(
+    channel: DefaultsChannel, *names: str, attempt: Attempt | None = None, **options: object
+) -> list[NewTask]:
     context = Context(attempt or make_attempt("t.add"), StagingSettings(retry=CLUSTER_RETRY))
-    context.channel = line
+    context.channel = channel
     for name in names:
-        context.submit(quorate.task(name)(_nothing).options(**options) if options else name)  # type: ignore[arg-type]  # drawn
+        context.submit(quorate.task(name)(_nothing).options(**options) if options else name)  # type: ignore[arg-type]  # Arbitrary options.
     return list(context.staged)
 
 
 def _nothing() -> None:
-    """Stands for a handler that somebody else declares."""
+    """Stand in for a handler that is declared on another peer."""
 
 
-def test_what_it_leaves_open_is_what_the_handler_declares_then_the_namespace_then_the_cluster() -> None:
+def test_defaults_come_from_handler_then_namespace_then_cluster() -> None:
     (task,) = stage_tasks(DefaultsChannel(DECLARED, NAMESPACE_RETRY), "h")
     assert (task.queue, task.priority, task.timeout_ms, task.retry) == ("slow", 4, 7_000, Retry(3))
     (task,) = stage_tasks(DefaultsChannel(None, NAMESPACE_RETRY), "h")
@@ -53,19 +55,18 @@ def test_what_it_leaves_open_is_what_the_handler_declares_then_the_namespace_the
     assert task.retry == CLUSTER_RETRY
 
 
-def test_what_it_says_itself_goes_before() -> None:
+def test_explicit_options_override_defaults() -> None:
     (task,) = stage_tasks(DefaultsChannel(DECLARED, None), "h", queue="fast", timeout=1.0)
     assert (task.queue, task.timeout_ms) == ("fast", 1_000)
 
 
-def test_in_a_group_it_is_run_as_the_configuration_of_the_group_says() -> None:
-    """Whatever becomes of that meanwhile: no version is recorded that could be refused with the attempt's result."""
+def test_group_config_applies_without_pinning_its_version() -> None:
     member = msgspec.structs.replace(make_attempt("t.add"), group=ulid.make(5, 5), mode="parallel", config="gentle")
     (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", attempt=member)
     assert (task.timeout_ms, task.retry, task.options and task.options.config) == (2_000, Retry(1), "")
 
 
-def test_a_configuration_that_it_names_is_applied_and_recorded_and_one_that_is_not_there_is_refused() -> None:
+def test_named_config_is_pinned_and_must_exist() -> None:
     (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", config="gentle")
     assert (task.timeout_ms, task.retry) == (2_000, Retry(1))
     assert task.options is not None
@@ -74,24 +75,24 @@ def test_a_configuration_that_it_names_is_applied_and_recorded_and_one_that_is_n
         stage_tasks(DefaultsChannel(None, None), "h", config="gentle")
 
 
-def test_the_peer_is_asked_once_for_all_that_is_alike() -> None:
-    line = DefaultsChannel(DECLARED, None)
-    assert len(stage_tasks(line, "h", "h", "g")) == 3
-    assert line.requests == [GetDefaults("h", "shop", ""), GetDefaults("g", "shop", "")]
+def test_defaults_are_fetched_once_per_handler() -> None:
+    channel = DefaultsChannel(DECLARED, None)
+    assert len(stage_tasks(channel, "h", "h", "g")) == 3
+    assert channel.requests == [GetDefaults("h", "shop", ""), GetDefaults("g", "shop", "")]
 
 
-async def test_from_a_child_process_too() -> None:
-    async with pool_harness() as watched:
-        watched.pool.channel.listener = lambda _question, reply: reply(DefaultsReply(DECLARED, None, GENTLE))
-        ending = await watched.run("t.stage_bare_isolated")
-        value_of(ending)
-        (task,) = ending.staged  # type: ignore[union-attr]  # `value_of` has looked
+async def test_defaults_apply_in_child_process() -> None:
+    async with pool_harness() as harness:
+        harness.pool.channel.listener = lambda _request, reply: reply(DefaultsReply(DECLARED, None, GENTLE))
+        outcome = await harness.run("t.stage_bare_isolated")
+        value_of(outcome)
+        (task,) = outcome.staged  # type: ignore[union-attr]  # `value_of` asserted success.
         assert (task.queue, task.retry) == ("slow", Retry(3))
 
 
-def test_in_a_whole_cluster() -> None:
+def test_defaults_apply_in_simulated_cluster() -> None:
     def child() -> None:
-        """Declared below."""
+        """Do nothing. The test checks only this handler's declared options."""
 
     def parent() -> str:
         return quorate.current().submit("defaults.child").id

@@ -1,4 +1,4 @@
-"""A folder for the tests of history."""
+"""Fixtures for the history tests."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.node.history.harness import HistoryHarness
 
 @pytest.fixture
 async def shelf(tmp_path: Path) -> AsyncIterator[HistoryHarness]:
-    made = HistoryHarness(tmp_path)
-    yield made
-    for history in made.opened:
+    instance = HistoryHarness(tmp_path)
+    yield instance
+    for history in instance.opened:
         history.close()

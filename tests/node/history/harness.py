@@ -1,4 +1,4 @@
-"""Histories of one folder, for the tests of history."""
+"""Helpers for the history tests."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,10 +12,10 @@ NO_FLOOR = (0, 0)
 
 
 class HistoryHarness:
-    """Opens histories of one folder, one after the other, and notes their failures."""
+    """Opens and reopens a history database in one directory, and records its failures."""
 
-    def __init__(self, folder: Path) -> None:
-        self.directory = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self.failures: list[HistoryError] = []
         self.opened: list[SqliteHistory] = []
 
@@ -34,10 +34,10 @@ class HistoryHarness:
 
 
 async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
-    async def look() -> object:
+    async def check() -> object:
         return predicate()
 
-    await eventually_async(look, within_s)
+    await eventually_async(check, within_s)
 
 
 async def wait_until_durable(history: SqliteHistory) -> None:
@@ -45,4 +45,4 @@ async def wait_until_durable(history: SqliteHistory) -> None:
 
 
 def end_seqs(rows: list[Task]) -> list[int]:
-    return [found.end_seq for found in rows]
+    return [row.end_seq for row in rows]

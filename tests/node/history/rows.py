@@ -1,4 +1,4 @@
-"""Ended tasks for the tests of history."""
+"""A factory for finished tasks."""
 
 from quorate.scheduling.model.task import State, Task, TaskId
 
@@ -7,14 +7,14 @@ SECOND = 1000 << 16
 
 def row(
     end: int,
-    id: str = "",  # noqa: A002 - the field's name
+    id: str = "",  # noqa: A002 - matches the field name
     seq: int = 0,
     key: str = "",
     queue: str = "default",
     state: State = State.SUCCEEDED,
     result: bytes = b"1",
 ) -> Task:
-    """Ended at `end` seconds; by default the `end`-th task in every order."""
+    """Build a task that finished at `end` seconds. Its ID and sequence numbers also derive from `end`."""
     return Task(
         id=TaskId(id or f"T{end:025d}"),
         seq=seq or end,

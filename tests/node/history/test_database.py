@@ -1,4 +1,4 @@
-"""Laws of the history's file."""
+"""File handling of the history database."""
 
 import os
 import subprocess
@@ -10,27 +10,25 @@ import sys
 from hashlib import sha256
 from pathlib import Path
 from quorate.node.history.database import open_for_writing
-from quorate.node.history.writer import Batch, Writing
+from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from tests.node.history.rows import row
 
-writing = Writing(open_for_writing(Path(sys.argv[1])))
+writing = HistoryWriter(open_for_writing(Path(sys.argv[1])))
 for first in range(1, 8001, 1000):
     # Ids in no order: each batch touches pages all over the index.
     ids = {end: sha256(str(end).encode()).hexdigest()[:26] for end in range(first, first + 1000)}
     rows = [row(end, id=id, key=id, result=bytes(400)) for end, id in ids.items()]
-    writing.execute(Batch(rows, [(first, first + 999)], 0))
+    writing.execute(HistoryBatch(rows, [(first, first + 999)], 0))
 writing.close()
 """
 
 
-def test_nothing_is_written_outside_the_data_folder(tmp_path: Path) -> None:
-    """Large batches need room for undoing: in memory, not in the machine's temporary folder, where records would be
-    for anybody to find and a full disk would stop the peer.
-    """
+def test_history_writes_no_temporary_files(tmp_path: Path) -> None:
+    """Temporary files could expose task data, and a full temporary directory would stop the peer."""
     temporary, data = tmp_path / "temporary", tmp_path / "data"
     temporary.mkdir()
     data.mkdir()
-    # A time long ago: making a file in the folder, even one deleted at once, changes it.
+    # Creating any file in the directory, even briefly, changes this timestamp.
     os.utime(temporary, ns=(0, 0))
     environment = {**os.environ, "TMPDIR": str(temporary), "SQLITE_TMPDIR": str(temporary)}
     subprocess.run([sys.executable, "-c", WRITE_A_LOT, str(data / "history.sqlite")], env=environment, check=True)

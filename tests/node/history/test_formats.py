@@ -1,4 +1,4 @@
-"""Histories of other formats."""
+"""Format compatibility of the history database."""
 
 import shutil
 import sqlite3
@@ -28,8 +28,7 @@ def format_of(path: Path) -> int:
 
 
 @pytest.mark.parametrize("kept", FILES, ids=lambda path: str(path.parent.name))
-async def test_the_history_of_an_older_version_is_taken_over(kept: Path, shelf: HistoryHarness) -> None:
-    """With whatever this version looks for that the older one did not."""
+async def test_stored_history_fixture_is_readable(kept: Path, shelf: HistoryHarness) -> None:
     shutil.copy(kept, shelf.file)
     history, rows = shelf.open(), ended()
     assert [history.find(row.id) for row in rows] == rows
@@ -71,7 +70,7 @@ def test_whoever_is_killed_meanwhile_goes_on_where_he_was(tmp_path: Path, monkey
         assert reading.between(0, 100, 1 << 30)[0] == ended()
 
 
-def test_a_newer_history_is_refused_with_the_way_out_and_left_alone(tmp_path: Path) -> None:
+def test_unsupported_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     path = tmp_path / "history.sqlite"
     connection = open_for_writing(path)
     connection.execute(f"PRAGMA user_version = {FORMAT + 1}")

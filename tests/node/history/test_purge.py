@@ -1,4 +1,4 @@
-"""What is forgotten is gone for every reader, from the moment it is said."""
+"""Purged tasks disappear immediately for all readers of the history."""
 
 import asyncio
 import sqlite3
@@ -22,10 +22,7 @@ def listed_end_seqs(history: SqliteHistory) -> list[int]:
 
 
 @pytest.mark.parametrize("waited", [False, True], ids=["on its way to the disk", "on the disk"])
-async def test_what_is_forgotten_is_found_no_more_at_once_and_soon_gone_from_the_disk(
-    shelf: HistoryHarness, waited: bool
-) -> None:
-    """By id, by key, in lists and for other peers; and it counts as here, so that nobody asks for it again."""
+async def test_purged_rows_are_hidden_immediately_and_deleted_later(shelf: HistoryHarness, waited: bool) -> None:
     history = shelf.open()
     history.append(1, [row(end, key=f"k{end}") for end in range(1, 10)])
     if waited:
@@ -43,37 +40,35 @@ async def test_what_is_forgotten_is_found_no_more_at_once_and_soon_gone_from_the
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
-async def test_a_list_shows_what_was_there_when_it_began_though_the_file_changes_under_it(
+async def test_listing_is_consistent_during_concurrent_write(
     shelf: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
-    """All that waits is written just before it reads the file, or just after: rows come and go, and each is told
-    once or never."""
+    """Pending inserts and purges commit just before or just after the listing reads the database."""
     history = shelf.open()
     history.append(1, [row(end) for end in range(1, 10)])
     await wait_until_durable(history)
-    is_there, may_go_on = Event(), Event()
-    listed = HistoryReader.query
+    reader_paused, resume = Event(), Event()
+    original_query = HistoryReader.query
 
-    def interrupted(*asked: Any) -> list[Task]:
-        page = listed(*asked) if moment == "after" else None
-        is_there.set()
-        assert may_go_on.wait(10)
-        return listed(*asked) if page is None else page
+    def paused_query(*args: Any) -> list[Task]:
+        page = original_query(*args) if moment == "after" else None
+        reader_paused.set()
+        assert resume.wait(10)
+        return original_query(*args) if page is None else page
 
-    monkeypatch.setattr(HistoryReader, "query", interrupted)
+    monkeypatch.setattr(HistoryReader, "query", paused_query)
     history.append(2, [row(10), row(11)])
     history.purge([(2, 8)])
     history.advance(2)
     listing = asyncio.ensure_future(asyncio.to_thread(listed_end_seqs, history))
     await asyncio.sleep(0)
-    assert is_there.wait(10)  # the loop stands still: nothing is handed to the writer before
+    assert reader_paused.wait(10)  # Blocks the event loop, so the writer cannot start earlier.
     await wait_until(lambda: history.readable_index() == 2)
-    may_go_on.set()
+    resume.set()
     assert await listing == [1, 9, 10, 11]
 
 
-async def test_forgetting_what_never_came_here_closes_the_gap_it_would_leave(shelf: HistoryHarness) -> None:
-    """A peer that was away hears first what was forgotten, then fetches the rest."""
+async def test_purging_missing_rows_closes_backfill_gap(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1)])
     history.purge([(2, 4)])
@@ -82,8 +77,7 @@ async def test_forgetting_what_never_came_here_closes_the_gap_it_would_leave(she
     assert (history.last_end(), listed_end_seqs(history)) == (5, [1, 5])
 
 
-async def test_a_page_is_full_though_many_of_its_rows_were_just_forgotten(shelf: HistoryHarness) -> None:
-    """Otherwise a list would end before its end."""
+async def test_listing_fills_page_despite_pending_purges(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
@@ -101,8 +95,7 @@ def stored_end_seqs(shelf: HistoryHarness) -> list[int]:
         return [end for (end,) in connection.execute("SELECT end_seq FROM ended ORDER BY end_seq")]
 
 
-async def test_the_labels_of_what_is_forgotten_or_pruned_go_with_it(shelf: HistoryHarness) -> None:
-    """Otherwise the file would grow for ever."""
+async def test_purge_and_prune_delete_labels(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [msgspec.structs.replace(row(end), labels={"team": "red"}) for end in range(1, 10)])
     await wait_until_durable(history)

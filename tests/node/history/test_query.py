@@ -1,4 +1,4 @@
-"""A filter means the same everywhere: to the naive reader of records, to the state, and to the file."""
+"""The SQL query and the in-memory task filter both agree with a simple reference implementation."""
 
 import tempfile
 from pathlib import Path
@@ -27,9 +27,9 @@ MAYBE_ERROR = st.none() | st.builds(TaskError, WORDS, st.just("it broke"))
 
 @st.composite
 def rows(draw: st.DrawFn) -> list[Task]:
-    """Ended in another order than they came."""
+    """Generate tasks whose finish order differs from their submission order."""
     seqs = draw(st.permutations(range(1, draw(st.integers(1, 8)) + 1)))
-    made = []
+    tasks = []
     for end, seq in enumerate(seqs, start=1):
         ended = row(end, seq=seq, queue=draw(WORDS), state=draw(FINAL_STATES))
         fields: dict[str, Any] = {
@@ -42,8 +42,8 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,
         }
-        made.append(msgspec.structs.replace(ended, **fields))
-    return made
+        tasks.append(msgspec.structs.replace(ended, **fields))
+    return tasks
 
 
 FILTERS = st.builds(
@@ -65,10 +65,12 @@ FILTERS = st.builds(
 WINDOWS = st.builds(SeqRange, st.integers(0, 4), st.integers(3, 10), st.sampled_from(["newest", "oldest"]))
 
 
-def reference_matches(wanted: TaskFilter, task: Task) -> bool:
-    """Word for word what the guide says: all that is said must hold."""
-    said: dict[str, Any] = {name: value for name, value in msgspec.structs.asdict(wanted).items() if value is not None}
-    facts = {
+def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
+    """Return whether the task satisfies every condition that the filter sets."""
+    conditions: dict[str, Any] = {
+        name: value for name, value in msgspec.structs.asdict(task_filter).items() if value is not None
+    }
+    attributes = {
         "namespace": task.namespace,
         "queue": task.queue,
         "state": task.state,
@@ -78,46 +80,46 @@ def reference_matches(wanted: TaskFilter, task: Task) -> bool:
         "schedule": task.options.schedule if task.options else "",
         "error": task.error.type if task.error else "",
     }
-    at = {"submitted": task.submitted_stamp >> 16, "ended": task.ended_stamp >> 16}
-    for name, value in said.items():
-        if name in facts and facts[name] != value:
+    times = {"submitted": task.submitted_stamp >> 16, "ended": task.ended_stamp >> 16}
+    for name, value in conditions.items():
+        if name in attributes and attributes[name] != value:
             return False
         if name == "labels" and not set(value) <= set((task.labels or {}).items()):
             return False
-        if name.endswith("_before_ms") and not at[name.split("_")[0]] < value:
+        if name.endswith("_before_ms") and not times[name.split("_")[0]] < value:
             return False
-        if name.endswith("_after_ms") and not at[name.split("_")[0]] > value:
+        if name.endswith("_after_ms") and not times[name.split("_")[0]] > value:
             return False
     return True
 
 
 @given(rows(), FILTERS, WINDOWS, st.integers(1, 5))
-def test_the_file_lists_what_the_naive_reader_would(
-    tasks: list[Task], wanted: TaskFilter, window: SeqRange, limit: int
-) -> None:
-    expected = [task for task in tasks if reference_matches(wanted, task) and window.above < task.seq < window.below]
+def test_sql_query_matches_reference(tasks: list[Task], task_filter: TaskFilter, window: SeqRange, limit: int) -> None:
+    expected = [
+        task for task in tasks if reference_matches(task_filter, task) and window.above < task.seq < window.below
+    ]
     expected.sort(key=lambda task: task.seq, reverse=window.order == "newest")
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder) / FILE_NAME
-        writing = HistoryWriter(open_for_writing(file))
-        reading = HistoryReader(file)
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory) / FILE_NAME
+        writer = HistoryWriter(open_for_writing(file))
+        reader = HistoryReader(file)
         try:
-            writing.execute(HistoryBatch(list(tasks), [(1, len(tasks))], 0))
-            assert reading.query(wanted, window, limit, (0, 0)) == expected[:limit]
+            writer.execute(HistoryBatch(list(tasks), [(1, len(tasks))], 0))
+            assert reader.query(task_filter, window, limit, (0, 0)) == expected[:limit]
         finally:
-            reading.close()
-            writing.close()
+            reader.close()
+            writer.close()
 
 
 @given(rows(), FILTERS)
-def test_the_record_is_judged_as_the_naive_reader_would(tasks: list[Task], wanted: TaskFilter) -> None:
-    """But for the reason, of which the state knows more."""
-    without = msgspec.structs.replace(wanted, reason=None)
+def test_in_memory_filter_matches_reference(tasks: list[Task], task_filter: TaskFilter) -> None:
+    """`reason` is excluded because matching it needs the state machine."""
+    without = msgspec.structs.replace(task_filter, reason=None)
     assert [without.matches(task) for task in tasks] == [reference_matches(without, task) for task in tasks]
 
 
 @given(rows(), st.sets(st.integers(1, 8)))
-def test_ids_mean_these_tasks(tasks: list[Task], chosen: set[int]) -> None:
+def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[int]) -> None:
     ids = frozenset(task.id for task in tasks if task.seq in chosen)
     assert {task.id for task in tasks if TaskFilter(ids=ids).matches(task)} == ids
     assert not any(TaskFilter(ids=frozenset([TaskId("none")])).matches(task) for task in tasks)

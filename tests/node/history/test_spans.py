@@ -1,4 +1,4 @@
-"""Laws of the set of ends that are here."""
+"""Properties of `Spans`, a set of integer ranges."""
 
 from itertools import pairwise
 
@@ -9,13 +9,13 @@ from quorate.node.history.spans import Spans
 
 
 @given(st.lists(st.tuples(st.integers(1, 40), st.integers(0, 10)), max_size=20))
-def test_spans_hold_exactly_the_numbers_that_were_added(added: list[tuple[int, int]]) -> None:
+def test_spans_behave_like_a_set(added: list[tuple[int, int]]) -> None:
     spans, model = Spans([]), set[int]()
     for first, length in added:
         spans.add(first, first + length)
         model.update(range(first, first + length + 1))
-    again = Spans(spans.as_list())
-    assert {number for number in range(60) if number in again} == model
+    restored = Spans(spans.as_list())
+    assert {number for number in range(60) if number in restored} == model
     complete = next(number for number in range(1, 100) if number not in model) - 1
     assert spans.complete_to() == complete
     pairs = spans.as_list()

@@ -1,4 +1,4 @@
-"""Laws of the store of ended tasks."""
+"""Durability, ordering, retention and corruption handling of `SqliteHistory`."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_
 from tests.node.history.rows import row
 
 
-async def test_a_row_is_readable_at_once_durable_later_and_there_after_a_restart(shelf: HistoryHarness) -> None:
+async def test_appended_row_is_readable_immediately_and_after_restart(shelf: HistoryHarness) -> None:
     history = shelf.open()
     ended = row(1, key="k", result=b'{"a": 1}')
     history.append(10, [ended])
@@ -36,7 +36,7 @@ async def test_a_row_is_readable_at_once_durable_later_and_there_after_a_restart
     assert history.find_key("default", "") is None
 
 
-async def test_progress_without_rows_waits_for_rows_on_their_way(shelf: HistoryHarness) -> None:
+async def test_readable_index_waits_for_pending_rows(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.advance(5)
     assert history.readable_index() == 5
@@ -48,7 +48,7 @@ async def test_progress_without_rows_waits_for_rows_on_their_way(shelf: HistoryH
     assert history.readable_index() == 7
 
 
-async def test_what_waits_at_the_end_is_written(shelf: HistoryHarness) -> None:
+async def test_close_flushes_pending_rows(shelf: HistoryHarness) -> None:
     history = shelf.open()
     for end in range(1, 5001):
         history.append(end, [row(end)])
@@ -58,7 +58,7 @@ async def test_what_waits_at_the_end_is_written(shelf: HistoryHarness) -> None:
     assert history.find(row(4999).id) == row(4999)
 
 
-async def test_a_replay_after_a_restart_changes_nothing(shelf: HistoryHarness) -> None:
+async def test_log_replay_is_idempotent(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1), row(2)])
     await wait_until_durable(history)
@@ -71,7 +71,7 @@ async def test_a_replay_after_a_restart_changes_nothing(shelf: HistoryHarness) -
     assert end_seqs(history.rows_between(0, 10, 10_000)) == [1, 2, 3]
 
 
-async def test_a_file_of_another_log_is_noticed_at_the_replay(shelf: HistoryHarness) -> None:
+async def test_replay_detects_database_from_another_cluster(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1)])
     history = await shelf.reopen()
@@ -79,7 +79,7 @@ async def test_a_file_of_another_log_is_noticed_at_the_replay(shelf: HistoryHarn
         history.append(1, [row(1, id="somebody-else")])
 
 
-async def test_a_task_that_ended_again_is_told_as_it_ended_last_in_whatever_order_rows_come(
+async def test_latest_row_of_retried_task_wins(
     shelf: HistoryHarness,
 ) -> None:
     history = shelf.open()
@@ -96,7 +96,7 @@ async def test_a_task_that_ended_again_is_told_as_it_ended_last_in_whatever_orde
     assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR)) == [2, 3]
 
 
-async def test_the_newest_row_of_a_key_counts(shelf: HistoryHarness) -> None:
+async def test_find_key_returns_newest_task(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1, seq=8, key="k"), row(2, seq=5, key="k")])
     assert history.find_key("default", "k") == row(1, seq=8, key="k")
@@ -107,7 +107,7 @@ async def test_the_newest_row_of_a_key_counts(shelf: HistoryHarness) -> None:
     assert history.find_key("other", "k") is None
 
 
-async def test_lists_go_newest_first_page_by_page_through_file_and_buffer(shelf: HistoryHarness) -> None:
+async def test_listing_paginates_across_database_and_buffer(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end, seq=100 - end) for end in range(1, 31)])
     await wait_until_durable(history)
@@ -125,17 +125,17 @@ async def test_lists_go_newest_first_page_by_page_through_file_and_buffer(shelf:
     assert history.list_ended(TaskFilter(namespace="other"), SeqRange(below=1000), 9, NO_FLOOR) == []
 
 
-async def test_what_is_below_the_floor_is_not_listed_whether_pruned_already_or_not(shelf: HistoryHarness) -> None:
+async def test_listing_hides_rows_below_retention_floor(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end) for end in range(1, 6)])
-    for floor, shown in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
-        assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == shown
+    for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
+        assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
     await wait_until_durable(history)
-    for floor, shown in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
-        assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == shown
+    for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
+        assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
 
 
-async def test_pruning_forgets_exactly_what_is_below_the_floor(shelf: HistoryHarness) -> None:
+async def test_prune_deletes_only_rows_below_retention_floor(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
@@ -150,7 +150,7 @@ async def test_pruning_forgets_exactly_what_is_below_the_floor(shelf: HistoryHar
     assert history.find(row(1).id) is None
 
 
-async def test_a_gap_after_a_snapshot_is_known_until_it_is_filled(shelf: HistoryHarness) -> None:
+async def test_gap_after_snapshot_persists_until_backfilled(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1), row(2)])
     history.append(9, [row(10), row(11)])
@@ -168,20 +168,20 @@ async def test_a_gap_after_a_snapshot_is_known_until_it_is_filled(shelf: History
     assert history.last_end() == 11
 
 
-async def test_rows_for_another_peer_come_lowest_first_in_pages_without_a_hole(shelf: HistoryHarness) -> None:
+async def test_rows_between_pages_in_order_without_gaps(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end, result=bytes(900)) for end in range(1, 1001)])
     await wait_until_durable(history)
     history.append(2, [row(end) for end in range(1001, 1101)])
-    got: list[int] = []
-    while page := history.rows_between(got[-1] if got else 0, 1100, 100_000):
+    received: list[int] = []
+    while page := history.rows_between(received[-1] if received else 0, 1100, 100_000):
         assert len(page) < 300
-        got += end_seqs(page)
-    assert got == list(range(1, 1101))
+        received += end_seqs(page)
+    assert received == list(range(1, 1101))
     assert end_seqs(history.rows_between(0, 1100, 1)) == [1]
 
 
-async def test_a_deleted_file_is_made_anew_and_a_damaged_one_never(shelf: HistoryHarness) -> None:
+async def test_corrupt_database_is_kept_and_missing_one_is_recreated(shelf: HistoryHarness) -> None:
     shelf.open().close()
     shelf.file.write_bytes(b"this is no database" * 1000)
     before = shelf.file.read_bytes()
@@ -193,7 +193,7 @@ async def test_a_deleted_file_is_made_anew_and_a_damaged_one_never(shelf: Histor
     assert shelf.open().last_end() == 0
 
 
-async def test_damage_in_the_middle_is_found_without_being_asked_for(shelf: HistoryHarness) -> None:
+async def test_background_check_detects_corruption(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(end) for end in range(1, 5001)])
     history.close()
@@ -205,7 +205,7 @@ async def test_damage_in_the_middle_is_found_without_being_asked_for(shelf: Hist
     assert FILE_NAME in str(shelf.failures[0])
 
 
-async def test_a_record_that_was_changed_is_not_given_out(shelf: HistoryHarness) -> None:
+async def test_record_with_bad_checksum_is_rejected(shelf: HistoryHarness) -> None:
     history = shelf.open()
     history.append(1, [row(1)])
     history.close()
@@ -218,7 +218,7 @@ async def test_a_record_that_was_changed_is_not_given_out(shelf: HistoryHarness)
     await wait_until(lambda: shelf.failures)
 
 
-async def test_an_sqlite_file_of_another_program_is_left_alone(shelf: HistoryHarness) -> None:
+async def test_database_of_another_application_is_rejected(shelf: HistoryHarness) -> None:
     with sqlite3.connect(shelf.file) as connection:
         connection.execute("CREATE TABLE theirs (x)")
     connection.close()
@@ -226,7 +226,7 @@ async def test_an_sqlite_file_of_another_program_is_left_alone(shelf: HistoryHar
         shelf.open()
 
 
-async def test_a_write_that_fails_is_told_once_and_nothing_is_promised(shelf: HistoryHarness) -> None:
+async def test_write_failure_is_reported_once_and_stops_progress(shelf: HistoryHarness) -> None:
     history = shelf.open()
     with sqlite3.connect(shelf.file) as connection:
         connection.execute("DROP TABLE ended")
@@ -262,23 +262,23 @@ asyncio.run(main())
 """
 
 
-def kill_writer(folder: Path) -> int:
-    """The greatest index another process said was readable before it was killed."""
+def kill_writer(directory: Path) -> int:
+    """Kill a process while it writes history, and return the highest readable index that it reported."""
     root = Path(__file__).parents[3]
     with subprocess.Popen(
-        [sys.executable, "-c", WRITER_PROGRAM, str(folder)], cwd=root, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", WRITER_PROGRAM, str(directory)], cwd=root, stdout=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout is not None
-        said = 0
-        while said < 5000:
-            said = int(process.stdout.readline())
+        reported_index = 0
+        while reported_index < 5000:
+            reported_index = int(process.stdout.readline())
         process.send_signal(signal.SIGKILL)
-        return max([said, *(int(line) for line in process.stdout.read().splitlines()[:-1])])
+        return max([reported_index, *(int(line) for line in process.stdout.read().splitlines()[:-1])])
 
 
-async def test_what_was_said_to_be_readable_survives_kill_9(shelf: HistoryHarness) -> None:
-    said = await asyncio.to_thread(kill_writer, shelf.directory)
+async def test_readable_index_survives_kill_9(shelf: HistoryHarness) -> None:
+    reported_index = await asyncio.to_thread(kill_writer, shelf.directory)
     history = shelf.open()
-    assert history.last_end() >= history.readable_index() >= said
+    assert history.last_end() >= history.readable_index() >= reported_index
     assert end_seqs(history.rows_between(0, history.last_end(), 1 << 30)) == list(range(1, history.last_end() + 1))
     assert not shelf.failures

@@ -1,7 +1,4 @@
-"""Clusters with certificates for tests, the wrong kinds among them.
-
-Law: everything is made by the product's own code, or differs from it in the one thing its name says.
-"""
+"""Helpers that create test certificates with Quorate's own CA code."""
 
 from collections.abc import Callable
 from datetime import datetime
@@ -15,25 +12,26 @@ from quorate.node.security import certs
 UNUSED_ADDRESS = Address("127.0.0.1", 1)
 
 
-def cluster(folder: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b", "c")) -> ClusterConfig:
-    """A cluster on loopback whose certificates are (to be) in `folder`."""
+def cluster(directory: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b", "c")) -> ClusterConfig:
+    """Build a loopback cluster configuration that expects its certificates in `directory`."""
     peers = tuple(
-        PeerConfig(id=each, raft=UNUSED_ADDRESS, http=UNUSED_ADDRESS, data=folder / "data" / each) for each in ids
+        PeerConfig(id=peer_id, raft=UNUSED_ADDRESS, http=UNUSED_ADDRESS, data=directory / "data" / peer_id)
+        for peer_id in ids
     )
-    return ClusterConfig(cluster=name, peers=peers, tls=certs.default_paths(folder))
+    return ClusterConfig(cluster=name, peers=peers, tls=certs.default_paths(directory))
 
 
-def with_certificates(folder: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b", "c")) -> ClusterConfig:
-    config = cluster(folder, name, ids)
-    certs.create(config, folder)
+def with_certificates(directory: Path, name: str = "shop", ids: tuple[str, ...] = ("a", "b", "c")) -> ClusterConfig:
+    config = cluster(directory, name, ids)
+    certs.create(config, directory)
     return config
 
 
-def rotate_at(config: ClusterConfig, folder: Path, moment: datetime, patch: pytest.MonkeyPatch) -> None:
-    """New certificates as if made at `moment`."""
-    with patch.context() as then:
-        then.setattr(certs, "now_utc", lambda: moment)
-        certs.rotate(config, folder)
+def rotate_at(config: ClusterConfig, directory: Path, issued_at: datetime, patch: pytest.MonkeyPatch) -> None:
+    """Rotate the certificates as if the current time were `issued_at`."""
+    with patch.context() as patched:
+        patched.setattr(certs, "now_utc", lambda: issued_at)
+        certs.rotate(config, directory)
 
 
 def files_of(config: ClusterConfig, name: str) -> TlsConfig:
@@ -45,7 +43,7 @@ Clock = Callable[[], float]
 
 
 class ManualClock:
-    """Time that passes when the test says so."""
+    """A clock that the test advances manually."""
 
     def __init__(self) -> None:
         self.now = 100.0

@@ -1,4 +1,4 @@
-"""Who may shake hands with a peer, tried with real handshakes on loopback; and new files are taken while running."""
+"""Certificate verification and reloading, tested with real TLS handshakes."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 class EchoServer:
-    """A listening socket that shakes hands, notes who came, and echoes what it is sent."""
+    """A TLS echo server that records accepted and rejected clients."""
 
     def __init__(self, context: ssl.SSLContext, cluster: str) -> None:
         self._context = context
@@ -67,11 +67,11 @@ class EchoServer:
 
 @contextmanager
 def echo_server(config: ClusterConfig, tls: ReloadableTls) -> Iterator[EchoServer]:
-    opened = EchoServer(tls.raft_server, config.cluster)
+    server = EchoServer(tls.raft_server, config.cluster)
     try:
-        yield opened
+        yield server
     finally:
-        opened.close()
+        server.close()
 
 
 @contextmanager
@@ -81,7 +81,7 @@ def connect(port: int, context: ssl.SSLContext) -> Iterator[ssl.SSLSocket]:
 
 
 def echoed(secured: ssl.SSLSocket) -> bool:
-    """Under TLS 1.3 the dialler learns only with the first answer that it was refused."""
+    """Return whether the server echoes data. In TLS 1.3, a client sees a rejection only on its first read."""
     secured.sendall(b"hello")
     return secured.recv(100) == b"hello"
 
@@ -95,7 +95,7 @@ def is_rejected(port: int, context: ssl.SSLContext) -> bool:
 
 
 def client_context(ca: Path, files: TlsConfig | None) -> ssl.SSLContext:
-    """What somebody would dial with who does not check himself."""
+    """Build a client context without validating the client's own certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(ca)
@@ -104,79 +104,79 @@ def client_context(ca: Path, files: TlsConfig | None) -> ssl.SSLContext:
     return context
 
 
-def test_two_peers_of_one_cluster_know_each_other_by_id(tmp_path: Path) -> None:
+def test_peers_identify_each_other_by_certificate(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        with connect(at_a.port, ReloadableTls(config, "b").raft_client()) as secured:
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        with connect(server_a.port, ReloadableTls(config, "b").raft_client()) as secured:
             assert verify_peer(secured, "shop") == CertificateIdentity("peer", "a")
             assert secured.version() == "TLSv1.3"
             assert echoed(secured)
-        assert at_a.accepted == [CertificateIdentity("peer", "b")]
+        assert server_a.accepted == [CertificateIdentity("peer", "b")]
 
 
-def test_a_certificate_of_another_ca_is_refused(tmp_path: Path) -> None:
+def test_server_rejects_certificate_from_another_ca(tmp_path: Path) -> None:
     config = with_certificates(tmp_path / "ours")
     other = with_certificates(tmp_path / "theirs")
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        # It trusts our CA, so that what is refused is the certificate it shows.
-        assert is_rejected(at_a.port, client_context(tmp_path / "ours" / "ca.pem", files_of(other, "b")))
-    assert at_a.accepted == []
-    assert at_a.rejected
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        # The client trusts the server's CA, so only the client certificate can cause the failure.
+        assert is_rejected(server_a.port, client_context(tmp_path / "ours" / "ca.pem", files_of(other, "b")))
+    assert server_a.accepted == []
+    assert server_a.rejected
 
 
-def test_a_dialler_refuses_a_server_of_another_ca(tmp_path: Path) -> None:
+def test_client_rejects_certificate_from_another_ca(tmp_path: Path) -> None:
     config = with_certificates(tmp_path / "ours")
     other = with_certificates(tmp_path / "theirs")
-    dialler = ReloadableTls(config, "b")
+    client = ReloadableTls(config, "b")
     with (
         echo_server(other, ReloadableTls(other, "a")) as impostor,
         pytest.raises(ssl.SSLCertVerificationError),
-        connect(impostor.port, dialler.raft_client()),
+        connect(impostor.port, client.raft_client()),
     ):
         pytest.fail("the handshake should not have succeeded")
     assert impostor.accepted == []
 
 
-def test_an_expired_certificate_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_certificate_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = with_certificates(tmp_path)
     tls = ReloadableTls(config, "a")
     rotate_at(config, tmp_path, LONG_AGO, monkeypatch)
-    with echo_server(config, tls) as at_a:
-        assert is_rejected(at_a.port, client_context(tmp_path / "ca.pem", files_of(config, "b")))
-    assert at_a.accepted == []
-    assert "expired" in at_a.rejected[0]
+    with echo_server(config, tls) as server_a:
+        assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", files_of(config, "b")))
+    assert server_a.accepted == []
+    assert "expired" in server_a.rejected[0]
 
 
-def test_no_certificate_at_all_is_refused(tmp_path: Path) -> None:
+def test_missing_certificate_is_rejected(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        assert is_rejected(at_a.port, client_context(tmp_path / "ca.pem", None))
-    assert at_a.accepted == []
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", None))
+    assert server_a.accepted == []
 
 
-def test_a_client_certificate_does_not_open_the_raft_port(tmp_path: Path) -> None:
+def test_client_certificate_is_rejected_on_raft_port(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        assert is_rejected(at_a.port, client_context(tmp_path / "ca.pem", files_of(config, certs.ADMIN)))
-    assert at_a.accepted == []
-    assert "expected a peer" in at_a.rejected[0]
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", files_of(config, certs.ADMIN)))
+    assert server_a.accepted == []
+    assert "expected a peer" in server_a.rejected[0]
 
 
-def test_a_client_certificate_cannot_pose_as_a_peer_that_is_dialled(tmp_path: Path) -> None:
+def test_client_certificate_cannot_be_used_by_a_server(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     admin = files_of(config, certs.ADMIN)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(admin.cert, admin.key)
     impostor = EchoServer(context, "shop")
     try:
-        dialler = ReloadableTls(config, "b")
-        with pytest.raises(ssl.SSLCertVerificationError), connect(impostor.port, dialler.raft_client()):
+        client = ReloadableTls(config, "b")
+        with pytest.raises(ssl.SSLCertVerificationError), connect(impostor.port, client.raft_client()):
             pytest.fail("the handshake should not have succeeded")
     finally:
         impostor.close()
 
 
-def test_a_certificate_of_another_cluster_is_refused_even_from_the_same_ca(tmp_path: Path) -> None:
+def test_certificate_of_another_cluster_is_rejected_despite_same_ca(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     mall = tmp_path / "mall"
     mall.mkdir()
@@ -186,125 +186,124 @@ def test_a_certificate_of_another_cluster_is_refused_even_from_the_same_ca(tmp_p
     ca, ca_key = certs._read_ca(mall)
     for path, content in certs._issue_all(other, mall, ca, ca_key).items():
         path.write_bytes(content)
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        assert is_rejected(at_a.port, client_context(tmp_path / "ca.pem", files_of(other, "b")))
-    assert at_a.accepted == []
-    assert "cluster 'mall', expected 'shop'" in at_a.rejected[0]
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        assert is_rejected(server_a.port, client_context(tmp_path / "ca.pem", files_of(other, "b")))
+    assert server_a.accepted == []
+    assert "cluster 'mall', expected 'shop'" in server_a.rejected[0]
     with (
-        echo_server(other, ReloadableTls(other, "a")) as at_other,
-        connect(at_other.port, ReloadableTls(config, "b").raft_client()) as secured,
+        echo_server(other, ReloadableTls(other, "a")) as other_server,
+        connect(other_server.port, ReloadableTls(config, "b").raft_client()) as secured,
         pytest.raises(UntrustedCertificateError, match="cluster 'mall', expected 'shop'"),
     ):
         verify_peer(secured, "shop")
 
 
-def test_the_dialler_sees_when_another_peer_answers_than_the_one_meant(tmp_path: Path) -> None:
+def test_client_detects_wrong_peer(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     with (
-        echo_server(config, ReloadableTls(config, "c")) as at_c,
-        connect(at_c.port, ReloadableTls(config, "b").raft_client()) as secured,
+        echo_server(config, ReloadableTls(config, "c")) as server_c,
+        connect(server_c.port, ReloadableTls(config, "b").raft_client()) as secured,
     ):
         assert verify_peer(secured, "shop") != CertificateIdentity("peer", "a")
 
 
-def test_older_protocols_are_refused(tmp_path: Path) -> None:
+def test_tls_1_2_is_rejected(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     old = client_context(tmp_path / "ca.pem", files_of(config, "b"))
     old.maximum_version = ssl.TLSVersion.TLSv1_2
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        assert is_rejected(at_a.port, old)
-    assert at_a.accepted == []
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        assert is_rejected(server_a.port, old)
+    assert server_a.accepted == []
 
 
-def test_no_session_is_resumed(tmp_path: Path) -> None:
-    """It would let somebody in whose certificate has been withdrawn since."""
+def test_session_resumption_is_disabled(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     context = ReloadableTls(config, "b").raft_client()
-    with echo_server(config, ReloadableTls(config, "a")) as at_a:
-        with connect(at_a.port, context) as first:
+    with echo_server(config, ReloadableTls(config, "a")) as server_a:
+        with connect(server_a.port, context) as first:
             assert echoed(first)
             session = first.session
         assert session is None or not session.has_ticket
 
 
-def test_a_peer_does_not_start_with_the_certificate_of_another(tmp_path: Path) -> None:
+def test_loading_certificate_of_another_peer_fails(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     swapped = structs.replace(config, tls=files_of(config, "b"))
     with pytest.raises(UntrustedCertificateError, match="certificate of peer 'b', expected peer 'a'"):
         ReloadableTls(swapped, "a")
 
 
-def test_without_a_tls_section_there_are_no_contexts(tmp_path: Path) -> None:
+def test_tls_section_is_required(tmp_path: Path) -> None:
     config = structs.replace(with_certificates(tmp_path), tls=None)
     with pytest.raises(ValueError, match="no tls section"):
         ReloadableTls(config, "a")
 
 
-def test_http_asks_for_a_client_certificate_unless_there_are_tokens(tmp_path: Path) -> None:
+def test_http_requires_client_certificate_unless_tokens_are_configured(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     with_tokens = structs.replace(config, tokens=TokensConfig(tmp_path / "tokens.yaml"))
     assert ReloadableTls(config, "a").http_server.verify_mode == ssl.CERT_REQUIRED
     assert ReloadableTls(with_tokens, "a").http_server.verify_mode == ssl.CERT_OPTIONAL
-    for each in (config, with_tokens):
-        assert ReloadableTls(each, "a").raft_server.verify_mode == ssl.CERT_REQUIRED
+    for variant in (config, with_tokens):
+        assert ReloadableTls(variant, "a").raft_server.verify_mode == ssl.CERT_REQUIRED
 
 
 def serial(secured: ssl.SSLSocket) -> object:
-    shown = secured.getpeercert()
-    assert shown is not None
-    return shown["serialNumber"]
+    certificate = secured.getpeercert()
+    assert certificate is not None
+    return certificate["serialNumber"]
 
 
-def test_new_certificates_are_taken_while_running_and_open_connections_go_on(tmp_path: Path) -> None:
+def test_rotation_affects_only_new_connections(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     clock = ManualClock()
-    at_server, at_client = ReloadableTls(config, "a", clock), ReloadableTls(config, "b", clock)
-    with echo_server(config, at_server) as at_a, connect(at_a.port, at_client.raft_client()) as old:
+    server_tls, client_tls = ReloadableTls(config, "a", clock), ReloadableTls(config, "b", clock)
+    with echo_server(config, server_tls) as server_a, connect(server_a.port, client_tls.raft_client()) as old:
         assert echoed(old)
         certs.rotate(config, tmp_path)
-        with connect(at_a.port, at_client.raft_client()) as too_soon:
+        with connect(server_a.port, client_tls.raft_client()) as too_soon:
             assert echoed(too_soon)
             assert serial(too_soon) == serial(old), "files are looked at once a second at most"
         clock.now += 1
-        with connect(at_a.port, at_client.raft_client()) as new:
+        with connect(server_a.port, client_tls.raft_client()) as new:
             assert echoed(new)
             assert serial(new) != serial(old)
         assert echoed(old)
-    assert at_a.rejected == []
+    assert server_a.rejected == []
 
 
-def test_a_ca_that_was_taken_away_is_trusted_no_longer(tmp_path: Path) -> None:
+def test_removed_ca_is_no_longer_trusted(tmp_path: Path) -> None:
     config = with_certificates(tmp_path / "old")
     old_client = ReloadableTls(config, "b")
     clock = ManualClock()
     tls = ReloadableTls(config, "a", clock)
-    with echo_server(config, tls) as at_a:
-        assert not is_rejected(at_a.port, old_client.raft_client())
+    with echo_server(config, tls) as server_a:
+        assert not is_rejected(server_a.port, old_client.raft_client())
         with_certificates(tmp_path / "new")
         for path in (tmp_path / "new").iterdir():
             if path.name in ("ca.pem", "a.pem", "a.key"):
                 path.replace(tmp_path / "old" / path.name)
         clock.now += 1
-        # It trusts the new CA, so that what is refused is the certificate of the old one.
-        assert is_rejected(at_a.port, client_context(tmp_path / "old" / "ca.pem", files_of(config, "b")))
-    assert at_a.accepted == [CertificateIdentity("peer", "b")]
+        # The client trusts the new CA but presents a certificate from the old one.
+        assert is_rejected(server_a.port, client_context(tmp_path / "old" / "ca.pem", files_of(config, "b")))
+    assert server_a.accepted == [CertificateIdentity("peer", "b")]
 
 
-async def test_an_asyncio_listener_takes_new_certificates_too(tmp_path: Path) -> None:
-    """The listeners of a peer are asyncio's, whose TLS is another object than a socket's."""
+async def test_rotation_works_with_asyncio_server(tmp_path: Path) -> None:
+    """Peers use asyncio, which wraps connections in SSLObject instead of SSLSocket."""
     config = with_certificates(tmp_path)
     clock = ManualClock()
-    at_server, at_client = ReloadableTls(config, "a", clock), ReloadableTls(config, "b", clock)
-    came: list[str | None] = []
+    server_tls, client_tls = ReloadableTls(config, "a", clock), ReloadableTls(config, "b", clock)
+    peers: list[str | None] = []
 
-    async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        came.append(at_server.peer_of(writer.get_extra_info("ssl_object")))
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peers.append(server_tls.peer_of(writer.get_extra_info("ssl_object")))
         writer.write(await reader.readexactly(5))
         writer.close()
         await writer.wait_closed()
 
     async def dial() -> object:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=at_client.raft_client())
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_tls.raft_client())
         connection = writer.get_extra_info("ssl_object")
         assert verify_peer(connection, "shop") == CertificateIdentity("peer", "a")
         writer.write(b"hello")
@@ -313,68 +312,69 @@ async def test_an_asyncio_listener_takes_new_certificates_too(tmp_path: Path) ->
         await writer.wait_closed()
         return connection.getpeercert()["serialNumber"]
 
-    async with await asyncio.start_server(greet, "127.0.0.1", 0, ssl=at_server.raft_server) as server:
+    async with await asyncio.start_server(handle, "127.0.0.1", 0, ssl=server_tls.raft_server) as server:
         port = server.sockets[0].getsockname()[1]
         before = await dial()
         certs.rotate(config, tmp_path)
         clock.now += 1
         assert await dial() != before
-    assert came == ["b", "b"]
+    assert peers == ["b", "b"]
 
 
 @pytest.mark.parametrize(("name", "peer", "principal"), [("b", "b", "peer/b"), (certs.ADMIN, None, "client/admin")])
-async def test_a_client_is_somebody_over_http_and_nobody_on_the_raft_port(
+async def test_certificate_maps_to_peer_id_and_http_principal(
     tmp_path: Path, name: str, peer: str | None, principal: str
 ) -> None:
     config = with_certificates(tmp_path)
     tls = ReloadableTls(config, "a")
-    told: list[tuple[str | None, str | None, str | None]] = []
+    identities: list[tuple[str | None, str | None, str | None]] = []
 
-    async def greet(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = writer.get_extra_info("ssl_object")
-        shown = connection.getpeercert()
-        told.append((tls.peer_of(connection), principal_of(shown, "shop"), principal_of(shown, "mall")))
+        certificate = connection.getpeercert()
+        identities.append(
+            (tls.peer_of(connection), principal_of(certificate, "shop"), principal_of(certificate, "mall"))
+        )
         writer.write(b"x")
         writer.close()
         await writer.wait_closed()
 
-    async with await asyncio.start_server(greet, "127.0.0.1", 0, ssl=tls.http_server) as server:
+    async with await asyncio.start_server(handle, "127.0.0.1", 0, ssl=tls.http_server) as server:
         port = server.sockets[0].getsockname()[1]
         context = client_context(tmp_path / "ca.pem", files_of(config, name))
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
         assert await reader.read() == b"x"
         writer.close()
         await writer.wait_closed()
-    assert told == [(peer, principal, None)]
+    assert identities == [(peer, principal, None)]
 
 
-def test_without_a_certificate_there_is_no_principal() -> None:
+def test_no_principal_without_identity_uri() -> None:
     assert principal_of({}, "shop") is None
     assert principal_of({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
 
 
 @pytest.mark.parametrize("damage", ["half", "gone", "swapped", "other"])
-def test_files_that_do_not_fit_together_are_not_taken(tmp_path: Path, damage: str) -> None:
-    """Somebody copies them one by one, or the wrong ones: the last good ones stay in force."""
+def test_invalid_new_files_keep_previous_certificate_in_use(tmp_path: Path, damage: str) -> None:
     config = with_certificates(tmp_path)
     clock = ManualClock()
     tls = ReloadableTls(config, "a", clock)
     client = ReloadableTls(config, "b", lambda: 0.0)
-    mine = files_of(config, "a")
+    paths = files_of(config, "a")
     if damage == "half":
-        mine.cert.write_bytes(mine.cert.read_bytes()[:100])
+        paths.cert.write_bytes(paths.cert.read_bytes()[:100])
     elif damage == "gone":
-        mine.key.unlink()
+        paths.key.unlink()
     elif damage == "swapped":
-        mine.key.write_bytes(files_of(config, "b").key.read_bytes())
+        paths.key.write_bytes(files_of(config, "b").key.read_bytes())
     else:
-        mine.cert.write_bytes(files_of(config, "b").cert.read_bytes())
-        mine.key.write_bytes(files_of(config, "b").key.read_bytes())
+        paths.cert.write_bytes(files_of(config, "b").cert.read_bytes())
+        paths.key.write_bytes(files_of(config, "b").key.read_bytes())
     clock.now += 1
-    with echo_server(config, tls) as at_a, connect(at_a.port, client.raft_client()) as secured:
+    with echo_server(config, tls) as server_a, connect(server_a.port, client.raft_client()) as secured:
         assert verify_peer(secured, "shop") == CertificateIdentity("peer", "a")
         assert echoed(secured)
     certs.rotate(config, tmp_path)
     clock.now += 1
-    with echo_server(config, tls) as at_a:
-        assert not is_rejected(at_a.port, client.raft_client()), "whole again, they are taken"
+    with echo_server(config, tls) as server_a:
+        assert not is_rejected(server_a.port, client.raft_client()), "whole again, they are taken"

@@ -1,4 +1,4 @@
-"""A bearer token is told once and stored as a hash; the file may change while a peer runs."""
+"""Creation, verification and reloading of bearer tokens."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from quorate.node.security.tokens import ReloadableTokens, TokensError, create, 
 from tests.node.security.certificates import ManualClock
 
 
-def test_a_token_opens_what_it_was_made_for_and_is_stored_nowhere(tmp_path: Path) -> None:
+def test_token_is_accepted_and_stored_only_as_hash(tmp_path: Path) -> None:
     file = tmp_path / "secrets" / "tokens.yaml"
     token = create(file, "ci")
     second = create(file, "dashboard")
@@ -23,7 +23,7 @@ def test_a_token_opens_what_it_was_made_for_and_is_stored_nowhere(tmp_path: Path
 
 
 @pytest.mark.parametrize("offered", ["", "quorate_", "x" * 10_000, "\udcff", "täuschung", "ci"])
-def test_anything_else_opens_nothing(tmp_path: Path, offered: str) -> None:
+def test_invalid_token_is_rejected(tmp_path: Path, offered: str) -> None:
     file = tmp_path / "tokens.yaml"
     token = create(file, "ci")
     tokens = ReloadableTokens(file)
@@ -32,7 +32,7 @@ def test_anything_else_opens_nothing(tmp_path: Path, offered: str) -> None:
     assert tokens.name_of(hash_token(token)) is None, "who reads the file cannot log in with it"
 
 
-def test_a_name_is_given_once(tmp_path: Path) -> None:
+def test_duplicate_token_name_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "tokens.yaml"
     create(file, "ci")
     before = file.read_bytes()
@@ -42,13 +42,13 @@ def test_a_name_is_given_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "CI", "a b", "a\n", "-a", "a" * 32])
-def test_a_name_that_is_none_is_refused(tmp_path: Path, name: str) -> None:
+def test_invalid_token_name_is_rejected(tmp_path: Path, name: str) -> None:
     with pytest.raises(TokensError, match="expected 1 to 31"):
         create(tmp_path / "tokens.yaml", name)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_two_that_write_at_once_do_not_lose_a_token(tmp_path: Path) -> None:
+def test_concurrent_token_creation_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "tokens.yaml"
     create(file, "ci")
     before = file.read_bytes()
@@ -70,21 +70,21 @@ def test_two_that_write_at_once_do_not_lose_a_token(tmp_path: Path) -> None:
         ("- ci\n", 1, "no mapping"),
     ],
 )
-def test_a_damaged_file_is_told_by_line_and_never_repeats_a_secret(
+def test_token_file_error_reports_line_without_leaking_secret(
     tmp_path: Path, content: str, line: int, got: str
 ) -> None:
     file = tmp_path / "tokens.yaml"
     file.write_text(content)
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as raised:
         ReloadableTokens(file)
-    (problem,) = refused.value.problems
+    (problem,) = raised.value.problems
     assert (problem.file, problem.line) == (str(file), line)
     assert got in problem.message
     assert problem.fix
-    assert "secret-by-mistake" not in str(refused.value)
+    assert "secret-by-mistake" not in str(raised.value)
 
 
-def test_a_withdrawn_token_is_worth_nothing_within_a_second(tmp_path: Path) -> None:
+def test_revoked_token_is_rejected_within_a_second(tmp_path: Path) -> None:
     file = tmp_path / "tokens.yaml"
     token = create(file, "ci")
     clock = ManualClock()
@@ -96,7 +96,7 @@ def test_a_withdrawn_token_is_worth_nothing_within_a_second(tmp_path: Path) -> N
     assert list(tokens.values()) == ["other"]
 
 
-def test_a_file_that_cannot_be_understood_is_not_taken(tmp_path: Path) -> None:
+def test_invalid_token_file_keeps_previous_tokens(tmp_path: Path) -> None:
     file = tmp_path / "tokens.yaml"
     token = create(file, "ci")
     clock = ManualClock()

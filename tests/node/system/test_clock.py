@@ -1,20 +1,20 @@
-"""Laws of the real clock and entropy."""
+"""The system clock and random number generator."""
 
 import time
 
 from quorate.node.system.clock import BootClock, seeded_entropy
 
 
-def test_monotonic_counts_from_the_machines_start_and_never_goes_back() -> None:
+def test_monotonic_uses_boot_time() -> None:
     clock = BootClock()
     first, second = clock.monotonic(), clock.monotonic()
     assert 0 < first <= second
     assert abs(second - time.clock_gettime(time.CLOCK_BOOTTIME)) < 1
 
 
-def test_the_wall_clock_is_in_milliseconds_since_1970() -> None:
+def test_wall_clock_returns_unix_milliseconds() -> None:
     assert abs(BootClock().wall_ms() - time.time() * 1000) < 1000
 
 
-def test_two_peers_never_draw_the_same_numbers() -> None:
+def test_generators_are_seeded_independently() -> None:
     assert seeded_entropy().getrandbits(128) != seeded_entropy().getrandbits(128)

@@ -1,4 +1,4 @@
-"""What a machine has is what its container may use."""
+"""Detection of host resources and container limits."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ MEMINFO = "MemTotal:       8388608 kB\nMemAvailable:   6291456 kB\n"
 
 
 def fake_root(root: Path, **files: str) -> Path:
-    """A file system that tells this. `__` in a name stands for `/`."""
+    """Create a fake file system root. In file names, `__` stands for `/` and `-` for `.`."""
     for name, text in {"proc__meminfo": MEMINFO, **files}.items():
         path = root / name.replace("__", "/").replace("-", ".")
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -22,22 +22,22 @@ def fake_root(root: Path, **files: str) -> Path:
 CGROUP = "sys__fs__cgroup__"
 
 
-def test_without_limits_it_is_the_machine(tmp_path: Path) -> None:
+def test_host_memory_is_used_without_cgroup(tmp_path: Path) -> None:
     assert detect_resources(fake_root(tmp_path)).memory_bytes == 8 * GIB
 
 
-def test_limits_of_a_container_count(tmp_path: Path) -> None:
+def test_cgroup_v2_limits_apply(tmp_path: Path) -> None:
     limits = {CGROUP + "cpu-max": "50000 100000\n", CGROUP + "memory-max": f"{2 * GIB}\n"}
-    found = detect_resources(fake_root(tmp_path, **limits))
-    assert found == HostResources(cpus=0.5, memory_bytes=2 * GIB)
+    resources = detect_resources(fake_root(tmp_path, **limits))
+    assert resources == HostResources(cpus=0.5, memory_bytes=2 * GIB)
 
 
-def test_limits_that_are_none_do_not_count(tmp_path: Path) -> None:
+def test_unlimited_cgroup_is_ignored(tmp_path: Path) -> None:
     limits = {CGROUP + "cpu-max": "max 100000\n", CGROUP + "memory-max": "max\n"}
     assert detect_resources(fake_root(tmp_path, **limits)) == detect_resources(fake_root(tmp_path / "plain"))
 
 
-def test_older_control_groups_count_too(tmp_path: Path) -> None:
+def test_cgroup_v1_limits_apply(tmp_path: Path) -> None:
     limits = {
         CGROUP + "cpu__cpu-cfs_quota_us": "25000",
         CGROUP + "cpu__cpu-cfs_period_us": "100000",
@@ -46,19 +46,19 @@ def test_older_control_groups_count_too(tmp_path: Path) -> None:
     assert detect_resources(fake_root(tmp_path, **limits)) == HostResources(cpus=0.25, memory_bytes=GIB)
 
 
-def test_what_tells_nothing_is_no_error(tmp_path: Path) -> None:
-    found = detect_resources(tmp_path)
-    assert found.cpus >= 1
-    assert found.memory_bytes > 0
-    assert 0 <= measure_usage(found, tmp_path).memory <= 1
+def test_missing_proc_files_fall_back_to_os_values(tmp_path: Path) -> None:
+    resources = detect_resources(tmp_path)
+    assert resources.cpus >= 1
+    assert resources.memory_bytes > 0
+    assert 0 <= measure_usage(resources, tmp_path).memory <= 1
 
 
-def test_memory_in_use_is_what_is_not_available(tmp_path: Path) -> None:
+def test_memory_usage_is_based_on_mem_available(tmp_path: Path) -> None:
     root = fake_root(tmp_path)
     assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.25)
 
 
-def test_memory_in_use_in_a_container_is_the_containers(tmp_path: Path) -> None:
+def test_memory_usage_prefers_cgroup_values(tmp_path: Path) -> None:
     root = fake_root(tmp_path, **{CGROUP + "memory-max": str(2 * GIB), CGROUP + "memory-current": str(GIB)})
     assert measure_usage(detect_resources(root), root).memory == pytest.approx(0.5)
 
@@ -73,5 +73,5 @@ def test_memory_in_use_in_a_container_is_the_containers(tmp_path: Path) -> None:
         (HostResources(1_000, 1_000 * GIB), 1_024),
     ],
 )
-def test_the_bound_of_the_pool_follows_processors_and_memory(of: HostResources, threads: int) -> None:
+def test_default_max_threads_scales_with_cpu_and_memory(of: HostResources, threads: int) -> None:
     assert default_max_threads(of) == threads

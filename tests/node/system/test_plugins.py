@@ -1,4 +1,4 @@
-"""Plug-ins are found by entry point, and one that cannot be used keeps a peer from starting."""
+"""Plugin discovery and validation."""
 
 from importlib.metadata import EntryPoint
 from pathlib import Path
@@ -10,22 +10,22 @@ from quorate.node.system.plugins import STRATEGIES, PluginError, load, load_entr
 
 class Method:
     def ask(self, _one: object) -> None:
-        """Nothing."""
+        """Accept one argument and do nothing."""
 
 
-def good(_wanted: object, _candidates: object, _weights: object) -> list[str]:
+def good(_request: object, _candidates: object, _weights: object) -> list[str]:
     return []
 
 
-def another(_wanted: object, _candidates: object, _weights: object) -> list[str]:
+def another(_request: object, _candidates: object, _weights: object) -> list[str]:
     return []
 
 
-def too_few(_wanted: object) -> list[str]:
+def too_few(_request: object) -> list[str]:
     return []
 
 
-def optional(_wanted: object, *_rest: object, _more: int = 0) -> list[str]:
+def optional(_request: object, *_rest: object, _more: int = 0) -> list[str]:
     return []
 
 
@@ -37,16 +37,16 @@ def point(name: str, value: str) -> EntryPoint:
     return EntryPoint(name, f"{__name__}:{value}", STRATEGIES.group)
 
 
-def test_what_can_be_called_so_is_loaded_by_name() -> None:
+def test_valid_plugins_are_loaded_in_name_order() -> None:
     found = load_entry_points(STRATEGIES, [point("zulu", "good"), point("alpha", "optional")])
     assert list(found.items()) == [("alpha", optional), ("zulu", good)]
 
 
-def test_the_same_offered_twice_by_one_path_is_one() -> None:
+def test_identical_entry_points_are_deduplicated() -> None:
     assert load_entry_points(STRATEGIES, [point("mine", "good"), point("mine", "good")]) == {"mine": good}
 
 
-def test_a_group_may_ask_for_objects_with_a_method() -> None:
+def test_plugin_kind_can_require_a_method() -> None:
     kind = STRATEGIES._replace(method="ask", parameters=("one",), description="a policy")
     assert load_entry_points(kind, [point("mine", "METHOD")]) == {"mine": METHOD}
     with pytest.raises(PluginError, match="an object with the method 'ask'"):
@@ -66,15 +66,15 @@ def test_a_group_may_ask_for_objects_with_a_method() -> None:
         ([point(f"n{n}", "good") for n in range(101)], "expected at most 100"),
     ],
 )
-def test_what_cannot_be_used_is_refused_with_its_name_and_the_way_out(points: list[EntryPoint], words: str) -> None:
-    with pytest.raises(PluginError, match=words) as refused:
+def test_invalid_plugin_is_rejected(points: list[EntryPoint], words: str) -> None:
+    with pytest.raises(PluginError, match=words) as raised:
         load_entry_points(STRATEGIES, points)
-    assert STRATEGIES.group in str(refused.value)
+    assert STRATEGIES.group in str(raised.value)
 
 
 @pytest.fixture
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A package as an installer leaves it."""
+    """Install a fake distribution that registers a placement strategy."""
     (tmp_path / "shop_placement.py").write_text("def nearest(wanted, candidates, weights):\n    return []\n")
     info = tmp_path / "shop_placement-1.0.dist-info"
     info.mkdir()
@@ -84,5 +84,5 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("installed")
-def test_an_installed_package_is_found() -> None:
+def test_installed_plugin_is_discovered() -> None:
     assert list(load(STRATEGIES)) == ["nearest"]

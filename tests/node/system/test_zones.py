@@ -1,4 +1,4 @@
-"""The table of time zones."""
+"""Loading of time zones."""
 
 from datetime import datetime, timedelta
 
@@ -7,7 +7,7 @@ import pytest
 from quorate.node.system.zones import load_zone
 
 
-def test_a_zone_says_by_how_much_its_clocks_are_ahead() -> None:
+def test_zone_returns_utc_offset() -> None:
     berlin = load_zone("Europe/Berlin")
     assert berlin is not None
     assert datetime(2026, 1, 1, tzinfo=berlin).utcoffset() == timedelta(seconds=3_600)
@@ -17,5 +17,5 @@ def test_a_zone_says_by_how_much_its_clocks_are_ahead() -> None:
 @pytest.mark.parametrize(
     "name", ["", "Mars/Olympus", "../../etc/passwd", "/etc/localtime", "Europe", "Europe/", "a\x00b", "zone.tab", "É"]
 )
-def test_a_name_that_is_none_is_not_known_and_opens_no_file(name: str) -> None:
+def test_invalid_zone_name_returns_none(name: str) -> None:
     assert load_zone(name) is None

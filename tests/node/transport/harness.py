@@ -1,4 +1,4 @@
-"""Transports on loopback for tests, and a record of what they told."""
+"""Helpers that run transports on loopback."""
 
 import random
 from collections.abc import AsyncIterator, Callable
@@ -10,7 +10,7 @@ from tests.polling import eventually_async
 
 
 class TransportHarness:
-    """One peer as the transport sees it, and a record of all it was told."""
+    """A transport that records received frames and connection events."""
 
     def __init__(self, peer: str, ports: dict[str, int], tls: PeerTls | None = None, hello_s: float = 0.5) -> None:
         self.id = peer
@@ -50,7 +50,7 @@ async def running(*members: TransportHarness) -> AsyncIterator[None]:
 
 
 async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
-    async def look() -> object:
+    async def check() -> object:
         return predicate()
 
-    await eventually_async(look, within_s)
+    await eventually_async(check, within_s)

@@ -1,4 +1,4 @@
-"""Laws of frames on the wire."""
+"""Frame encoding, compression and size limits."""
 
 import random
 import zlib
@@ -14,23 +14,21 @@ NEVER = 1 << 60
 
 
 @given(st.lists(st.binary(max_size=300), max_size=20), st.lists(st.integers(1, 200), max_size=30), st.integers(0, 100))
-def test_frames_arrive_whole_and_in_order_however_the_stream_is_cut(
-    frames: list[bytes], cuts: list[int], compress_above_bytes: int
-) -> None:
+def test_frames_round_trip_with_any_chunking(frames: list[bytes], cuts: list[int], compress_above_bytes: int) -> None:
     chunks: list[bytes] = []
     size = sum(append_frame(chunks, frame, compress_above_bytes) for frame in frames)
     stream = b"".join(chunks)
     assert size == len(stream)
     reader = FrameReader()
-    got: list[bytes] = []
+    received: list[bytes] = []
     for cut in cuts:
-        got += reader.feed(stream[:cut])
+        received += reader.feed(stream[:cut])
         stream = stream[cut:]
-    got += reader.feed(stream)
-    assert got == frames
+    received += reader.feed(stream)
+    assert received == frames
 
 
-def test_a_frame_of_the_greatest_size_arrives_and_a_greater_one_is_not_sent() -> None:
+def test_frame_size_limit_is_exact() -> None:
     chunks: list[bytes] = []
     append_frame(chunks, bytes(MAX_FRAME_BYTES), NEVER)
     assert [len(frame) for frame in FrameReader().feed(b"".join(chunks))] == [MAX_FRAME_BYTES]
@@ -38,7 +36,7 @@ def test_a_frame_of_the_greatest_size_arrives_and_a_greater_one_is_not_sent() ->
         append_frame(chunks, bytes(MAX_FRAME_BYTES + 1), NEVER)
 
 
-def test_what_shrinks_is_deflated_and_what_does_not_is_sent_as_it_is() -> None:
+def test_only_compressible_frames_are_compressed() -> None:
     chunks: list[bytes] = []
     noise = random.Random(1).randbytes(100_000)
     assert append_frame(chunks, b"a line of text\n" * 1000, 4096) < 2000
@@ -56,13 +54,13 @@ def test_what_shrinks_is_deflated_and_what_does_not_is_sent_as_it_is() -> None:
         HEADER.pack(len(zlib.compress(b"x")) + 1, 1) + zlib.compress(b"x") + b"y",
     ],
 )
-def test_what_is_not_a_frame_is_refused(stream: bytes) -> None:
-    with pytest.raises(WireError) as refusal:
+def test_malformed_frame_is_rejected(stream: bytes) -> None:
+    with pytest.raises(WireError) as raised:
         FrameReader().feed(stream)
-    assert refusal.value.code == "bad_frame"
+    assert raised.value.code == "bad_frame"
 
 
-def test_a_bomb_is_not_blown_up_beyond_the_limit() -> None:
+def test_decompression_bomb_is_rejected() -> None:
     bomb = zlib.compress(bytes(MAX_FRAME_BYTES + 1))
     with pytest.raises(WireError, match="more than"):
         FrameReader().feed(HEADER.pack(len(bomb), 1) + bomb)

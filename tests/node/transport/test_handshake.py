@@ -1,4 +1,4 @@
-"""Laws of the hello."""
+"""Parsing and validation of the peer handshake."""
 
 import msgspec
 import pytest
@@ -10,7 +10,7 @@ from quorate.node.transport.handshake import MAGIC, MAX_HELLO_BYTES, HandshakeRe
 HELLO = Hello(1, "shop", "", "a", "d1", 3, {}, 0)
 
 
-def test_a_hello_is_read_however_it_is_cut_and_what_follows_it_is_kept() -> None:
+def test_handshake_is_read_incrementally_and_keeps_trailing_bytes() -> None:
     reader = HandshakeReader()
     stream = encode_hello(HELLO) + b"rest"
     for byte in stream[:-5]:
@@ -29,13 +29,13 @@ def test_a_hello_is_read_however_it_is_cut_and_what_follows_it_is_kept() -> None
         (MAGIC + b"\x00\x03abc", "bad_hello"),
     ],
 )
-def test_a_stranger_is_refused_at_the_first_byte_that_differs(stream: bytes, code: str) -> None:
-    with pytest.raises(WireError) as refusal:
+def test_invalid_handshake_is_rejected_early(stream: bytes, code: str) -> None:
+    with pytest.raises(WireError) as raised:
         HandshakeReader().feed(stream)
-    assert refusal.value.code == code
+    assert raised.value.code == code
 
 
-def test_a_hello_too_long_to_be_read_is_not_sent() -> None:
+def test_oversized_hello_cannot_be_encoded() -> None:
     with pytest.raises(ValueError, match="at most"):
         encode_hello(msgspec.structs.replace(HELLO, disk="x" * MAX_HELLO_BYTES))
 
@@ -50,10 +50,10 @@ def test_a_hello_too_long_to_be_read_is_not_sent() -> None:
         ({}, "b", "wrong_certificate"),
     ],
 )
-def test_only_a_peer_of_this_cluster_is_talked_to(changed: dict[str, object], shown: str | None, code: str) -> None:
-    ours = msgspec.structs.replace(HELLO, peer="b")
-    validate_hello(HELLO, ours, "a", None)
-    validate_hello(HELLO, ours, None, "a")
-    with pytest.raises(WireError) as refusal:
-        validate_hello(msgspec.structs.replace(HELLO, **changed), ours, "a", shown)
-    assert refusal.value.code == code
+def test_validate_hello_rejects_mismatched_identity(changed: dict[str, object], shown: str | None, code: str) -> None:
+    local = msgspec.structs.replace(HELLO, peer="b")
+    validate_hello(HELLO, local, "a", None)
+    validate_hello(HELLO, local, None, "a")
+    with pytest.raises(WireError) as raised:
+        validate_hello(msgspec.structs.replace(HELLO, **changed), local, "a", shown)
+    assert raised.value.code == code

@@ -1,4 +1,4 @@
-"""Laws of the connections between peers, over real sockets."""
+"""The peer transport, tested over real sockets."""
 
 import asyncio
 import socket
@@ -26,14 +26,13 @@ async def connect(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter
 
 
 async def read_until_closed(reader: asyncio.StreamReader, within_s: float = 3) -> bytes:
-    """What came until the other side closed."""
     try:
         return await asyncio.wait_for(reader.read(), within_s)
     except ConnectionError:
         return b""
 
 
-async def test_frames_arrive_in_order_both_ways(ports: dict[str, int]) -> None:
+async def test_frames_arrive_in_order_in_both_directions(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     async with running(a, b):
         assert not a.transport.send("b", b"too early")
@@ -49,22 +48,22 @@ async def test_frames_arrive_in_order_both_ways(ports: dict[str, int]) -> None:
         assert b.transport.links()[0].received_frames == len(sent)
 
 
-async def test_a_peer_that_returns_is_connected_again(ports: dict[str, int]) -> None:
+async def test_reconnects_after_peer_restart(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     async with running(a):
         async with running(b):
             await wait_until(lambda: a.sends_to("b"))
         await wait_until(lambda: a.events == ["+b", "-b"])
         assert not a.transport.send("b", b"lost")
-        again = TransportHarness("b", ports)
-        async with running(again):
-            await wait_until(lambda: a.sends_to("b") and again.sends_to("a"))
+        second = TransportHarness("b", ports)
+        async with running(second):
+            await wait_until(lambda: a.sends_to("b") and second.sends_to("a"))
             a.transport.send("b", b"hello again")
-            await wait_until(lambda: again.frames == [("a", b"hello again")])
+            await wait_until(lambda: second.frames == [("a", b"hello again")])
     assert a.events[:3] == ["+b", "-b", "+b"]
 
 
-async def test_last_words_are_sent_before_the_end(ports: dict[str, int]) -> None:
+async def test_close_drains_queued_frames(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     async with running(b):
         async with running(a):
@@ -73,9 +72,7 @@ async def test_last_words_are_sent_before_the_end(ports: dict[str, int]) -> None
         await wait_until(lambda: b.frames == [("a", b"goodbye")])
 
 
-async def test_a_full_queue_drops_and_says_so(ports: dict[str, int]) -> None:
-    """A listener that never reads stands for a frozen peer: the queue fills, then `send` says no, then it is dialled
-    anew."""
+async def test_frozen_peer_causes_dropped_frames_and_reconnect(ports: dict[str, int]) -> None:
     dials: list[asyncio.StreamWriter] = []
 
     async def frozen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -100,7 +97,7 @@ async def test_a_full_queue_drops_and_says_so(ports: dict[str, int]) -> None:
         server.close()
 
 
-async def test_a_newer_connection_of_a_peer_silences_the_older_one(ports: dict[str, int]) -> None:
+async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> None:
     b = TransportHarness("b", ports)
 
     async def dial(incarnation: int, disk: str = "disk-a") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -115,9 +112,9 @@ async def test_a_newer_connection_of_a_peer_silences_the_older_one(ports: dict[s
 
     async with running(b):
         older_reader, older = await dial(5)
-        answer = HandshakeReader().feed(await older_reader.read(4096))
-        assert answer is not None
-        assert answer[0] == b.hello
+        response = HandshakeReader().feed(await older_reader.read(4096))
+        assert response is not None
+        assert response[0] == b.hello
         older.write(framed(b"from the older"))
         await wait_until(lambda: b.frames)
         _, newer = await dial(5)
@@ -149,9 +146,7 @@ async def test_a_newer_connection_of_a_peer_silences_the_older_one(ports: dict[s
         (b"", "silent"),
     ],
 )
-async def test_strangers_are_closed_and_counted_and_cost_the_others_nothing(
-    ports: dict[str, int], words: bytes, code: str
-) -> None:
+async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int], words: bytes, code: str) -> None:
     b = TransportHarness("b", ports)
     async with running(b):
         reader, writer = await connect(ports["b"])
@@ -166,7 +161,7 @@ async def test_strangers_are_closed_and_counted_and_cost_the_others_nothing(
             await wait_until(lambda: a.sends_to("b"))
 
 
-async def test_a_peer_the_shell_refuses_is_not_connected(ports: dict[str, int]) -> None:
+async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     b.reject_with = "another founding"
     async with running(a, b):
@@ -174,10 +169,8 @@ async def test_a_peer_the_shell_refuses_is_not_connected(ports: dict[str, int]) 
         assert a.events == b.events == []
 
 
-async def test_two_thousand_half_open_connections_cost_the_healthy_ones_nothing(ports: dict[str, int]) -> None:
-    """Also from the very address of the peers, and also for a peer that connects only then. Nobody is turned away for
-    his silence here: the newest make the others go.
-    """
+async def test_peer_connects_during_connection_flood(ports: dict[str, int]) -> None:
+    """The flood comes from the peer's own address. The handshake timeout is long, so only eviction frees slots."""
     a, b = TransportHarness("a", ports), TransportHarness("b", ports, hello_s=60.0)
     async with running(b):
         silent = [await connect(ports["b"]) for _ in range(1000)]
@@ -192,14 +185,14 @@ async def test_two_thousand_half_open_connections_cost_the_healthy_ones_nothing(
             writer.close()
 
 
-async def test_a_taken_port_is_told_in_words(ports: dict[str, int]) -> None:
-    a, again = TransportHarness("a", ports), TransportHarness("a", ports)
+async def test_port_in_use_is_reported(ports: dict[str, int]) -> None:
+    a, second = TransportHarness("a", ports), TransportHarness("a", ports)
     async with running(a):
         with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{ports['a']}.*another process has it"):
-            await again.transport.start()
+            await second.transport.start()
 
 
-async def test_a_refusal_is_logged_once_per_address(ports: dict[str, int], capsys: pytest.CaptureFixture[str]) -> None:
+async def test_rejection_is_logged_once_per_address(ports: dict[str, int], capsys: pytest.CaptureFixture[str]) -> None:
     b = TransportHarness("b", ports)
     async with running(b):
         for _ in range(5):
@@ -211,18 +204,20 @@ async def test_a_refusal_is_logged_once_per_address(ports: dict[str, int], capsy
     assert capsys.readouterr().err.count("transport.refused") == 1
 
 
-async def test_a_connection_that_died_before_it_was_looked_at_is_dialled_anew_like_any_other(
+async def test_reset_right_after_connect_fails_handshake(
     ports: dict[str, int],
 ) -> None:
-    """A peer killed between accepting a connection and our first look at it: its address can no longer be asked."""
+    """If the remote peer dies right after accepting, the socket has no peer name in `connection_made`."""
     settings = TransportSettings(me="a", listen=("127.0.0.1", ports["a"]))
     with socket.create_server(("127.0.0.1", ports["b"])) as server:
         dialled = socket.create_connection(("127.0.0.1", ports["b"]))
         accepted, _ = server.accept()
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        accepted.close()  # with a reset
-    wire = OutboundConnection(settings, TransportHarness("a", ports).callbacks, "b", ("127.0.0.1", ports["b"]), None)
-    await asyncio.get_running_loop().create_connection(lambda: wire, sock=dialled)
+        accepted.close()  # Sends a TCP reset.
+    connection = OutboundConnection(
+        settings, TransportHarness("a", ports).callbacks, "b", ("127.0.0.1", ports["b"]), None
+    )
+    await asyncio.get_running_loop().create_connection(lambda: connection, sock=dialled)
     with pytest.raises(WireError, match="gone as soon as"):
-        await asyncio.wait_for(wire.handshake_done, 3)
-    assert wire.lost.is_set()
+        await asyncio.wait_for(connection.handshake_done, 3)
+    assert connection.lost.is_set()

@@ -1,4 +1,4 @@
-"""Laws of mutual TLS between peers."""
+"""Mutual TLS between peer transports."""
 
 import asyncio
 import ssl
@@ -24,10 +24,10 @@ def peer_tls(config: ClusterConfig, me: str) -> PeerTls:
 def verifier(cluster: str) -> Callable[[ssl.SSLObject], str | None]:
     def verify(connection: ssl.SSLObject) -> str | None:
         try:
-            shown = verify_peer(connection, cluster)
+            identity = verify_peer(connection, cluster)
         except UntrustedCertificateError:
             return None
-        return shown.id if shown.role == "peer" else None
+        return identity.id if identity.role == "peer" else None
 
     return verify
 
@@ -37,7 +37,7 @@ def ports() -> dict[str, int]:
     return dict(zip("ab", free_ports(2), strict=True))
 
 
-async def test_peers_of_one_cluster_talk(tmp_path: Path, ports: dict[str, int]) -> None:
+async def test_peers_exchange_frames_over_tls(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
     a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
     async with running(a, b):
@@ -48,7 +48,7 @@ async def test_peers_of_one_cluster_talk(tmp_path: Path, ports: dict[str, int]) 
         assert b.frames == [("a", frame) for frame in sent]
 
 
-async def test_a_peer_with_the_certificate_of_another_is_refused(tmp_path: Path, ports: dict[str, int]) -> None:
+async def test_certificate_of_another_peer_is_rejected(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
     a, b = TransportHarness("a", ports, peer_tls(config, "c")), TransportHarness("b", ports, peer_tls(config, "b"))
     async with running(a, b):
@@ -56,7 +56,7 @@ async def test_a_peer_with_the_certificate_of_another_is_refused(tmp_path: Path,
         assert a.events == b.events == []
 
 
-async def test_a_certificate_of_another_cluster_is_refused(tmp_path: Path, ports: dict[str, int]) -> None:
+async def test_certificate_of_another_cluster_is_rejected(tmp_path: Path, ports: dict[str, int]) -> None:
     ours, theirs = with_certificates(tmp_path / "ours"), with_certificates(tmp_path / "theirs")
     a, b = TransportHarness("a", ports, peer_tls(theirs, "a")), TransportHarness("b", ports, peer_tls(ours, "b"))
     async with running(a, b):
@@ -64,9 +64,7 @@ async def test_a_certificate_of_another_cluster_is_refused(tmp_path: Path, ports
         assert a.events == b.events == []
 
 
-async def test_plain_text_and_silence_on_a_tls_port_are_closed_and_cost_the_peers_nothing(
-    tmp_path: Path, ports: dict[str, int]
-) -> None:
+async def test_plaintext_and_idle_connections_do_not_block_peers(tmp_path: Path, ports: dict[str, int]) -> None:
     config = with_certificates(tmp_path)
     a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
     async with running(b):

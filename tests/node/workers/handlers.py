@@ -1,4 +1,4 @@
-"""Handlers for the tests of workers, in a module that a child process can import."""
+"""Handlers for the worker tests, in a module that child processes can import."""
 
 import asyncio
 import ctypes
@@ -13,7 +13,7 @@ from quorate.scheduling.model.effects import PutValue
 from quorate.tasks import task
 
 GATES: dict[str, threading.Event] = {}
-"""What a test holds a handler with: it goes on when the test opens the gate."""
+"""Events that block the `t.gate` handler until the test sets them."""
 
 
 class GatewayDown(Exception):
@@ -112,7 +112,7 @@ def stage_bare_isolated() -> str:
 
 @task("t.keep_isolated", isolation="process")
 def keep_isolated() -> list[Any]:
-    """Everything of the context that asks the peer, from a process of its own."""
+    """Exercise reads, checkpoints and staged effects from a child process."""
     context = current()
     before, (value, version) = context.restored, context.get("k")
     number = context.checkpoint({"far": 1})
@@ -127,20 +127,20 @@ def keep_isolated() -> list[Any]:
 
 @task("t.bag_isolated", isolation="process")
 def bag_isolated() -> list[Any]:
-    """Works through its bag."""
+    """Return all items of the work queue."""
     return list(current().work_items())
 
 
 @task("t.cheat_isolated", isolation="process")
 def cheat_isolated() -> None:
-    """What no honest handler does: around the checks, into another principal's namespace."""
+    """Bypass validation to stage a write in a forbidden namespace."""
     context = current()
     context._effect_buffer().effects.append(PutValue("other", "k", b"1"))
 
 
 @task("t.gate")
 def gate(name: str) -> str:
-    """Deaf: hears of no cancellation."""
+    """Block until the gate opens, ignoring cancellation."""
     GATES[name].wait()
     return name
 
@@ -186,21 +186,21 @@ def lost_isolated() -> str:
 
 @task("t.hog_isolated", isolation="process")
 def hog_isolated() -> None:
-    """Deaf and busy."""
+    """Spin forever, ignoring cancellation."""
     while True:
         pass
 
 
 @task("t.print_isolated", isolation="process")
 def print_isolated() -> str:
-    print("to the peer's log, not into the frames")  # noqa: T201 - printing is what is tested
+    print("to the peer's log, not into the frames")  # noqa: T201 - the test needs output on stdout
     os.write(1, b"raw bytes too\n")
     return "printed"
 
 
 @task("t.spin")
 def spin(until: float) -> int:
-    """Holds the interpreter until then (monotonic)."""
+    """Run CPU-bound code until the monotonic time `until`."""
     count = 0
     while time.monotonic() < until:
         count += 1

@@ -1,4 +1,4 @@
-"""A pool with a notebook, for tests: what ended, and how."""
+"""Helpers that run a worker pool and record the outcomes of its attempts."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -17,7 +17,7 @@ from tests.polling import eventually_async
 
 
 class PoolHarness:
-    """pool: the one under test. endings: (task, fence) -> every ending reported, in order."""
+    """Wraps a pool. `outcomes` lists every reported outcome by task ID and fencing token."""
 
     pool: WorkerPool
 
@@ -26,11 +26,11 @@ class PoolHarness:
         self._waiting: dict[tuple[str, int], asyncio.Future[AttemptOutcome]] = {}
         self._started = 0
 
-    def on_done(self, task: TaskId, fence: int, ending: AttemptOutcome) -> None:
-        self.outcomes.setdefault((task, fence), []).append(ending)
+    def on_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
+        self.outcomes.setdefault((task, fence), []).append(outcome)
         waiting = self._waiting.pop((task, fence), None)
         if waiting is not None and not waiting.done():
-            waiting.set_result(ending)
+            waiting.set_result(outcome)
 
     def start(self, handler: str, args: Any = None, **fields: Any) -> Attempt:
         self._started += 1
@@ -50,15 +50,15 @@ class PoolHarness:
         return await self.outcome(self.start(handler, args, **fields))
 
     async def wait_until_started(self, *attempts: Attempt) -> None:
-        """The handlers run: taken from the queue is not yet begun, and a stop in between is obeyed at once."""
-        runs = [self.pool._jobs[(attempt.task, attempt.fence)] for attempt in attempts]
-        await self.wait_until(lambda: all(run.started_at is not None for run in runs), "the handlers run")
+        """Wait until the handlers are running. A job that is only dequeued can still be cancelled before it starts."""
+        jobs = [self.pool._jobs[(attempt.task, attempt.fence)] for attempt in attempts]
+        await self.wait_until(lambda: all(job.started_at is not None for job in jobs), "the handlers run")
 
     async def wait_until(self, predicate: Callable[[], bool], what: str) -> None:
-        async def look() -> bool:
+        async def check() -> bool:
             return predicate()
 
-        await eventually_async(look, within_s=20, what=what)
+        await eventually_async(check, within_s=20, what=what)
 
 
 def make_attempt(
@@ -107,27 +107,27 @@ async def pool_harness(
     registry: HandlerRegistry | None = None,
     rules: StagingSettings = DEFAULT_STAGING,
 ) -> AsyncIterator[PoolHarness]:
-    watched = PoolHarness()
+    harness = PoolHarness()
     if registry is None:
         registry = HandlerRegistry()
         registry.load(handlers.__name__)
     loop = asyncio.get_running_loop()
-    watched.pool = WorkerPool(registry, *threads, watched.on_done, loop, max_processes=processes, staging=rules)
+    harness.pool = WorkerPool(registry, *threads, harness.on_done, loop, max_processes=processes, staging=rules)
     try:
-        yield watched
+        yield harness
     finally:
-        for held in handlers.GATES.values():
-            held.set()
-        await watched.pool.stop(5.0)
-        await watched.wait_until(lambda: watched.pool.threads == 0, "every thread has left")
+        for gate in handlers.GATES.values():
+            gate.set()
+        await harness.pool.stop(5.0)
+        await harness.wait_until(lambda: harness.pool.threads == 0, "every thread has left")
         handlers.GATES.clear()
 
 
-def value_of(ending: AttemptOutcome) -> Any:
-    assert isinstance(ending, Succeeded), ending
-    return msgspec.json.decode(ending.result)
+def value_of(outcome: AttemptOutcome) -> Any:
+    assert isinstance(outcome, Succeeded), outcome
+    return msgspec.json.decode(outcome.result)
 
 
-def error_type(ending: AttemptOutcome) -> str:
-    assert isinstance(ending, Failed), ending
-    return ending.error.type
+def error_type(outcome: AttemptOutcome) -> str:
+    assert isinstance(outcome, Failed), outcome
+    return outcome.error.type

@@ -1,4 +1,4 @@
-"""How many processors the threads of a lane count with."""
+"""The thread pool respects the CPU limits of its process."""
 
 import os
 import subprocess
@@ -17,11 +17,11 @@ print(CORES)
 
 
 @pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="processes cannot be bound to processors here")
-def test_a_lane_counts_with_the_processors_that_its_process_may_use() -> None:
+def test_core_count_respects_cpu_affinity() -> None:
     run = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     assert 0 < float(run.stdout) <= 1.0
 
 
-def test_parts_of_a_processor_are_busy_sooner() -> None:
+def test_pool_grows_more_slowly_under_high_load_per_core() -> None:
     assert grow_delay_s(load_1min=4.0, cores=0.5) == GROW_DELAY_S * BUSY_DELAY_FACTOR
     assert grow_delay_s(load_1min=0.5, cores=8.0) == GROW_DELAY_S
