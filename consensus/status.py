@@ -1,14 +1,15 @@
 """The status and readiness checks of a peer, and its view of the cluster."""
 
 from math import isinf
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from quorate.consensus.admin.admin import Admin
 from quorate.consensus.execution.drain import peer_state
-
-if TYPE_CHECKING:
-    from quorate.consensus.peer import Peer
+from quorate.consensus.execution.execution import Execution
+from quorate.consensus.islands.islands import Islands
+from quorate.consensus.leader.leadership import Leadership
+from quorate.consensus.replica.replica import Replica
 
 
 class ReadinessCheck(msgspec.Struct, frozen=True):
@@ -81,18 +82,20 @@ LAG_READY = 10_000
 """A peer is not ready with this many committed entries left to apply."""
 
 
-def status_of(peer: "Peer") -> PeerStatus:
-    raft, machine = peer.raft, peer.machine
+def status_of(
+    replica: Replica, execution: Execution, leadership: Leadership, admin: Admin, islands: Islands
+) -> PeerStatus:
+    raft, machine = replica.raft, replica.machine
     connected = set(raft.connected_peers())
-    stale_s = max(0.0, peer.now() - raft.leader_contact)
+    stale_s = max(0.0, replica.now() - raft.leader_contact)
     members = []
     config = raft.config.members
-    for member in config or peer.settings.voters:
+    for member in config or replica.settings.voters:
         session = machine.sessions.get(member)
         members.append(
             MemberStatus(
                 id=member,
-                connected=member == peer.id or member in connected,
+                connected=member == replica.settings.me or member in connected,
                 voter=raft.is_voter(member),
                 role=config[member].role if member in config else "",
                 session="open" if session else "",
@@ -103,50 +106,53 @@ def status_of(peer: "Peer") -> PeerStatus:
                 running=session.running if session else 0,
                 version=session.info.version if session else "",
                 address=raft.address_of(member),
-                behind=peer.replication_lag.get(member),
+                behind=leadership.leader.replication_lag.get(member),
                 duty=peer_state(machine, member, raft.leader),
-                levels=peer.upgrades.peer_levels.get(member),
+                levels=admin.upgrades.peer_levels.get(member),
             )
         )
     lag = raft.commit_index - raft.applied_index
-    session_ok = peer.proctor.trusted(peer.now())
+    session_ok = execution.proctor.trusted(replica.now())
     checks = {
-        "quorum": _check_quorum(raft.leader, stale_s, peer.island.members),
+        "quorum": _check_quorum(raft.leader, stale_s, islands.island.members),
         "member": _check_membership(
-            peer.id, removed=raft.removed, member=peer.id in config or not raft.bootstrapped, left_by=raft.abandoned_by
+            replica.settings.me,
+            removed=raft.removed,
+            member=replica.settings.me in config or not raft.bootstrapped,
+            left_by=raft.abandoned_by,
         ),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open, or in doubt"),
-        "version": ReadinessCheck(peer.upgrades.supports_cluster_level, peer.upgrades.describe()),
+        "version": ReadinessCheck(admin.upgrades.supports_cluster_level, admin.upgrades.describe()),
         "state": ReadinessCheck(
-            not peer.divergence.quarantined, peer.divergence.quarantined or "equal to the majority's"
+            not replica.divergence.quarantined, replica.divergence.quarantined or "equal to the majority's"
         ),
         "history": ReadinessCheck(
-            peer.history_complete, "complete" if peer.history_complete else "being fetched from another peer"
+            replica.history_complete, "complete" if replica.history_complete else "being fetched from another peer"
         ),
     }
     return PeerStatus(
-        peer=peer.id,
-        cluster=peer.cluster,
+        peer=replica.settings.me,
+        cluster=replica.settings.cluster,
         role=raft.role,
         leader=raft.leader,
         term=raft.term,
         commit_index=raft.commit_index,
         applied_index=raft.applied_index,
-        incarnation=peer.proposer.incarnation,
+        incarnation=replica.proposer.incarnation,
         disk_id=raft.disk_id,
         voters=tuple(sorted(raft.config.voters)),
         members=tuple(members),
-        skew_ms=peer.skew_ms,
+        skew_ms=leadership.leader.skew_ms,
         stale_s=round(stale_s, 3),
-        quarantined=peer.divergence.quarantined,
-        history_complete=peer.history_complete,
+        quarantined=replica.divergence.quarantined,
+        history_complete=replica.history_complete,
         state_hash=machine.state_hash.hex(),
         live_tasks=len(machine.tasks),
         checks=checks,
-        island=peer.island.members,
+        island=islands.island.members,
         level=machine.level,
-        next_level=peer.upgrades.highest_common_level(),
+        next_level=admin.upgrades.highest_common_level(),
     )
 
 

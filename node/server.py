@@ -300,7 +300,7 @@ class Node:
         self.driver.wake()
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        self.peer.handler_rpc.handle(request, reply)
+        self.peer.execution.handler_rpc.handle(request, reply)
         self.driver.wake()
 
     def _update_slots(self) -> None:
@@ -309,7 +309,7 @@ class Node:
 
     def _sample_host_usage(self) -> None:
         used = measure_usage(self.host)
-        self.peer.meter.record_host_usage(used.cpu, used.memory)
+        self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
 
     def _prune_history(self) -> None:
         self.history.prune(self.peer.machine.history_floor())
@@ -328,7 +328,7 @@ class Node:
         return CatchUpProgress(self.peer.isolated_s if raft.bootstrapped else None, raft.snapshot_download)
 
     def _log_quarantine(self) -> None:
-        reason = self.peer.divergence.quarantined
+        reason = self.peer.replica.divergence.quarantined
         if reason and not self._quarantine_logged:
             self._quarantine_logged = True
             log.error("state_differs", why=reason, hint="this peer serves nothing; see docs/operations/restarts.md")
@@ -361,7 +361,7 @@ class Node:
         self._stopping = True
         stop_s = self.config.timeouts.stop_s
         if not self._failure.done():
-            self.peer.stopping = True
+            self.peer.replica.stopping = True
             await self.pool.stop(stop_s * 0.6)
             await self._close_session(stop_s * 0.3)
         self._lag.stop()

@@ -1,0 +1,1 @@
+"""Cluster administration: membership, rolling upgrades, backup and restore."""

@@ -4,16 +4,12 @@ Invariant: a backup contains everything that this peer had applied when the back
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol
 
 import msgspec
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.snapshot import CorruptStateError
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.replica import Replica
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
 from quorate.scheduling.model.task import Task
@@ -67,23 +63,13 @@ MAX_OPEN_BACKUPS = 4
 SLICE_BYTES = 256 * 1024
 
 
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    ports: Ports
-    machine: StateMachine
-    raft: Raft
-
-    def now(self) -> float: ...
-
-
 class BackupStream:
     """A backup that is ready to stream. Read it once and then close it."""
 
-    def __init__(self, peer: Surroundings, index: int, size: int, close: Callable[[], None]) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica, index: int, size: int, close: Callable[[], None]) -> None:
+        self._replica = replica
         self._name = snapshot_name(index)
-        settings, wall_ms = peer.settings, peer.ports.clock.wall_ms()
+        settings, wall_ms = replica.settings, replica.ports.clock.wall_ms()
         self.header = backup_format.BackupHeader(
             backup_format.VERSION, settings.version, settings.cluster, settings.me, wall_ms, index, size
         )
@@ -100,12 +86,12 @@ class BackupStream:
     def _state(self) -> Iterator[bytes]:
         for offset in range(0, self.header.state_bytes, SLICE_BYTES):
             size = min(SLICE_BYTES, self.header.state_bytes - offset)
-            yield self._peer.ports.disk.read_at(self._name, offset, size)
+            yield self._replica.ports.disk.read_at(self._name, offset, size)
 
     def _history(self) -> Iterator[Sequence[Task]]:
         """Yield pages of history. They can include tasks that ended after the snapshot, which a restore skips."""
-        last, upto = self._peer.machine.history_floor()[0], self._peer.machine.end_seq
-        while rows := self._peer.ports.history.rows_between(last, upto, SLICE_BYTES):
+        last, upto = self._replica.machine.history_floor()[0], self._replica.machine.end_seq
+        while rows := self._replica.ports.history.rows_between(last, upto, SLICE_BYTES):
             yield rows
             last = rows[-1].end_seq
 
@@ -114,8 +100,8 @@ BackupCallback = Callable[[BackupStream | None], None]
 
 
 class BackupService:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
         self._pending: list[tuple[int, float, BackupCallback]] = []
         """The minimum snapshot index, deadline and callback of each pending request."""
         self._open = 0
@@ -125,14 +111,14 @@ class BackupService:
         if len(self._pending) + self._open >= MAX_OPEN_BACKUPS:
             reply(None)
             return
-        self._pending.append((self._peer.raft.applied_index, deadline, reply))
-        self._peer.ticker.request_tick()
+        self._pending.append((self._replica.raft.applied_index, deadline, reply))
+        self._replica.ticker.request_tick()
 
     def step(self, now: float) -> None:
         if not self._pending:
             return
-        self._peer.ticker.request_tick()
-        index, _, size = self._peer.raft.newest_snapshot
+        self._replica.ticker.request_tick()
+        index, _, size = self._replica.raft.newest_snapshot
         waiting = []
         for request in self._pending:
             min_index, deadline, reply = request
@@ -143,18 +129,18 @@ class BackupService:
             else:
                 waiting.append(request)
         self._pending = waiting
-        if waiting and not self._peer.raft.taking_snapshot:
-            self._peer.raft.snapshot_now()
+        if waiting and not self._replica.raft.taking_snapshot:
+            self._replica.raft.snapshot_now()
 
     def _open_stream(self, index: int, size: int) -> BackupStream:
-        release = self._peer.raft.hold_snapshot(index)
+        release = self._replica.raft.hold_snapshot(index)
         self._open += 1
 
         def close() -> None:
             self._open -= 1
             release()
 
-        return BackupStream(self._peer, index, size, close)
+        return BackupStream(self._replica, index, size, close)
 
     def wake_at(self) -> float:
         return min([deadline for _, deadline, _ in self._pending]) if self._pending else float("inf")

@@ -9,30 +9,16 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import Protocol
 
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.execution.drain import is_drained
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Resume, Unknown
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
-from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest, Message
-from quorate.consensus.protocol.ports import PeerId, Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.proposer import Proposer
-from quorate.consensus.replica.reads import LinearizableReads
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.replica import Replica
 
 RESUME_TIMEOUT_S = 10.0
-
-
-class CleanupDependencies(Protocol):
-    machine: StateMachine
-    proposer: Proposer
-    raft: Raft
-
-    def now(self) -> float: ...
 
 
 class RemovedPeerCleanup:
@@ -42,25 +28,25 @@ class RemovedPeerCleanup:
     previous leader.
     """
 
-    def __init__(self, peer: CleanupDependencies) -> None:
-        self._peer = peer
-        self._last_config = peer.raft.config
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._last_config = replica.raft.config
         self.removed: frozenset[PeerId] = frozenset()
         """Removed peers that may still have a pause record."""
 
     def step(self) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         config = raft.config
         if config is not self._last_config:
             self.removed = (self.removed | self._last_config.members.keys()) - config.members.keys()
             self._last_config = config
         if not self.removed or raft.applied_index < config.index:
             return  # An uncommitted removal can still be reverted.
-        pauses = self._peer.machine.pauses
+        pauses = self._replica.machine.pauses
         self.removed = frozenset([peer for peer in self.removed if ("peer", peer) in pauses])
         if self.removed and raft.ready_to_serve:
             for peer in sorted(self.removed):
-                self._peer.proposer.propose(Resume("peer", peer), self._peer.now() + RESUME_TIMEOUT_S, _ignore)
+                self._replica.propose(Resume("peer", peer), self._replica.now() + RESUME_TIMEOUT_S, _ignore)
             self.removed = frozenset()
 
 
@@ -69,13 +55,6 @@ def _ignore(_outcome: Outcome, _index: int) -> None:
 
 
 REPLACE_CHECK_S = 0.5
-
-
-class ReplacerDependencies(Protocol):
-    settings: PeerSettings
-    machine: StateMachine
-    raft: Raft
-    upgrades: UpgradeManager
 
 
 class VoterReplacer:
@@ -88,9 +67,10 @@ class VoterReplacer:
     instead of trusting its predecessor.
     """
 
-    def __init__(self, peer: ReplacerDependencies) -> None:
-        self._peer = peer
-        self._after_s = peer.settings.replace_voter_after_s
+    def __init__(self, replica: Replica, upgrades: UpgradeManager) -> None:
+        self._replica = replica
+        self._upgrades = upgrades
+        self._after_s = replica.settings.replace_voter_after_s
         self.enabled = bool(self._after_s)
         self._check_at = float("-inf")
         self._offline_since: dict[PeerId, float] = {}
@@ -101,8 +81,8 @@ class VoterReplacer:
         if not self._after_s or now < self._check_at:
             return
         self._check_at = now + REPLACE_CHECK_S
-        sessions = self._peer.machine.sessions
-        offline = sorted(peer for peer in self._peer.raft.config.voters if peer not in sessions)
+        sessions = self._replica.machine.sessions
+        offline = sorted(peer for peer in self._replica.raft.config.voters if peer not in sessions)
         self._offline_since = {peer: self._offline_since.get(peer, now) for peer in offline}
         for peer, since in self._offline_since.items():
             if now - since >= self._after_s:
@@ -114,7 +94,7 @@ class VoterReplacer:
         self._offline_since.clear()
 
     def _replace(self, offline_voter: PeerId) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         if len(raft.config.voters) % 2 == 0:
             raft.change(ConfChange(offline_voter, "nonvoter"))
             return
@@ -126,33 +106,18 @@ class VoterReplacer:
 
     def _may_vote(self, peer: PeerId) -> bool:
         """Exclude drained peers and peers whose version is too old for the cluster."""
-        return self._peer.upgrades.is_compatible(peer) and not is_drained(self._peer.machine, peer)
+        return self._upgrades.is_compatible(peer) and not is_drained(self._replica.machine, peer)
 
     def _live_members(self, role: str) -> list[PeerId]:
         """Return the connected members that have this role and an open session."""
-        connected, sessions = self._peer.raft.connected_peers(), self._peer.machine.sessions
-        members = self._peer.raft.config.members
+        connected, sessions = self._replica.raft.connected_peers(), self._replica.machine.sessions
+        members = self._replica.raft.config.members
         return [peer for peer in connected if peer in sessions and peer in members and members[peer].role == role]
 
 
 RESEND_S = 0.25
 MAX_PENDING = 64
 """The maximum number of pending membership changes per peer."""
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    ports: Ports
-    raft: Raft
-    machine: StateMachine
-    proposer: Proposer
-    reads: LinearizableReads
-    upgrades: UpgradeManager
-
-    def now(self) -> float: ...
-
-    def send(self, to: PeerId, message: Message) -> bool: ...
 
 
 class _PendingChange:
@@ -167,22 +132,22 @@ class _PendingChange:
 class MembershipManager:
     """Forwards membership changes to the leader and keeps the transport's peer list up to date."""
 
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
-        self._me = peer.settings.me
+    def __init__(self, replica: Replica, upgrades: UpgradeManager) -> None:
+        self._replica = replica
+        self._me = replica.settings.me
         self._pending: dict[int, _PendingChange] = {}
-        self._number = peer.proposer.incarnation << 16
+        self._number = replica.proposer.incarnation << 16
         """The last request number. It includes the incarnation, because replies can outlive a restart."""
         self._awaiting_commit: dict[tuple[PeerId, int], int] = {}
         """On the leader, the log index that each (peer, request number) is waiting for."""
         self._contacts_version = 0
-        self._replacer = VoterReplacer(peer)
-        self._cleanup = RemovedPeerCleanup(peer)
+        self._replacer = VoterReplacer(replica, upgrades)
+        self._cleanup = RemovedPeerCleanup(replica)
 
     @property
     def version(self) -> int:
         """The log index of the current configuration, which increases with every change."""
-        return self._peer.raft.config.index
+        return self._replica.raft.config.index
 
     def change(self, change: ConfChange, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
         """Request a membership change. `reply` is called exactly once."""
@@ -191,16 +156,16 @@ class MembershipManager:
             return
         self._number += 1
         self._pending[self._number] = _PendingChange(change, deadline, reply)
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
 
     def step(self, now: float) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         if raft.contacts_version != self._contacts_version:
             self._contacts_version = raft.contacts_version
-            self._peer.ports.network.set_peers({peer: raft.address_of(peer) for peer in sorted(raft.contacts)})
+            self._replica.ports.network.set_peers({peer: raft.address_of(peer) for peer in sorted(raft.contacts)})
         if raft.removed:
-            self._peer.proposer.expire_requests()
-            self._peer.reads.expire(float("inf"))
+            self._replica.proposer.expire_requests()
+            self._replica.reads.expire(float("inf"))
         if self._awaiting_commit:
             self._reply_to_committed()
         self._cleanup.step()
@@ -209,7 +174,7 @@ class MembershipManager:
         else:
             self._replacer.reset()
         if self._has_work():
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
         for number, pending in list(self._pending.items()):
             if now >= pending.deadline or (raft.removed and not pending.times_sent):
                 del self._pending[number]
@@ -219,7 +184,7 @@ class MembershipManager:
                 self._send(number, pending)
 
     def _has_work(self) -> bool:
-        raft = self._peer.raft
+        raft = self._replica.raft
         return (
             bool(self._pending or self._awaiting_commit or self._cleanup.removed)
             or raft.removed
@@ -228,11 +193,11 @@ class MembershipManager:
         )
 
     def _send(self, number: int, pending: _PendingChange) -> None:
-        leader = self._peer.raft.leader
+        leader = self._replica.raft.leader
         if leader == self._me:
             pending.times_sent += 1
             self.on_request(self._me, ConfChangeRequest(number, pending.change))
-        elif leader is not None and self._peer.send(leader, ConfChangeRequest(number, pending.change)):
+        elif leader is not None and self._replica.send(leader, ConfChangeRequest(number, pending.change)):
             pending.times_sent += 1
 
     @staticmethod
@@ -249,7 +214,7 @@ class MembershipManager:
     # --- on the leader
 
     def on_request(self, sender: PeerId, message: ConfChangeRequest) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         if (sender, message.number) in self._awaiting_commit or not raft.leading:
             return
         response = raft.change(message.change)
@@ -260,7 +225,7 @@ class MembershipManager:
             self._reply_to_committed()
 
     def _reply_to_committed(self) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         if not raft.leading:
             self._awaiting_commit.clear()  # The requesters retry with the next leader.
             return
@@ -273,7 +238,7 @@ class MembershipManager:
         if sender == self._me:
             self.on_reply(response)
         else:
-            self._peer.send(sender, response)
+            self._replica.send(sender, response)
 
     # --- on the requesting peer
 

@@ -8,39 +8,26 @@ Invariants:
   far, it stops applying entries at that point.
 """
 
-from typing import Protocol
-
 from msgspec import structs
 
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Outcome, RaiseLevel, Refused
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
 
 CHECK_INTERVAL_S = 0.1
 """The interval at which the leader checks whether the level can be raised."""
 RAISE_TIMEOUT_S = 5.0
 
 
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    machine: StateMachine
-    raft: Raft
-    proposer: Proposer
-    proctor: Proctor
-
-
 class UpgradeManager:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
-        settings = peer.settings
+    def __init__(self, replica: Replica, proctor: Proctor) -> None:
+        self._replica = replica
+        self._proctor = proctor
+        settings = replica.settings
         self.peer_levels: dict[PeerId, tuple[int, int]] = {settings.me: settings.levels}
         """The range of levels that each peer reported when it last connected."""
         self._newest = settings.levels[1]
@@ -50,27 +37,27 @@ class UpgradeManager:
     @property
     def supports_cluster_level(self) -> bool:
         """Whether this version can apply entries at the cluster's current level."""
-        return self._peer.machine.level <= self._newest
+        return self._replica.machine.level <= self._newest
 
     def describe(self) -> str:
         """Describe this version's compatibility for the readiness check."""
-        settings = self._peer.settings
+        settings = self._replica.settings
         return (
-            _incompatibility(settings.me, settings.levels, self._peer.machine.level)
+            _incompatibility(settings.me, settings.levels, self._replica.machine.level)
             or "knows the cluster's feature level"
         )
 
     # --- handshake
 
     def annotate_hello(self, hello: Hello) -> Hello:
-        return structs.replace(hello, levels=self._peer.settings.levels, level=self._level())
+        return structs.replace(hello, levels=self._replica.settings.levels, level=self._level())
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection if either side is too old or too new for the cluster."""
-        if hello.cluster != self._peer.settings.cluster:
+        if hello.cluster != self._replica.settings.cluster:
             return None  # Raft reports the cluster name mismatch.
         level = max(hello.level, self._level())
-        settings = self._peer.settings
+        settings = self._replica.settings
         reason = _incompatibility(hello.peer, hello.levels, level) or _incompatibility(
             settings.me, settings.levels, level
         )
@@ -80,7 +67,7 @@ class UpgradeManager:
 
     def _level(self) -> int:
         """Return the cluster's level, or 0 if no entry has been applied yet."""
-        return self._peer.machine.level if self._peer.machine.index else 0
+        return self._replica.machine.level if self._replica.machine.index else 0
 
     # --- raising the level
 
@@ -89,24 +76,24 @@ class UpgradeManager:
         return float("inf")
 
     def step(self, now: float) -> None:
-        peer = self._peer
-        if peer.machine.level != self._seen:
-            self._seen = peer.machine.level
-            peer.proctor.resend_descriptor()
+        replica = self._replica
+        if replica.machine.level != self._seen:
+            self._seen = replica.machine.level
+            self._proctor.resend_descriptor()
         if self._seen >= self._newest:
             if not self.supports_cluster_level:
-                peer.raft.stand_down()
+                replica.raft.stand_down()
             return
-        if not peer.settings.auto_raise_level or not peer.raft.leading:
+        if not replica.settings.auto_raise_level or not replica.raft.leading:
             return
-        peer.ticker.request_tick()  # A missing voter can connect at any time.
+        replica.ticker.request_tick()  # A missing voter can connect at any time.
         if now < self._raise_at:
             return
         to = self.highest_common_level()
         self._raise_at = now + CHECK_INTERVAL_S
-        if to > peer.machine.level:
+        if to > replica.machine.level:
             self._raise_at = now + RAISE_TIMEOUT_S
-            peer.proposer.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, _ignore)
+            replica.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, _ignore)
 
     def highest_common_level(self) -> int:
         """Return the highest level that all voters and connected learners support, or 0 if a voter is disconnected."""
@@ -115,22 +102,22 @@ class UpgradeManager:
 
     def _relevant_peers(self) -> list[PeerId]:
         """Return the voters and the connected learners."""
-        raft = self._peer.raft
+        raft = self._replica.raft
         learners = [peer for peer, member in raft.config.members.items() if member.role == "learner"]
         return sorted({*raft.voters, *filter(self._is_connected, learners)})
 
     def is_compatible(self, peer: PeerId) -> bool:
         """Return whether a peer supports the cluster's level."""
-        return peer in self.peer_levels and self.peer_levels[peer][1] >= self._peer.machine.level
+        return peer in self.peer_levels and self.peer_levels[peer][1] >= self._replica.machine.level
 
     def _is_connected(self, peer: PeerId) -> bool:
-        return peer == self._peer.settings.me or (
-            peer in self.peer_levels and peer in self._peer.raft.connected_peers()
+        return peer == self._replica.settings.me or (
+            peer in self.peer_levels and peer in self._replica.raft.connected_peers()
         )
 
     def raise_level(self, to: int, deadline: float, reply: Reply) -> None:
         """Raise the level to `to`, or as far as possible if `to` is 0. The result is the new level."""
-        missing = [voter for voter in sorted(self._peer.raft.voters) if not self._is_connected(voter)]
+        missing = [voter for voter in sorted(self._replica.raft.voters) if not self._is_connected(voter)]
         if missing:
             detail = f"{', '.join(missing)} cannot be asked what it knows: start it, or remove it from the cluster"
             reply(Refused("voter_missing", detail), 0)
@@ -141,7 +128,7 @@ class UpgradeManager:
             detail = f"{', '.join(older)} knows no more than level {highest}: install the new version there first"
             reply(Refused("voter_too_old", detail, "to"), 0)
             return
-        self._peer.proposer.propose(RaiseLevel(to or highest), deadline, reply)
+        self._replica.propose(RaiseLevel(to or highest), deadline, reply)
 
 
 def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str | None:

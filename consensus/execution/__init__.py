@@ -1,0 +1,1 @@
+"""Task execution: the peer's session, choosing and claiming tasks, and committing their outcomes."""

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.execution.planner import Planner, UrgentQueue
-from quorate.consensus.execution.plugins import PriorityOffsets, RecoveryPlanner, RecoveryPrecomputer
+from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.protocol.commands import (
@@ -32,11 +32,9 @@ from quorate.consensus.protocol.commands import (
     Unknown,
 )
 from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.replica.history import look_up_submission
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.reads import ReadReply
-from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.lookup import look_up_submission
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     Attempt,
@@ -145,46 +143,28 @@ class IslandHooks(Protocol):
         """Return True if the island takes over reporting this outcome."""
 
 
-class Surroundings(Protocol):
-    machine: StateMachine
-    ports: Ports
-    proposer: Proposer
-    proctor: Proctor
-    meter: LoadMeter
-
-    @property
-    def island(self) -> IslandHooks: ...
-
-    def find(self, task: TaskId) -> Task | None: ...
-
-    def read(self, deadline: float, reply: ReadReply) -> None: ...
-
-    @property
-    def history_complete(self) -> bool: ...
-
-    @property
-    def serving(self) -> bool: ...
-
-    def now(self) -> float: ...
-
-
 class AttemptManager:
     """Tracks the attempts of this peer from claim to commit."""
 
-    def __init__(self, settings: PeerSettings, ports: Ports, peer: Surroundings) -> None:
+    island: IslandHooks
+    """Set by `Peer`."""
+
+    def __init__(self, replica: Replica, proctor: Proctor, meter: LoadMeter, annotator: TaskAnnotator) -> None:
+        settings, ports = replica.settings, replica.ports
         self.slots = 0
         """The number of attempts that this peer is willing to hold."""
         self._settings = settings
         self._ports = ports
         self._hit = ports.failpoints.hit
-        self._peer = peer
+        self._replica = replica
+        self._proctor = proctor
+        self._meter = meter
+        self._annotator = annotator
         self.planner = Planner(settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for)
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
         """Whether a claim chosen by the planner is awaiting its outcome."""
         self._recovery_planner = RecoveryPlanner(settings.recoveries)
-        self._priority_offsets = PriorityOffsets(settings.policy, settings.policies)
-        self._recovery_precomputer = RecoveryPrecomputer(settings.recoveries)
         self._held: dict[TaskId, int] = {}
         """The fencing token of each task that the workers have started and not yet finished."""
         self._finishing: set[tuple[TaskId, int]] = set()
@@ -200,10 +180,10 @@ class AttemptManager:
 
     def free_slots(self) -> int:
         """Return the number of tasks that can be claimed now, by both the local and the replicated slot count."""
-        session = self._peer.machine.sessions.get(self._settings.me)
-        if session is None or session.incarnation != self._peer.proposer.incarnation or not self._peer.serving:
+        session = self._replica.machine.sessions.get(self._settings.me)
+        if session is None or session.incarnation != self._replica.proposer.incarnation or not self._replica.serving:
             return 0
-        if not self._peer.proctor.trusted(self._peer.now()):
+        if not self._proctor.trusted(self._replica.now()):
             return 0
         local = self.slots - len(self._held)
         granted = session.slots - max(0, session.running - len(self._finishing))
@@ -216,22 +196,22 @@ class AttemptManager:
                 finish()
         if self._urgent:
             self._claim_urgent()
-        if self.planner.is_idle(self._peer.machine):
+        if self.planner.is_idle(self._replica.machine):
             self.busy = bool(self._finish_retries or self._urgent)
             return
         self.busy = True
         # Keep one claim in flight. This makes claims larger, and a newly ready task waits for at most one outdated
         # claim per peer.
         free = 0 if self._claim_in_flight else self.free_slots()
-        offline = self._peer.island.tasks()
+        offline = self.island.tasks()
         chosen = self.planner.choose(
-            self._peer.machine, self._held.keys() | offline if offline else self._held, free, now
+            self._replica.machine, self._held.keys() | offline if offline else self._held, free, now
         )
         if chosen:
             self._claim_in_flight = True
             self._claim(
                 [(task.id, task.attempt) for task in chosen],
-                self._peer.proposer.propose_reserved,
+                self._replica.propose_reserved,
                 self._on_claim_resolved,
             )
 
@@ -248,7 +228,7 @@ class AttemptManager:
         A task then needs only two commits from request to result. If the submission is rejected, the claim is rejected
         too. A rejected claim does not affect the submission.
         """
-        machine = self._peer.machine
+        machine = self._replica.machine
         session = machine.sessions.get(self._settings.me)
         if session is None:
             return
@@ -267,22 +247,22 @@ class AttemptManager:
         taken, slots_for = len(self._held) + self.planner.claiming, cache(self._ports.work.slots_for)
         claims = [(task.id, 0) for n, task in enumerate(claimable[:free], taken) if n < slots_for(task.handler)]
         if claims:
-            self._claim(claims, self._peer.proposer.propose)
+            self._claim(claims, self._replica.propose)
 
     def _can_claim_immediately(self, task: NewTask, session: PeerSession) -> bool:
         waits = task.held or task.not_before_ms or task.after
         return (
             not waits
             and task.handler in session.info.handlers
-            and self.planner.can_claim_immediately(task, self._peer.machine)
+            and self.planner.can_claim_immediately(task, self._replica.machine)
         )
 
     def _claim_urgent(self) -> None:
         free = self.free_slots()
         if free > 0:
-            claims = [(task, 0) for task in self._urgent.take(self._peer.machine, free)]
+            claims = [(task, 0) for task in self._urgent.take(self._replica.machine, free)]
             if claims:
-                self._claim(claims, self._peer.proposer.propose)
+                self._claim(claims, self._replica.propose)
 
     def _claim(
         self, claims: list[tuple[TaskId, int]], propose: ProposeFunction, then: Callable[[], None] = _noop
@@ -301,14 +281,14 @@ class AttemptManager:
                 self.planner.on_claim_resolved(task)
             then()
 
-        command = Claim(self._settings.me, self._peer.proposer.incarnation, tuple(claims))
-        propose(command, self._peer.now() + CLAIM_DEADLINE_S, on_outcome)
+        command = Claim(self._settings.me, self._replica.proposer.incarnation, tuple(claims))
+        propose(command, self._replica.now() + CLAIM_DEADLINE_S, on_outcome)
 
     # --- applied events
 
     def on_events(self, events: Sequence[Event]) -> None:
         """Start the attempts that were granted to this peer, and cancel those that were revoked."""
-        me, incarnation, held = self._settings.me, self._peer.proposer.incarnation, self._held
+        me, incarnation, held = self._settings.me, self._replica.proposer.incarnation, self._held
         for event in events:
             if not isinstance(event, TaskEvent):
                 continue
@@ -318,12 +298,12 @@ class AttemptManager:
             old = held.get(event.task)
             if old is None or (event.state is State.RUNNING and event.fence == old):
                 continue
-            if event.kind == "cancelled" or not self._peer.island.is_continued(event.task, old):
+            if event.kind == "cancelled" or not self.island.is_continued(event.task, old):
                 self._ports.work.cancel(event.task, old)
 
     def _start(self, task: Task, fence: int) -> None:
         self._hit("claim.grant")
-        if not self._peer.serving or not self._peer.proctor.trusted(self._peer.now()):
+        if not self._replica.serving or not self._proctor.trusted(self._replica.now()):
             self._finish(task.id, fence, (Requeue("the peer was leaving, or its session was in doubt"),))
             return
         old = self._held.get(task.id)
@@ -335,16 +315,16 @@ class AttemptManager:
             return
         self._hit("work.start")
         self._held[task.id] = fence
-        self._ports.work.start(build_attempt(self._peer.machine, task, fence))
+        self._ports.work.start(build_attempt(self._replica.machine, task, fence))
 
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome) -> None:
         """Commit the outcome of an attempt. The workers call this exactly once per started attempt."""
         if self._held.get(task) != fence:
             return
         self._hit("work.done")
-        self._peer.meter.record_attempt(result)
+        self._meter.record_attempt(result)
         del self._held[task]
-        if self._peer.island.on_work_done(task, fence, result):
+        if self.island.on_work_done(task, fence, result):
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
             self._finish_with_staged(task, fence, result)
@@ -353,16 +333,16 @@ class AttemptManager:
 
     def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
         """Look up the keys and dependencies of staged tasks in the history, then propose the completion."""
-        if not self._peer.history_complete:
+        if not self._replica.history_complete:
             self._finishing.add((task, fence))
             self._retry_finish(partial(self._finish_with_staged, task, fence, result))
             return
-        lookup = look_up_submission(self._peer, result.staged)
+        lookup = look_up_submission(self._replica, result.staged)
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
             # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
             self._finishing.add((task, fence))
             current = partial(self._finish_after_read, task, fence, result)
-            self._peer.read(self._peer.now() + FINISH_DEADLINE_S, current)
+            self._replica.read(self._replica.now() + FINISH_DEADLINE_S, current)
         else:
             self._finish_looked_up(task, fence, result)
 
@@ -373,10 +353,8 @@ class AttemptManager:
             self._finish_looked_up(task, fence, result)
 
     def _finish_looked_up(self, task: TaskId, fence: int, result: Succeeded) -> None:
-        now_ms = self._ports.clock.wall_ms()
-        annotated = self._recovery_precomputer.annotate(result.staged, self._peer.machine)
-        staged = self._priority_offsets.annotate(annotated, self._peer.machine, now_ms)
-        lookup = look_up_submission(self._peer, staged)
+        staged = self._annotator.annotate(result.staged)
+        lookup = look_up_submission(self._replica, staged)
         if isinstance(lookup, Refused):
             self._fail_staged(task, fence, lookup)
             return
@@ -387,7 +365,9 @@ class AttemptManager:
             elif isinstance(outcome, Refused) and outcome.reason == "too_large":
                 self._fail_staged(task, fence, outcome)
 
-        stage = StageTasks(lookup.new_tasks, self._peer.machine.index, lookup.found)  # `apply` reports missing tasks.
+        stage = StageTasks(
+            lookup.new_tasks, self._replica.machine.index, lookup.found
+        )  # `apply` reports missing tasks.
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
@@ -402,8 +382,8 @@ class AttemptManager:
             return (Requeue(result.why),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.why),)
-        record = self._peer.machine.tasks.get(task)
-        plan = None if record is None else self._recovery_planner.plan(self._peer.machine, record, result)
+        record = self._replica.machine.tasks.get(task)
+        plan = None if record is None else self._recovery_planner.plan(self._replica.machine, record, result)
         return (SetError(result.error, None, plan),)
 
     def _finish(
@@ -422,12 +402,12 @@ class AttemptManager:
             self._finishing.discard(attempt)
             then(outcome)
 
-        self._peer.proposer.propose_reserved(Finish(task, fence, ops), self._peer.now() + FINISH_DEADLINE_S, on_outcome)
+        self._replica.propose_reserved(Finish(task, fence, ops), self._replica.now() + FINISH_DEADLINE_S, on_outcome)
 
     def requeue_all(self, reason: str) -> None:
         """Requeue every task that is running on this peer. This does not count as a failure."""
         for task, fence in list(self._held.items()):
-            record = self._peer.machine.tasks.get(task)
+            record = self._replica.machine.tasks.get(task)
             runs = record is not None and record.state is State.RUNNING and record.fence == fence
             if runs and (task, fence) not in self._finishing:
                 self._finish(task, fence, (Requeue(reason),))
@@ -435,7 +415,7 @@ class AttemptManager:
     def on_lease_lost(self) -> None:
         """Notify the running handlers and the island that the session can no longer be trusted."""
         self._ports.work.notify_lease_lost()
-        self._peer.island.on_lease_lost(self._held)
+        self.island.on_lease_lost(self._held)
 
     def requeue_unfinished(self, task: TaskId, fence: int) -> None:
         """Requeue an attempt that continued during a partition but produced no result."""
@@ -450,11 +430,11 @@ class AttemptManager:
         current = {
             task.id: task
             for task in machine.running_on(self._settings.me)
-            if task.state is State.RUNNING and task.incarnation == self._peer.proposer.incarnation
+            if task.state is State.RUNNING and task.incarnation == self._replica.proposer.incarnation
         }
         for task_id, fence in list(self._held.items()):
             task = current.pop(task_id, None)
-            if (task is None or task.fence != fence) and not self._peer.island.is_continued(task_id, fence):
+            if (task is None or task.fence != fence) and not self.island.is_continued(task_id, fence):
                 self._ports.work.cancel(task_id, fence)
         for task in current.values():
             if (task.id, task.fence) not in self._finishing:

@@ -6,18 +6,10 @@ Invariants:
 - Running attempts may finish until the deadline. They are then requeued without counting as failures.
 """
 
-from typing import Protocol
-
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.settings import PeerSettings
-
-
-class Surroundings(Protocol):
-    settings: PeerSettings
-    machine: StateMachine
-    attempts: AttemptManager
+from quorate.consensus.replica.replica import Replica
 
 
 def is_drained(machine: StateMachine, peer: PeerId) -> bool:
@@ -26,11 +18,11 @@ def is_drained(machine: StateMachine, peer: PeerId) -> bool:
     return paused is not None and paused.drain_deadline is not None
 
 
-def enforce_drain_deadline(peer: Surroundings) -> None:
+def enforce_drain_deadline(replica: Replica, attempts: AttemptManager) -> None:
     """Requeue this peer's attempts if its drain deadline has passed."""
-    paused = peer.machine.pauses.get(("peer", peer.settings.me))
-    if paused is not None and paused.drain_deadline is not None and peer.machine.elapsed >= paused.drain_deadline:
-        peer.attempts.requeue_all("the peer is drained")
+    paused = replica.machine.pauses.get(("peer", replica.settings.me))
+    if paused is not None and paused.drain_deadline is not None and replica.machine.elapsed >= paused.drain_deadline:
+        attempts.requeue_all("the peer is drained")
 
 
 def peer_state(machine: StateMachine, peer: PeerId, leader: PeerId | None) -> str:

@@ -9,11 +9,10 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, TakeItem
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
@@ -26,22 +25,9 @@ from quorate.consensus.protocol.handler_rpc import (
     RpcResponse,
     ValueReply,
 )
-from quorate.consensus.replica.proposer import Proposer
-from quorate.consensus.replica.reads import ReadReply
-from quorate.consensus.replica.ticker import Ticker
-from quorate.consensus.replica.waiters import CoordinationWaiters, WaitResult
+from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.waiters import WaitResult
 from quorate.scheduling.model.task import Retry
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    machine: StateMachine
-    proposer: Proposer
-    waiters: CoordinationWaiters
-
-    def now(self) -> float: ...
-
-    def read(self, deadline: float, reply: ReadReply) -> None: ...
 
 
 class PendingPoll(NamedTuple):
@@ -55,16 +41,16 @@ class PendingPoll(NamedTuple):
 class HandlerRpcService:
     """Translates handler requests into reads and proposals."""
 
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
         self._polls: deque[PendingPoll] = deque()
         """Pending long polls, ordered by expiry time."""
 
     def handle(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Handle a request. `reply` is called exactly once."""
-        deadline = self._peer.now() + RPC_TIMEOUT_S
+        deadline = self._replica.now() + RPC_TIMEOUT_S
         if isinstance(request, GetValue):
-            self._peer.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
+            self._replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
             return
 
         if isinstance(request, AwaitGrant):
@@ -82,7 +68,7 @@ class HandlerRpcService:
         def on_outcome(outcome: Outcome, _index: int) -> None:
             reply(outcome)
 
-        self._peer.proposer.propose_reserved(request, deadline, on_outcome)
+        self._replica.propose_reserved(request, deadline, on_outcome)
 
     def _await_grant(self, request: int, reply: Callable[[RpcResponse], None]) -> None:
         unanswered = [reply]
@@ -92,15 +78,15 @@ class HandlerRpcService:
             if unanswered:
                 unanswered.pop()(response)
 
-        stop = self._peer.waiters.wait(request, lambda result: respond(self._grant_response(request, result)))
+        stop = self._replica.waiters.wait(request, lambda result: respond(self._grant_response(request, result)))
         if unanswered:
-            self._polls.append(PendingPoll(self._peer.now() + GRANT_POLL_S, stop, respond))
-            self._peer.ticker.request_tick()
+            self._polls.append(PendingPoll(self._replica.now() + GRANT_POLL_S, stop, respond))
+            self._replica.ticker.request_tick()
 
     def _grant_response(self, request: int, result: WaitResult) -> RpcResponse:
         if result.kind != "granted":
             return Refused(result.kind, result.detail)
-        return Done([str(holder.fence) for holder in self._peer.machine.coordination.tickets_of(request)])
+        return Done([str(holder.fence) for holder in self._replica.machine.coordination.tickets_of(request)])
 
     def step(self, now: float) -> None:
         while self._polls and self._polls[0].until <= now:
@@ -112,17 +98,17 @@ class HandlerRpcService:
         return self._polls[0].until if self._polls else float("inf")
 
     def _is_idle(self, request: TakeItem) -> bool:
-        return not request.done and self._peer.machine.groups.work_queue_is_idle(request.task)
+        return not request.done and self._replica.machine.groups.work_queue_is_idle(request.task)
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
-        machine = self._peer.machine
+        machine = self._replica.machine
         handler, namespace = machine.handlers.get(request.handler), machine.namespaces.get(request.namespace)
         retry = _retry(namespace.retry) if namespace is not None and namespace.retry else None
         declared = None if handler is None else handler.declared
         return DefaultsReply(declared, retry, machine.configs.get(request.config))
 
     def _get_value(self, request: GetValue) -> ValueReply:
-        record = self._peer.machine.kv.value(request.namespace, request.key)
+        record = self._replica.machine.kv.value(request.namespace, request.key)
         return ValueReply(None, 0) if record is None else ValueReply(record.value, record.version)
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.protocol.commands import Command, PlannedRecovery, SetPriority, SetSchedule, TriggerSchedule
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.options import PrecomputedRecovery, StateMachineFailure
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import Failed, NewTask, Task, TaskError, TaskId, TaskOptions
@@ -273,3 +274,22 @@ def _evaluate_safely(policy: PriorityPolicy, inputs: PriorityInputs) -> int | No
     # A faulty plugin must not cause a submission to be rejected.
     except Exception:  # noqa: BLE001
         return None
+
+
+class TaskAnnotator:
+    """Adds the decisions of this peer's recovery and priority plugins to tasks and commands."""
+
+    def __init__(self, replica: Replica) -> None:
+        settings = replica.settings
+        self._replica = replica
+        self._recovery = RecoveryPrecomputer(settings.recoveries)
+        self.priority_offsets = PriorityOffsets(settings.policy, settings.policies)
+
+    def annotate(self, tasks: Sequence[NewTask]) -> tuple[NewTask, ...]:
+        machine, now_ms = self._replica.machine, self._replica.ports.clock.wall_ms()
+        return self.priority_offsets.annotate(self._recovery.annotate(tasks, machine), machine, now_ms)
+
+    def annotate_command(self, command: Command) -> Command:
+        machine, now_ms = self._replica.machine, self._replica.ports.clock.wall_ms()
+        command = self._recovery.annotate_command(command, machine)
+        return self.priority_offsets.annotate_command(command, machine, now_ms)

@@ -9,12 +9,10 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from quorate.consensus.execution.load import LoadMeter
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     CloseSession,
     Command,
@@ -25,38 +23,24 @@ from quorate.consensus.protocol.commands import (
     Refused,
     RenewSession,
 )
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
 
 RETRY_S = 0.1
 """The delay before retrying a failed attempt to open the session."""
 
 
-class Holding(Protocol):
-    def on_lease_lost(self) -> None: ...
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    ports: Ports
-    proposer: Proposer
-    meter: LoadMeter
-
-    @property
-    def attempts(self) -> Holding: ...
-
-
 class Proctor:
     """Opens and renews the session, and reports when its lease is lost."""
 
-    def __init__(self, peer: Surroundings, superseded: Callable[[], None] = lambda: None) -> None:
-        self._peer = peer
-        self._settings = peer.settings
-        self._superseded = superseded
+    on_lease_lost: Callable[[], None]
+    """Set by `Peer`."""
+
+    def __init__(self, replica: Replica, meter: LoadMeter) -> None:
+        self._replica = replica
+        self._meter = meter
+        self._settings = replica.settings
+        self._incarnation = IncarnationAdvancer(replica)
         self._had_session = False
         self._open = False
         self._in_flight = False
@@ -78,7 +62,7 @@ class Proctor:
         self._slots = info.slots
         self._open = False
         self._next_at = float("-inf")
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
 
     def resend_descriptor(self) -> None:
         """Propose the descriptor again after a feature level change, because newer fields may have been omitted."""
@@ -106,7 +90,7 @@ class Proctor:
         """Set the slot count. An increase is proposed immediately, and a decrease with the next renewal."""
         if slots > self._slots:
             self._next_at = min(self._next_at, now)
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
         self._slots = slots
 
     def step(self, now: float) -> None:
@@ -125,16 +109,16 @@ class Proctor:
         assert self._info is not None
         me, ttl_ms = self._settings.me, int(self._settings.session_ttl_s * 1000)
         if self._open:
-            return RenewSession(me, self._peer.proposer.incarnation, self._slots, self._peer.meter.load(now))
-        return OpenSession(me, self._peer.proposer.incarnation, ttl_ms, self._info)
+            return RenewSession(me, self._replica.proposer.incarnation, self._slots, self._meter.load(now))
+        return OpenSession(me, self._replica.proposer.incarnation, ttl_ms, self._info)
 
     def _propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        self._peer.ports.failpoints.hit("session.renew")
-        self._peer.proposer.propose_reserved(command, deadline, reply)
+        self._replica.ports.failpoints.hit("session.renew")
+        self._replica.propose_reserved(command, deadline, reply)
 
     def _notify_lease_lost(self) -> None:
-        self._peer.ports.failpoints.hit("session.lost")
-        self._peer.attempts.on_lease_lost()
+        self._replica.ports.failpoints.hit("session.lost")
+        self.on_lease_lost()
 
     def _on_outcome(self, outcome: Outcome, sent_at: float, sent_info: PeerDescriptor | None) -> None:
         self._in_flight = False
@@ -147,13 +131,13 @@ class Proctor:
             self._open = False
             self._next_at = sent_at + RETRY_S
             if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self._had_session:
-                self._superseded()
-        self._peer.ticker.request_tick_at(self.wake_at())
+                self._incarnation.advance()
+        self._replica.ticker.request_tick_at(self.wake_at())
 
     def close(self, deadline: float, reply: Reply) -> None:
         """Close the session gracefully, which requeues its attempts without counting a peer failure."""
         self._closing = True
-        self._propose(CloseSession(self._settings.me, self._peer.proposer.incarnation), deadline, reply)
+        self._propose(CloseSession(self._settings.me, self._replica.proposer.incarnation), deadline, reply)
 
     def wake_at(self) -> float:
         if self._info is None or self._closing:
@@ -166,13 +150,6 @@ JUMP_BITS = 16
 """The size of the random jump, which avoids unrecorded incarnations of the old disk and those of another new disk."""
 
 
-class IncarnationDependencies(Protocol):
-    machine: StateMachine
-    ports: Ports
-    proposer: Proposer
-    raft: Raft
-
-
 class IncarnationAdvancer:
     """Raises this peer's incarnation if the cluster has already seen a higher one.
 
@@ -183,14 +160,14 @@ class IncarnationAdvancer:
     number is durable before it is used.
     """
 
-    def __init__(self, peer: IncarnationDependencies) -> None:
-        self._peer = peer
-        self._chosen = peer.proposer.incarnation
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._chosen = replica.proposer.incarnation
 
     def advance(self) -> None:
-        peer = self._peer
-        newest = peer.machine.latest_incarnation(peer.proposer.me)
+        replica = self._replica
+        newest = replica.machine.latest_incarnation(replica.proposer.me)
         if newest <= self._chosen:
             return  # The new incarnation is still being flushed.
-        chosen = self._chosen = newest + (1 << JUMP_BITS) + peer.ports.entropy.getrandbits(JUMP_BITS)
-        peer.raft.advance_incarnation(chosen, lambda: peer.proposer.change_incarnation(chosen))
+        chosen = self._chosen = newest + (1 << JUMP_BITS) + replica.ports.entropy.getrandbits(JUMP_BITS)
+        replica.raft.advance_incarnation(chosen, lambda: replica.proposer.change_incarnation(chosen))

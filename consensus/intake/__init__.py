@@ -1,0 +1,1 @@
+"""Client writes: task and group submissions, manual retries and session keepalives."""

@@ -5,79 +5,59 @@ Invariant: as in `intake/tasks.py`, history lookups happen here and their result
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
 
 import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.execution.plugins import PriorityOffsets, RecoveryPrecomputer
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.tasks.groups import reject_purged_key
 from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, RetryGroup, RetryTask, SubmitGroup
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.replica.history import find_group_by_key, look_up_ended, look_up_submission
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.reads import ReadReply
+from quorate.consensus.replica.lookup import find_group_by_key, look_up_ended, look_up_submission
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.group import NewGroup, attach_group_key, first_task_key
-from quorate.scheduling.model.task import NewTask, Task, TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_RETRIES_PER_COMMAND = 10_000
 """The maximum number of members that one request retries. Repeat the request to retry more."""
 
 
-class Surroundings(Protocol):
-    machine: StateMachine
-    proposer: Proposer
-    attempts: AttemptManager
-    ports: Ports
-    submitter: TaskSubmitter
-    priority_offsets: PriorityOffsets
-    recovery_precomputer: RecoveryPrecomputer
-
-    def now(self) -> float: ...
-
-    def read(self, deadline: float, reply: ReadReply) -> None: ...
-
-    def find(self, task: TaskId) -> Task | None: ...
-
-    def reject_write_if_unavailable(self, reply: Reply) -> bool: ...
-
-    def reject_submission_if_unavailable(self, reply: Reply) -> bool: ...
-
-
 class GroupSubmitter:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(
+        self, replica: Replica, attempts: AttemptManager, annotator: TaskAnnotator, submitter: TaskSubmitter
+    ) -> None:
+        self._replica = replica
+        self._attempts = attempts
+        self._annotator = annotator
+        self._submitter = submitter
 
     def submit(
         self, group: NewGroup, tasks: Sequence[NewTask], items: Sequence[bytes], deadline: float, reply: Reply
     ) -> None:
         """Atomically submit a group and its initial tasks. The result is the ID of the new or existing group."""
-        if self._peer.reject_submission_if_unavailable(reply):
+        if self._replica.reject_submission_if_unavailable(reply):
             return
-        peer = self._peer
-        annotated = peer.recovery_precomputer.annotate(attach_group_key(group, tasks), peer.machine)
-        prioritized = peer.priority_offsets.annotate(annotated, peer.machine, peer.ports.clock.wall_ms())
-        proceed = partial(self._submit, group, prioritized, tuple(items), deadline, reply)
-        self._peer.submitter.with_history(deadline, reply, proceed)
+        annotated = self._annotator.annotate(attach_group_key(group, tasks))
+        proceed = partial(self._submit, group, annotated, tuple(items), deadline, reply)
+        self._submitter.with_history(deadline, reply, proceed)
 
     def retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
         """Retry the failed and cancelled members of a group."""
-        if not self._peer.reject_write_if_unavailable(reply):
+        if not self._replica.reject_write_if_unavailable(reply):
             proceed = partial(self._retry, group, deadline, reply)
-            self._peer.submitter.with_history(deadline, reply, proceed)
+            self._submitter.with_history(deadline, reply, proceed)
 
     def _submit(
         self, group: NewGroup, tasks: tuple[NewTask, ...], items: tuple[bytes, ...], deadline: float, reply: Reply
     ) -> None:
-        peer = self._peer
-        if _is_key_in_state(peer, group):
+        replica = self._replica
+        if _is_key_in_state(replica, group):
             # The state machine has the key, so no history lookup is needed.
             self._propose(SubmitGroup(group, tasks, 0, (), items), deadline, reply)
-        elif group.key and find_group_by_key(peer, group) is not None:
+        elif group.key and find_group_by_key(replica, group) is not None:
             # This replica may not yet have applied the group's creation or the purge of its first task.
-            peer.read(deadline, partial(self._submit_after_read, group, tasks, items, deadline, reply))
+            replica.read(deadline, partial(self._submit_after_read, group, tasks, items, deadline, reply))
         else:
             self._look_up(group, tasks, items, deadline, reply)
 
@@ -90,12 +70,12 @@ class GroupSubmitter:
         reply: Reply,
         confirmed: int | None,
     ) -> None:
-        peer = self._peer
-        first = find_group_by_key(peer, group)
+        replica = self._replica
+        first = find_group_by_key(replica, group)
         if confirmed is None:
             detail = "its key is known here, and no majority told in time what became of its group; ask again"
             reply(Refused("no_quorum", detail), 0)
-        elif first is None or _is_key_in_state(peer, group):
+        elif first is None or _is_key_in_state(replica, group):
             self._submit(group, tasks, items, deadline, reply)
         else:
             reply(reject_purged_key(group, first.id, first.digest), 0)
@@ -103,64 +83,64 @@ class GroupSubmitter:
     def _look_up(
         self, group: NewGroup, tasks: tuple[NewTask, ...], items: tuple[bytes, ...], deadline: float, reply: Reply
     ) -> None:
-        lookup = look_up_submission(self._peer, tasks)
+        lookup = look_up_submission(self._replica, tasks)
         if isinstance(lookup, Refused):
             reply(lookup, 0)
             return
-        self._propose(SubmitGroup(group, tasks, self._peer.machine.index, lookup.found, items), deadline, reply)
+        self._propose(SubmitGroup(group, tasks, self._replica.machine.index, lookup.found, items), deadline, reply)
 
     def _propose(self, command: SubmitGroup, deadline: float, reply: Reply) -> None:
-        peer, group = self._peer, command.group
+        replica, group = self._replica, command.group
 
         def on_outcome(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and peer.now() < deadline:
+            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and replica.now() < deadline:
                 self._submit(group, command.tasks, command.items, deadline, reply)
                 return
             reply(outcome, index)
 
-        peer.proposer.propose(command, deadline, on_outcome)
-        peer.attempts.claim_with_submission(command.tasks)
+        replica.propose(command, deadline, on_outcome)
+        self._attempts.claim_with_submission(command.tasks)
 
     def _retry(self, group: TaskId, deadline: float, reply: Reply) -> None:
-        peer = self._peer
-        unsuccessful = peer.machine.groups.unsuccessful(group, MAX_RETRIES_PER_COMMAND)
+        replica = self._replica
+        unsuccessful = replica.machine.groups.unsuccessful(group, MAX_RETRIES_PER_COMMAND)
         if not unsuccessful:
-            reply(_nothing_to_retry(peer, group), peer.machine.index)
+            reply(_nothing_to_retry(replica, group), replica.machine.index)
             return
-        retries = [retry for member in unsuccessful if (retry := _retry_command(peer, member)) is not None]
+        retries = [retry for member in unsuccessful if (retry := _retry_command(replica, member)) is not None]
 
         def on_outcome(outcome: Outcome, index: int) -> None:
             is_stale = isinstance(outcome, Done) and "stale_lookup" in outcome.value
-            if is_stale and peer.now() < deadline:
+            if is_stale and replica.now() < deadline:
                 self._retry(group, deadline, reply)
                 return
             reply(outcome, index)
 
-        peer.proposer.propose(RetryGroup(group, tuple(retries)), deadline, on_outcome)
+        replica.propose(RetryGroup(group, tuple(retries)), deadline, on_outcome)
 
 
-def _is_key_in_state(peer: Surroundings, group: NewGroup) -> bool:
+def _is_key_in_state(replica: Replica, group: NewGroup) -> bool:
     if not group.key:
         return False
-    machine = peer.machine
+    machine = replica.machine
     return (
         machine.groups.by_key(group.namespace, group.key) is not None
         or machine.by_key(group.namespace, first_task_key(group.key)) is not None
     )
 
 
-def _retry_command(peer: Surroundings, member: TaskId) -> RetryTask | None:
-    record = peer.find(member)
+def _retry_command(replica: Replica, member: TaskId) -> RetryTask | None:
+    record = replica.find(member)
     if record is None:
         return None
-    tombstone = peer.machine.tombstones.get(member)
+    tombstone = replica.machine.tombstones.get(member)
     is_known = tombstone is not None and tombstone.packed
-    found, _missing = look_up_ended(peer, record.after)
-    return RetryTask(member, b"" if is_known else msgspec.msgpack.encode(record), peer.machine.index, found)
+    found, _missing = look_up_ended(replica, record.after)
+    return RetryTask(member, b"" if is_known else msgspec.msgpack.encode(record), replica.machine.index, found)
 
 
-def _nothing_to_retry(peer: Surroundings, group: TaskId) -> Refused:
-    known = peer.machine.groups.get(group)
+def _nothing_to_retry(replica: Replica, group: TaskId) -> Refused:
+    known = replica.machine.groups.get(group)
     if known is None:
         return Refused("not_found", f"there is no group {group}")
     return Refused("not_failed", f"no member of group {group} has failed or was cancelled")

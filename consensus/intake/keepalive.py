@@ -8,25 +8,17 @@ Invariants:
   not affect other clients.
 """
 
-from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count, islice
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, RenewClientSessions, Unknown
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
 
 MAX_BATCH = 1_000
 NOT_SENT = Refused("no_quorum", "earlier life signs got no answer from a majority until the deadline; nothing was done")
 UNANSWERED = Unknown("no answer from the cluster within the deadline")
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    proposer: Proposer
-
-    def reject_write_if_unavailable(self, reply: Reply) -> bool: ...
 
 
 class PendingKeepalive(NamedTuple):
@@ -36,9 +28,9 @@ class PendingKeepalive(NamedTuple):
 
 
 class KeepaliveBatcher:
-    def __init__(self, peer: Surroundings, hit: Callable[[str], None]) -> None:
-        self._peer = peer
-        self._hit = hit
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._hit = replica.ports.failpoints.hit
         self._numbers = count()
         self._waiting: dict[int, PendingKeepalive] = {}
         """The keepalives for the next operation, in arrival order."""
@@ -49,12 +41,12 @@ class KeepaliveBatcher:
 
     def renew(self, session: str, deadline: float, reply: Reply) -> None:
         """Renew a client session. The request is rejected with `no_session` if the session has ended."""
-        if self._peer.reject_write_if_unavailable(reply):
+        if self._replica.reject_write_if_unavailable(reply):
             return
         number = next(self._numbers)
         self._waiting[number] = PendingKeepalive(session, deadline, reply)
         heappush(self._deadlines, (deadline, number))
-        self._peer.ticker.request_tick_at(deadline)
+        self._replica.ticker.request_tick_at(deadline)
         if not self._in_flight:
             self._send()
 
@@ -75,7 +67,7 @@ class KeepaliveBatcher:
         self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_BATCH))}
         self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())
         sessions = tuple(dict.fromkeys(keepalive.session for keepalive in self._in_flight.values()))
-        self._peer.proposer.propose_reserved(RenewClientSessions(sessions), self._in_flight_deadline, self._on_outcome)
+        self._replica.propose_reserved(RenewClientSessions(sessions), self._in_flight_deadline, self._on_outcome)
 
     def _on_outcome(self, outcome: Outcome, index: int) -> None:
         sent, self._in_flight = self._in_flight, {}

@@ -6,39 +6,19 @@ machine rejects the command with `stale_lookup` and the lookup is repeated.
 """
 
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Done, IdempotentCommand, Outcome, Refused, RetryTask, Submit
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.replica.history import look_up_ended, look_up_submission
-from quorate.consensus.replica.proposer import Proposer, Reply
-from quorate.consensus.replica.reads import ReadReply
-from quorate.consensus.replica.ticker import Ticker
-from quorate.scheduling.model.task import NewTask, Task, TaskId
+from quorate.consensus.replica.lookup import look_up_ended, look_up_submission
+from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_DEFERRED = 1_000
 """The maximum number of requests that can wait for the history backfill."""
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    machine: StateMachine
-    proposer: Proposer
-    attempts: AttemptManager
-    ports: Ports
-
-    @property
-    def history_complete(self) -> bool: ...
-
-    def read(self, deadline: float, reply: ReadReply) -> None: ...
-
-    def now(self) -> float: ...
-
-    def find(self, task: TaskId) -> Task | None: ...
 
 
 class DeferredRequest(NamedTuple):
@@ -48,21 +28,22 @@ class DeferredRequest(NamedTuple):
 
 
 class TaskSubmitter:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica, attempts: AttemptManager) -> None:
+        self._replica = replica
+        self._attempts = attempts
         self._deferred: list[DeferredRequest] = []
 
     def step(self, now: float) -> None:
         if not self._deferred:
             return
-        if self._peer.history_complete:
+        if self._replica.history_complete:
             deferred, self._deferred = self._deferred, []
             for item in deferred:
                 item.proceed()
             return
         expired = [item for item in self._deferred if item.deadline <= now]
         self._deferred = [item for item in self._deferred if item.deadline > now]
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
         for item in expired:
             item.reply(_HISTORY_INCOMPLETE, 0)
 
@@ -71,13 +52,13 @@ class TaskSubmitter:
 
     def with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` once the local history is complete, or reject the request at its deadline."""
-        if self._peer.history_complete:
+        if self._replica.history_complete:
             proceed()
         elif len(self._deferred) >= MAX_DEFERRED:
             reply(_HISTORY_INCOMPLETE, 0)
         else:
             self._deferred.append(DeferredRequest(deadline, proceed, reply))
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
 
     # --- submissions
 
@@ -85,11 +66,11 @@ class TaskSubmitter:
         if any(task.key or task.after for task in tasks):
             self.with_history(deadline, reply, lambda: self._look_up_and_submit(tasks, deadline, reply))
             return
-        self._peer.proposer.propose(Submit(tasks), deadline, reply)
-        self._peer.attempts.claim_with_submission(tasks)
+        self._replica.propose(Submit(tasks), deadline, reply)
+        self._attempts.claim_with_submission(tasks)
 
     def _look_up_and_submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
-        lookup = look_up_submission(self._peer, tasks)
+        lookup = look_up_submission(self._replica, tasks)
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
             # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
             self._after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
@@ -97,7 +78,7 @@ class TaskSubmitter:
             self._submit_looked_up(tasks, deadline, reply)
 
     def _submit_looked_up(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
-        lookup = look_up_submission(self._peer, tasks)
+        lookup = look_up_submission(self._replica, tasks)
         if isinstance(lookup, Refused):
             reply(lookup, 0)
             return
@@ -107,12 +88,12 @@ class TaskSubmitter:
             return
         if not lookup.new_tasks:
             # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
-            known_index = max(self._peer.machine.index, self._peer.ports.history.readable_index())
+            known_index = max(self._replica.machine.index, self._replica.ports.history.readable_index())
             reply(Done([lookup.duplicates[task.id] for task in tasks]), known_index)
             return
 
         def on_outcome(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._peer.now() < deadline:
+            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
                 self._look_up_and_submit(tasks, deadline, reply)
                 return
             if isinstance(outcome, Done):
@@ -120,9 +101,9 @@ class TaskSubmitter:
                 outcome = Done([lookup.duplicates.get(task.id) or ids[task.id] for task in tasks])
             reply(outcome, index)
 
-        submit = Submit(lookup.new_tasks, self._peer.machine.index, lookup.found)
-        self._peer.proposer.propose(submit, deadline, on_outcome)
-        self._peer.attempts.claim_with_submission(lookup.new_tasks)
+        submit = Submit(lookup.new_tasks, self._replica.machine.index, lookup.found)
+        self._replica.propose(submit, deadline, on_outcome)
+        self._attempts.claim_with_submission(lookup.new_tasks)
 
     def _after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` after a linearizable read has brought this replica up to date."""
@@ -133,7 +114,7 @@ class TaskSubmitter:
             else:
                 proceed()
 
-        self._peer.read(deadline, on_read)
+        self._replica.read(deadline, on_read)
 
     # --- manual retries
 
@@ -141,30 +122,30 @@ class TaskSubmitter:
         self.with_history(deadline, reply, lambda: self._look_up_and_retry(task, key, deadline, reply))
 
     def _look_up_and_retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
-        if self._peer.find(task) is None:
+        if self._replica.find(task) is None:
             self._after_read(deadline, reply, lambda: self._retry_looked_up(task, key, deadline, reply))
         else:
             self._retry_looked_up(task, key, deadline, reply)
 
     def _retry_looked_up(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
-        record = self._peer.find(task)
+        record = self._replica.find(task)
         if record is None:
             reply(Refused("not_found", f"there is no task {task}"), 0)
             return
 
         def on_outcome(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._peer.now() < deadline:
+            if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
                 self._look_up_and_retry(task, key, deadline, reply)
                 return
             reply(outcome, index)
 
-        tombstone = self._peer.machine.tombstones.get(task)
-        known = task in self._peer.machine.tasks or (tombstone is not None and tombstone.packed)
+        tombstone = self._replica.machine.tombstones.get(task)
+        known = task in self._replica.machine.tasks or (tombstone is not None and tombstone.packed)
         data = b"" if known else msgspec.msgpack.encode(record)
-        found, _missing = look_up_ended(self._peer, record.after)  # `apply` reports missing tasks.
-        retry = RetryTask(task, data, self._peer.machine.index, found)
+        found, _missing = look_up_ended(self._replica, record.after)  # `apply` reports missing tasks.
+        retry = RetryTask(task, data, self._replica.machine.index, found)
         command = IdempotentCommand(key, msgspec.msgpack.encode(retry)) if key else retry
-        self._peer.proposer.propose(command, deadline, on_outcome)
+        self._replica.propose(command, deadline, on_outcome)
 
 
 _HISTORY_INCOMPLETE = Refused(

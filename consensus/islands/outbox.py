@@ -10,16 +10,17 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Literal, Protocol
 from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
-from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Ports, Remove, Rename, Sync, Write
+from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Remove, Rename, Sync, Write
 from quorate.consensus.replica.proposer import Reply
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
 
 PREFIX = "outbox-"
@@ -78,21 +79,7 @@ class OutboxEntry(msgspec.Struct, array_like=True):
     reason: str = ""
 
 
-class Raft(Protocol):
-    @property
-    def leader(self) -> str | None: ...
-
-    @property
-    def leader_contact(self) -> float: ...
-
-    def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None: ...
-
-
-class Submitting(Protocol):
-    def submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None: ...
-
-
-class Island(Protocol):
+class OutboxHooks(Protocol):
     """Callbacks for outbox tasks that may run offline before they are delivered."""
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
@@ -101,29 +88,15 @@ class Island(Protocol):
     def on_accepted(self, tasks: Iterable[NewTask]) -> None: ...
 
 
-class Surroundings(Protocol):
-    ticker: Ticker
-
-    @property
-    def island(self) -> Island: ...
-
-    @property
-    def ports(self) -> Ports: ...
-
-    @property
-    def raft(self) -> Raft: ...
-
-    @property
-    def submitter(self) -> Submitting: ...
-
-    def now(self) -> float: ...
-
-    def reject_submission_if_unavailable(self, reply: Reply) -> bool: ...
-
-
 class Outbox:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    """A durable local queue of submissions."""
+
+    island: OutboxHooks
+    """Set by `Peer`."""
+
+    def __init__(self, replica: Replica, submitter: TaskSubmitter) -> None:
+        self._replica = replica
+        self._submitter = submitter
         self.entries: dict[int, OutboxEntry] = {}
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
@@ -141,11 +114,11 @@ class Outbox:
         self._full_until: dict[str, float] = {}
         """The retry time of each namespace that is over its quota."""
         self._last = 0
-        if LAST in peer.ports.disk.names():
-            self._last = int(peer.ports.disk.read(LAST))
-        for name in sorted(peer.ports.disk.names()):
+        if LAST in replica.ports.disk.names():
+            self._last = int(replica.ports.disk.read(LAST))
+        for name in sorted(replica.ports.disk.names()):
             if name.startswith(PREFIX) and not name.endswith(".tmp"):
-                self._read(peer.ports.disk, name)
+                self._read(replica.ports.disk, name)
 
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
@@ -158,7 +131,7 @@ class Outbox:
 
     def _enqueue(self, entry: OutboxEntry) -> None:
         self._waiting.append(entry.number)
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
         self._tasks.update({task.id: task for task in entry.tasks})
 
     def _dequeue(self, entry: OutboxEntry) -> None:
@@ -185,15 +158,15 @@ class Outbox:
     # --- accepting
     def accept(self, tasks: Sequence[NewTask], reply: Reply) -> None:
         """Store a submission, and reply with its entry number once it is durable."""
-        if self._peer.reject_submission_if_unavailable(reply):
+        if self._replica.reject_submission_if_unavailable(reply):
             return
         duplicate = self._find_duplicate(tasks)
         if duplicate is not None:
-            self._peer.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
+            self._replica.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
             return
         keyed = tuple([task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}") for task in tasks])
         ids = tuple([task.id for task in keyed])
-        entry = OutboxEntry(self._last + 1, self._peer.ports.clock.wall_ms(), keyed, ids)
+        entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids)
         data = _encode_entry(entry)
         if len(self._waiting) >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
             detail = f"{len(self._waiting):,} requests wait in this peer's outbox, {self.size_bytes:,} bytes"
@@ -205,10 +178,10 @@ class Outbox:
         def on_durable() -> None:
             self._enqueue(entry)
             reply(Done([str(entry.number)]), 0)
-            self._peer.island.on_accepted(entry.tasks)
+            self.island.on_accepted(entry.tasks)
 
-        self._peer.ports.failpoints.hit("letter.keep")
-        self._peer.raft.write_durably(_write_entry(entry.number, data), on_durable)
+        self._replica.ports.failpoints.hit("letter.keep")
+        self._replica.raft.write_durably(_write_entry(entry.number, data), on_durable)
 
     def _find_duplicate(self, tasks: Sequence[NewTask]) -> int | None:
         """Return the number of a waiting entry with the same idempotency keys and contents."""
@@ -228,7 +201,7 @@ class Outbox:
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
             return
-        if self._peer.raft.leader is None or now - self._peer.raft.leader_contact > MAX_LEADER_SILENCE_S:
+        if self._replica.raft.leader is None or now - self._replica.raft.leader_contact > MAX_LEADER_SILENCE_S:
             self._pause_until = now + PAUSE_S
             return
         number = next((number for number in self._waiting if self._can_send(self.entries[number], now)), None)
@@ -240,25 +213,25 @@ class Outbox:
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._sending = 0
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
             if isinstance(outcome, Refused) and outcome.reason in QUOTA_REJECTIONS:
                 self._back_off_namespaces(entry)
             elif isinstance(outcome, Unknown) or (
                 isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
             ):
-                self._pause_until = self._peer.now() + PAUSE_S
+                self._pause_until = self._replica.now() + PAUSE_S
             else:
                 self._settle(entry, outcome)
 
-        self._peer.submitter.submit(entry.tasks, now + SEND_TIMEOUT_S, on_outcome)
+        self._submitter.submit(entry.tasks, now + SEND_TIMEOUT_S, on_outcome)
 
     def _can_send(self, entry: OutboxEntry, now: float) -> bool:
         if self._full_until and any(self._full_until.get(task.namespace, now) > now for task in entry.tasks):
             return False
-        return not self._peer.island.holds_back(entry.ids)
+        return not self.island.holds_back(entry.ids)
 
     def _back_off_namespaces(self, entry: OutboxEntry) -> None:
-        now = self._peer.now()
+        now = self._replica.now()
         self._full_until = {name: until for name, until in self._full_until.items() if until > now}
         self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
 
@@ -276,9 +249,9 @@ class Outbox:
                 self._settle(entry, Done(list(entry.ids)))
 
     def _settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
-        self._peer.ports.failpoints.hit("letter.taken")
+        self._replica.ports.failpoints.hit("letter.taken")
         self._dequeue(entry)
-        entry.tasks, entry.settled_ms = (), self._peer.ports.clock.wall_ms()
+        entry.tasks, entry.settled_ms = (), self._replica.ports.clock.wall_ms()
         if isinstance(outcome, Done):
             entry.state, entry.task_ids = "taken", tuple(map(TaskId, outcome.value))
         else:
@@ -301,7 +274,7 @@ class Outbox:
                 self._sizes[number] = len(data)
                 ops += _write_entry(number, data)
         self._saving = True
-        self._peer.raft.write_durably([*ops, *self._prune_delivered()], self._on_saved)
+        self._replica.raft.write_durably([*ops, *self._prune_delivered()], self._on_saved)
 
     def _on_saved(self) -> None:
         self._saving = False
@@ -322,10 +295,10 @@ class Outbox:
         if entry is None or self._sending == number:
             return False
         if entry.state == "waiting":
-            if number not in self._waiting or self._peer.island.holds_back(entry.ids):
+            if number not in self._waiting or self.island.holds_back(entry.ids):
                 return False
             self._dequeue(entry)
-        self._peer.raft.write_durably(self._delete(number), _noop)
+        self._replica.raft.write_durably(self._delete(number), _noop)
         return True
 
     def _delete(self, number: int) -> list[DiskOp]:

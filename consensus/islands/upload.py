@@ -7,23 +7,20 @@ Invariants:
 - An episode is deleted locally once all of it is committed.
 """
 
-from collections.abc import Collection, Sequence
-from typing import Protocol
+from collections.abc import Sequence
 
 import msgspec
 
-from quorate.consensus.fsm import StateMachine
-from quorate.consensus.islands.island import Island
+from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.islands.offline_log import EpisodeLog
+from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol.commands import Done, FinishOp, Outcome, Refused, SetError, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Reconcile
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.history import find_finished, look_up_submission
-from quorate.consensus.replica.proposer import MAX_OP_BYTES, Proposer
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
-from quorate.scheduling.model.task import Task, TaskError, TaskId
+from quorate.consensus.replica.lookup import find_finished, look_up_submission
+from quorate.consensus.replica.proposer import MAX_OP_BYTES
+from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.task import TaskError
 
 BATCH_RESULTS = 250
 """The maximum number of results per command. Each blocks every peer's event loop for about 0.1 ms."""
@@ -36,51 +33,27 @@ MAX_LEADER_SILENCE_S = 1.0
 """Uploads start only if a leader or quorum was heard from within this time."""
 
 
-class Settling(Protocol):
-    def mark_reconciled(self, tasks: Collection[TaskId]) -> None: ...
-
-
-class Attempting(Protocol):
-    def on_reconciled(self, task: TaskId, fence: int) -> None: ...
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    machine: StateMachine
-    ports: Ports
-    raft: Raft
-    proposer: Proposer
-    island: Island
-
-    @property
-    def outbox(self) -> Settling: ...
-
-    @property
-    def attempts(self) -> Attempting: ...
-
-    @property
-    def history_complete(self) -> bool: ...
-
-    def now(self) -> float: ...
-
-    def find(self, task: TaskId) -> Task | None: ...
-
-
 class ResultUploader:
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica, attempts: AttemptManager, outbox: Outbox, island: Island) -> None:
+        self._replica = replica
+        self._attempts = attempts
+        self._outbox = outbox
+        self._island = island
         self._in_flight = False
         self._pause_until = float("-inf")
         self.last_rejection = ""
         """The reason why the last upload was rejected, or ""."""
 
     def step(self, now: float) -> None:
-        offline_log = self._peer.island.offline_log
+        offline_log = self._island.offline_log
         if self._in_flight or not offline_log.episodes or now < self._pause_until:
             return
-        raft = self._peer.raft
-        if raft.leader is None or now - raft.leader_contact > MAX_LEADER_SILENCE_S or not self._peer.history_complete:
+        raft = self._replica.raft
+        if (
+            raft.leader is None
+            or now - raft.leader_contact > MAX_LEADER_SILENCE_S
+            or not self._replica.history_complete
+        ):
             self._pause_until = now + PAUSE_S
             return
         for episode in list(offline_log.episodes.values()):
@@ -89,17 +62,17 @@ class ResultUploader:
         self._pause_until = now + PAUSE_S
 
     def wake_at(self) -> float:
-        return self._pause_until if self._peer.island.offline_log.episodes and not self._in_flight else float("inf")
+        return self._pause_until if self._island.offline_log.episodes and not self._in_flight else float("inf")
 
     def _upload(self, episode: EpisodeLog, now: float) -> bool:
         """Propose the next batch of an episode. Return False if there is nothing to upload yet."""
-        island = self._peer.island
+        island = self._island
         is_over = episode is not island.offline_log.current or (bool(episode.healed_ms) and not island.has_pending_work)
         if not episode.results:
             if is_over:
                 island.offline_log.delete(episode)
             return False
-        lookup_index = self._peer.machine.index
+        lookup_index = self._replica.machine.index
         prepared = self._batch(episode.results[episode.uploaded : episode.durable])
         results = episode.results[episode.uploaded : episode.uploaded + len(prepared)]
         last = is_over and episode.uploaded + len(results) == len(episode.results)
@@ -109,14 +82,14 @@ class ResultUploader:
         self._in_flight = True
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
-            self._peer.ports.failpoints.hit("deed.heard")
+            self._replica.ports.failpoints.hit("deed.heard")
             self._in_flight = False
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
             self._on_outcome(episode, results, outcome, last=last)
 
-        header = episode.describe(self._peer.settings.me)
-        self._peer.ports.failpoints.hit("deed.tell")
-        self._peer.proposer.propose(
+        header = episode.describe(self._replica.settings.me)
+        self._replica.ports.failpoints.hit("deed.tell")
+        self._replica.propose(
             Reconcile(header, episode.uploaded, prepared, last, lookup_index), now + UPLOAD_TIMEOUT_S, on_outcome
         )
         return True
@@ -128,18 +101,18 @@ class ResultUploader:
             if isinstance(outcome, Refused) and outcome.reason == "gap":
                 episode.uploaded = 0  # The cluster has discarded this episode's upload position.
             self.last_rejection = f"{outcome.reason}: {outcome.detail}" if isinstance(outcome, Refused) else ""
-            self._pause_until = self._peer.now() + PAUSE_S
+            self._pause_until = self._replica.now() + PAUSE_S
             return
         self.last_rejection = ""
         committed = results[: len(outcome.value)]
         episode.uploaded += len(committed)
         statuses = dict(zip([result.task for result in committed], outcome.value, strict=True))
         for result in committed:
-            self._peer.attempts.on_reconciled(result.task, result.fence)
-        self._peer.outbox.mark_reconciled([task for task, status in statuses.items() if status == "taken"])
+            self._attempts.on_reconciled(result.task, result.fence)
+        self._outbox.mark_reconciled([task for task, status in statuses.items() if status == "taken"])
         if last and len(committed) == len(results):
-            self._peer.ports.failpoints.hit("branch.drop")
-            self._peer.island.offline_log.delete(episode)
+            self._replica.ports.failpoints.hit("branch.drop")
+            self._island.offline_log.delete(episode)
 
     def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
         """Prepare as many leading results as fit in one command, but at least one."""
@@ -160,7 +133,7 @@ class ResultUploader:
 
     def _attach_history(self, result: OfflineResult) -> OfflineResult:
         """Return the result with the history records that the state machine needs to reconcile it."""
-        record = find_finished(self._peer, result.task, result.new)
+        record = find_finished(self._replica, result.task, result.new)
         packed = b"" if record is None else msgspec.msgpack.encode(record)
         return msgspec.structs.replace(result, ops=self._resolve_staged(result.ops), record=packed)
 
@@ -170,10 +143,10 @@ class ResultUploader:
         resolved: list[FinishOp] = []
         for op in ops:
             if isinstance(op, StageTasks):
-                lookup = look_up_submission(self._peer, op.tasks)
+                lookup = look_up_submission(self._replica, op.tasks)
                 if isinstance(lookup, Refused):
                     return (_staging_error(lookup.reason, lookup.detail),)
-                resolved.append(StageTasks(lookup.new_tasks, self._peer.machine.index, lookup.found))
+                resolved.append(StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found))
             else:
                 resolved.append(op)
         return tuple(resolved)

@@ -10,20 +10,15 @@ Invariants:
 """
 
 from functools import lru_cache
-from typing import Protocol
 
 from quorate.consensus.execution.plugins import PriorityOffsets
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
 from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.commands import FireSchedule, Outcome, Refused
-from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.proposer import Proposer
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.cron.calendar import ScheduleRule, jitter_ms, parse_rule
 from quorate.scheduling.cron.calendar import next_ms as following_ms
 from quorate.scheduling.cron.schedule import decide
-from quorate.scheduling.model.task import TaskId
 
 MAX_IN_FLIGHT = 100
 PROPOSAL_TIMEOUT_S = 10.0
@@ -43,22 +38,13 @@ class UnknownZoneError(ValueError):
     """The time zone is not in this peer's database."""
 
 
-class Surroundings(Protocol):
-    machine: StateMachine
-    ports: Ports
-    proposer: Proposer
-    raft: Raft
-    leading: Leader
-    priority_offsets: PriorityOffsets
-
-    def new_id(self) -> TaskId: ...
-
-
 class CronScheduler:
     """Proposes the due occurrences of schedules while this peer is the leader."""
 
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica, leader: Leader, priority_offsets: PriorityOffsets) -> None:
+        self._replica = replica
+        self._leader = leader
+        self._priority_offsets = priority_offsets
         self._in_flight: set[Address] = set()
         """The schedules that have an unanswered proposal."""
         self._backoffs: dict[Address, tuple[float, float]] = {}
@@ -69,42 +55,42 @@ class CronScheduler:
 
     def step(self, now: float) -> None:
         self._now = now
-        if now >= self._retry_stalled_at and self._peer.raft.leading:
+        if now >= self._retry_stalled_at and self._replica.raft.leading:
             self._retry_stalled_at = now + STALLED_RETRY_S
             self._retry_stalled(now)
-        due_ms = self._peer.machine.schedules.next_ms()
-        if due_ms is None or not self._peer.raft.leading or now < self._poll_at:
+        due_ms = self._replica.machine.schedules.next_ms()
+        if due_ms is None or not self._replica.raft.leading or now < self._poll_at:
             return
-        if due_ms > self._peer.leading.wall_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
+        if due_ms > self._leader.wall_ms() or len(self._in_flight) >= MAX_IN_FLIGHT:
             return
-        if not self._peer.leading.is_clock_trusted():
+        if not self._leader.is_clock_trusted():
             self._poll_at = now + POLL_S
             return
-        wall_ms = self._peer.leading.wall_ms()  # The clock check may have changed the skew correction.
+        wall_ms = self._leader.wall_ms()  # The clock check may have changed the skew correction.
         due = []
-        for schedule in self._peer.machine.schedules.due(wall_ms):
+        for schedule in self._replica.machine.schedules.due(wall_ms):
             if schedule.address not in self._in_flight and self._backoff_until(schedule.address) <= now:
                 due.append(schedule)
             if len(due) + len(self._in_flight) >= MAX_IN_FLIGHT:
                 break
         if self._backoffs:
             self._poll_at = now + POLL_S
-            records = self._peer.machine.schedules.records
+            records = self._replica.machine.schedules.records
             self._backoffs = {address: backoff for address, backoff in self._backoffs.items() if address in records}
         for schedule in due:
             self._propose(schedule, wall_ms, now)
 
     def wake_at(self) -> float:
         """Return the time of the next occurrence. A proposal in flight triggers its own step when it is answered."""
-        due_ms = self._peer.machine.schedules.next_ms()
-        if not self._peer.raft.leading:
+        due_ms = self._replica.machine.schedules.next_ms()
+        if not self._replica.raft.leading:
             return float("inf")
         return min(self._retry_stalled_at, self._next_at(due_ms))
 
     def _next_at(self, due_ms: int | None) -> float:
         if due_ms is None:
             return float("inf")
-        wait_ms = due_ms - self._peer.leading.wall_ms()
+        wait_ms = due_ms - self._leader.wall_ms()
         if wait_ms <= 0 and self._in_flight:
             return float("inf")
         return max(self._now + max(0, wait_ms) / 1000, self._poll_at)
@@ -130,14 +116,14 @@ class CronScheduler:
             else:
                 self._backoffs.pop(address, None)
 
-        self._peer.proposer.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
+        self._replica.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _retry_stalled(self, now: float) -> None:
         """Restart stalled schedules from their last occurrence.
 
         Missed occurrences are caught up as after any outage.
         """
-        for schedule in self._peer.machine.schedules.stuck():
+        for schedule in self._replica.machine.schedules.stuck():
             next_ms = self._next_after_last(schedule)
             if next_ms is None or schedule.address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
                 continue
@@ -147,11 +133,11 @@ class CronScheduler:
             def on_outcome(_outcome: Outcome, _index: int, address: Address = address) -> None:
                 self._in_flight.discard(address)
 
-            command = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._peer.new_id())
-            self._peer.proposer.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
+            command = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._replica.new_id())
+            self._replica.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
-        zone = self._peer.ports.zones(schedule.spec.zone)
+        zone = self._replica.ports.zones(schedule.spec.zone)
         try:
             return None if zone is None else following_ms(_parse_cached(schedule.spec.rule), zone, schedule.last_ms)
         except ValueError:
@@ -161,17 +147,17 @@ class CronScheduler:
         spec, (namespace, name) = schedule.spec, schedule.address
         try:
             rule: ScheduleRule = _parse_cached(spec.rule)
-            zone = self._peer.ports.zones(spec.zone)
+            zone = self._replica.ports.zones(spec.zone)
             if zone is None:
-                raise UnknownZoneError(f"peer {self._peer.proposer.me} knows no time zone {spec.zone!r}")
+                raise UnknownZoneError(f"peer {self._replica.proposer.me} knows no time zone {spec.zone!r}")
             decision = decide(spec, rule, zone, schedule.next_ms, wall_ms)
         except ValueError as error:
             due_ms, problem = schedule.next_ms, f"what follows cannot be reckoned: {error}"[:500]
             return FireSchedule(
-                namespace, name, schedule.generation, due_ms, due_ms, 0, self._peer.new_id(), problem=problem
+                namespace, name, schedule.generation, due_ms, due_ms, 0, self._replica.new_id(), problem=problem
             )
         delay_ms = jitter_ms(schedule.full_name, decision.fires_ms, spec.jitter_ms)
-        task = self._peer.new_id()
+        task = self._replica.new_id()
         return FireSchedule(
             namespace,
             name,
@@ -182,5 +168,5 @@ class CronScheduler:
             task,
             not_before_ms=decision.fires_ms + delay_ms if delay_ms else 0,
             missed=decision.missed,
-            head_start_ms=self._peer.priority_offsets.for_occurrence(schedule, task, self._peer.machine, wall_ms),
+            head_start_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, wall_ms),
         )

@@ -9,52 +9,33 @@ Invariants:
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Protocol
 
-from quorate.consensus.fsm import StateMachine
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
-from quorate.consensus.leader.health import LeaderHealth
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
-from quorate.consensus.protocol.messages import Forward, ForwardRejected, Message, StatusReport, StatusReportReply
-from quorate.consensus.protocol.ports import PeerId, Ports
-from quorate.consensus.raft import Raft
+from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
+from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
-from quorate.consensus.replica.proposer import PendingOp, Proposer
-from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.health import LeaderHealth
+from quorate.consensus.replica.proposer import PendingOp
+from quorate.consensus.replica.replica import Replica
 
 SET_LIMITS_TIMEOUT_S = 60.0
 NEVER = float("inf")
 
 
-class Surroundings(Protocol):
-    settings: PeerSettings
-    ports: Ports
-    machine: StateMachine
-    raft: Raft
-    proposer: Proposer
-    rejected_frames: int
-
-    @property
-    def leaving(self) -> bool: ...
-
-    def now(self) -> float: ...
-
-    def send(self, to: PeerId, message: Message) -> bool: ...
-
-
 class Leader:
     """Builds log entries while this peer is the leader, and tracks the current leader otherwise."""
 
-    def __init__(self, peer: Surroundings) -> None:
-        self._peer = peer
-        self._me = peer.settings.me
-        self._hit = peer.ports.failpoints.hit
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._me = replica.settings.me
+        self._hit = replica.ports.failpoints.hit
         self._batch = OpBatch()
-        self.leader: PeerId | None = None
+        self.leader_id: PeerId | None = None
         self.term = -1
-        """The term in which `leader` was last observed."""
+        """The term in which `leader_id` was last observed."""
         self.due = NEVER
         """The time at which an empty entry must be appended to fire a state machine timer."""
         self._clock: LeaderClock | None = None
@@ -66,15 +47,15 @@ class Leader:
         self._limits: Limits | None = None
         """The replicated limits that were last compared with the cluster file."""
         self._replication_lag: dict[PeerId, int] = {}
-        self.transfer_policy = TransferPolicy(peer, self._is_clock_in_sync)
+        self.transfer_policy = TransferPolicy(replica, self._is_clock_in_sync)
 
     def on_leader_change(self, leader: PeerId | None, term: int) -> None:
         """React to a change of the leader, the term or the connection to the leader."""
-        self.leader, self.term = leader, term
+        self.leader_id, self.term = leader, term
         # Do not poll an unreachable leader. Reconnecting triggers this method again.
-        reached = leader is not None and self._peer.raft.is_reachable(leader)
-        self._peer.proposer.set_leader(leader if reached else None, term)
-        if self._peer.raft.leading:
+        reached = leader is not None and self._replica.raft.is_reachable(leader)
+        self._replica.proposer.set_leader(leader if reached else None, term)
+        if self._replica.raft.leading:
             return
         self.due = NEVER
         self.transfer_policy.reset()
@@ -90,45 +71,45 @@ class Leader:
         """Do the periodic work of a leader."""
         if self._clock is None:
             self._begin_term(now)
-        if self._clock is not None and self._peer.machine.limits is not self._limits:
+        if self._clock is not None and self._replica.machine.limits is not self._limits:
             self._sync_limits(now)
         self.transfer_policy.step(now)
 
     def _begin_term(self, now: float) -> None:
-        raft, machine = self._peer.raft, self._peer.machine
+        raft, machine = self._replica.raft, self._replica.machine
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
         # All earlier entries are applied, so the state has the times of the last entry in the log.
-        clock = LeaderClock(self._peer.ports.clock, machine.elapsed, machine.stamp, now)
+        clock = LeaderClock(self._replica.ports.clock, machine.elapsed, machine.stamp, now)
         self._hit("lead.stamp")
         if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
             self._clock, self._limits = clock, None
 
     def _sync_limits(self, now: float) -> None:
         """Replicate the limits in the leader's cluster file, at most once per term."""
-        limits, term = self._peer.settings.limits, self._peer.raft.term
-        self._limits = self._peer.machine.limits
+        limits, term = self._replica.settings.limits, self._replica.raft.term
+        self._limits = self._replica.machine.limits
         if self._limits_term == term or self._limits == limits:
             return
         self._limits_term = term
-        self._peer.proposer.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, _ignore)
+        self._replica.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, _ignore)
 
     # --- accepting operations
 
     def accept_local(self, unsent: Sequence[PendingOp], now: float) -> None:
         if self._clock is None:
-            self._peer.proposer.pause(now)
+            self._replica.proposer.pause(now)
             return
         self._hit("batch.take")
         refused = []
         for pending in unsent:
             queued = QueuedOp(self._me, pending.number, pending.data)
             taken = self._batch.add_reserved(queued) if pending.reserved else self._batch.add(queued)
-            self._peer.proposer.mark_sent(pending, now)
+            self._replica.proposer.mark_sent(pending, now)
             if not taken:
                 refused.append(pending.number)
         if refused:
-            self._peer.proposer.on_rejected(refused, "full", now)
+            self._replica.proposer.on_rejected(refused, "full", now)
 
     def on_forward(self, peer: PeerId, message: Forward) -> None:
         ops = self._decode_ops(peer, message)
@@ -149,10 +130,10 @@ class Leader:
             try:
                 op = codec.decode_op(raw)
             except codec.MalformedMessageError:
-                self._peer.rejected_frames += 1
+                self._replica.rejected_frames += 1
                 continue
             if op.peer != peer:
-                self._peer.rejected_frames += 1
+                self._replica.rejected_frames += 1
                 continue
             ops.append(QueuedOp(peer, op.number, bytes(raw)))
         return ops
@@ -164,9 +145,9 @@ class Leader:
         for origin, rejected in numbers.items():
             self._hit("batch.give_back")
             if origin == self._me:
-                self._peer.proposer.on_rejected(rejected, reason, self._peer.now())
+                self._replica.proposer.on_rejected(rejected, reason, self._replica.now())
             else:
-                self._peer.send(origin, ForwardRejected(rejected, reason))
+                self._replica.send(origin, ForwardRejected(rejected, reason))
 
     # --- appending entries
 
@@ -175,7 +156,7 @@ class Leader:
 
         This waits for the previous entry to be flushed, but not for snapshot writes.
         """
-        clock, raft = self._clock, self._peer.raft
+        clock, raft = self._clock, self._replica.raft
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
@@ -188,7 +169,7 @@ class Leader:
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
-        elapsed_due, wall_due = self._peer.machine.next_due()
+        elapsed_due, wall_due = self._replica.machine.next_due()
         wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
         if wall_due is not None:
             wait_ms = min(wait_ms, wall_due - self.wall_ms())
@@ -201,50 +182,54 @@ class Leader:
 
     def wall_ms(self) -> int:
         """Return the local wall clock, or the voters' median if the local clock is too far ahead."""
-        return self._peer.ports.clock.wall_ms() - self._ahead_ms
+        return self._replica.ports.clock.wall_ms() - self._ahead_ms
 
     @property
     def _ahead_ms(self) -> int:
-        return self.skew_ms if self.skew_ms > self._peer.settings.max_skew_ms else 0
+        return self.skew_ms if self.skew_ms > self._replica.settings.max_skew_ms else 0
 
     def is_clock_trusted(self) -> bool:
         """Return whether this peer can timestamp an entry now. Start a leadership transfer if its clock is skewed."""
-        return self._clock is not None and self._peer.raft.accepting and not self._transfer_if_skewed()
+        return self._clock is not None and self._replica.raft.accepting and not self._transfer_if_skewed()
 
     def _transfer_if_skewed(self) -> bool:
-        peer = self._peer
-        now = peer.now()  # Read both clocks together, because the step may have started a while ago.
-        self.skew_ms = self._skew.own_from_median_ms(peer.ports.clock.wall_ms(), now, len(peer.raft.voters))
-        return abs(self.skew_ms) > peer.settings.max_skew_ms and self.transfer_policy.transfer(now, "its clock is off")
+        replica = self._replica
+        now = replica.now()  # Read both clocks together, because the step may have started a while ago.
+        self.skew_ms = self._skew.own_from_median_ms(replica.ports.clock.wall_ms(), now, len(replica.raft.voters))
+        return abs(self.skew_ms) > replica.settings.max_skew_ms and self.transfer_policy.transfer(
+            now, "its clock is off"
+        )
 
     def _is_clock_in_sync(self, other: PeerId) -> bool:
-        peer = self._peer
-        skew_ms = self._skew.from_median_ms(other, peer.ports.clock.wall_ms(), peer.now(), len(peer.raft.voters))
-        return abs(skew_ms) <= peer.settings.max_skew_ms
+        replica = self._replica
+        skew_ms = self._skew.from_median_ms(
+            other, replica.ports.clock.wall_ms(), replica.now(), len(replica.raft.voters)
+        )
+        return abs(skew_ms) <= replica.settings.max_skew_ms
 
     def _can_stamp(self, now: float) -> bool:
         """Require clock samples from a majority, because a wrong timestamp is permanent."""
-        return self._skew.is_known(now, len(self._peer.raft.voters)) and not self._transfer_if_skewed()
+        return self._skew.is_known(now, len(self._replica.raft.voters)) and not self._transfer_if_skewed()
 
     def on_status_report(self, peer: PeerId, message: StatusReport) -> None:
-        own = self._peer.ports.clock.wall_ms()
-        now = self._peer.now()
-        if peer in self._peer.raft.voters:
+        own = self._replica.ports.clock.wall_ms()
+        now = self._replica.now()
+        if peer in self._replica.raft.voters:
             self._skew.record(peer, message.wall_ms, now)
         self.transfer_policy.record_health(peer, LeaderHealth(message.flush_ms, message.loop_lag_ms), now)
-        self._peer.send(
-            peer, StatusReportReply(message.wall_ms - own + self.skew_ms, self._peer.raft.replication_lag())
+        self._replica.send(
+            peer, StatusReportReply(message.wall_ms - own + self.skew_ms, self._replica.raft.replication_lag())
         )
 
     def on_status_reply(self, message: StatusReportReply) -> None:
-        if not self._peer.raft.leading:
+        if not self._replica.raft.leading:
             self.skew_ms = message.median_skew_ms
             self._replication_lag = message.replication_lag
 
     @property
     def replication_lag(self) -> Mapping[PeerId, int]:
         """The number of entries by which each member trails the leader, as last reported by the leader."""
-        return self._peer.raft.replication_lag() if self._peer.raft.leading else self._replication_lag
+        return self._replica.raft.replication_lag() if self._replica.raft.leading else self._replication_lag
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:

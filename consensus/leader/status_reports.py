@@ -1,29 +1,18 @@
 """Report this peer's wall clock, disk latency and event-loop lag to the leader once per second."""
 
-from typing import Protocol
-
-from quorate.consensus.leader.health import LeaderHealth, TimedDisk
 from quorate.consensus.leader.transfer import TransferPolicy
-from quorate.consensus.protocol.messages import Message, StatusReport
-from quorate.consensus.protocol.ports import PeerId, Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.protocol.messages import StatusReport
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.health import LeaderHealth
+from quorate.consensus.replica.replica import Replica
 
 REPORT_INTERVAL_S = 1.0
 
 
-class Surroundings(Protocol):
-    settings: PeerSettings
-    ports: Ports
-    raft: Raft
-
-    def send(self, to: PeerId, message: Message) -> bool: ...
-
-
 class StatusReporter:
-    def __init__(self, peer: Surroundings, disk: TimedDisk, transfer_policy: TransferPolicy) -> None:
-        self._peer = peer
-        self._disk = disk
+    def __init__(self, replica: Replica, transfer_policy: TransferPolicy) -> None:
+        self._replica = replica
+        self._disk = replica.disk
         self._transfer_policy = transfer_policy
         self._leader: PeerId | None = None
         self._due = float("-inf")
@@ -31,7 +20,7 @@ class StatusReporter:
 
     def step(self, now: float) -> None:
         """Send a report when one is due or the leader has changed. A new leader needs reports before it can write."""
-        leader = self._peer.raft.leader
+        leader = self._replica.raft.leader
         if now < self._next_at and leader == self._leader:
             return
         lag_s = now - self._due if now >= self._due > 0 else 0.0
@@ -39,12 +28,12 @@ class StatusReporter:
         if leader is None:
             return
         health = LeaderHealth(self._disk.take_flush_ms(now), int(lag_s * 1000))
-        if leader == self._peer.settings.me:
+        if leader == self._replica.settings.me:
             self._transfer_policy.record_health(leader, health, now)
-        elif not self._peer.send(
-            leader, StatusReport(self._peer.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms)
+        elif not self._replica.send(
+            leader, StatusReport(self._replica.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms)
         ):
-            self._next_at = now + self._peer.settings.heartbeat_s
+            self._next_at = now + self._replica.settings.heartbeat_s
 
     def wake_at(self) -> float:
         return self._next_at

@@ -12,18 +12,15 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from quorate.consensus.execution.drain import is_drained
-from quorate.consensus.fsm import StateMachine
-from quorate.consensus.leader.health import LeaderHealth
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
-from quorate.consensus.protocol.messages import Message, TransferLeader, TransferLeaderReply
+from quorate.consensus.protocol.messages import TransferLeader, TransferLeaderReply
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft import Raft
+from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.proposer import Reply
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.replica import Replica
 
 CHECK_INTERVAL_S = 1.0
 LEAVING_RETRY_S = 3.0
@@ -45,28 +42,25 @@ class HealthSample(NamedTuple):
     at: float
 
 
-class PolicyDependencies(Protocol):
-    settings: PeerSettings
-    machine: StateMachine
-    raft: Raft
-
-    @property
-    def leaving(self) -> bool: ...
-
-
 class TransferPolicy:
     """Transfers leadership away from a leader that is departing, slow or in a less preferred region."""
 
-    def __init__(self, peer: PolicyDependencies, is_clock_in_sync: Callable[[PeerId], bool]) -> None:
+    def __init__(self, replica: Replica, is_clock_in_sync: Callable[[PeerId], bool]) -> None:
         self._is_clock_in_sync = is_clock_in_sync
-        self._peer = peer
-        self._rules = peer.settings.leadership
+        self._replica = replica
+        self._rules = replica.settings.leadership
         self._samples: dict[PeerId, HealthSample] = {}
         self._leads_since: float | None = None
         self._check_at = float("-inf")
         self._was_leaving = False
         self.last_transfer = ""
         """The target and reason of this peer's last transfer."""
+
+    @property
+    def leaving(self) -> bool:
+        """Whether this peer is stopping or draining, and therefore should not lead."""
+        replica = self._replica
+        return replica.stopping or (bool(replica.machine.pauses) and is_drained(replica.machine, replica.settings.me))
 
     def record_health(self, peer: PeerId, health: LeaderHealth, now: float) -> None:
         """Record a status report from any peer, including this one."""
@@ -82,7 +76,7 @@ class TransferPolicy:
 
     def step(self, now: float) -> None:
         """Start a transfer if one is warranted. Call this only on the leader."""
-        leaving = self._peer.leaving
+        leaving = self.leaving
         if now < self._check_at and leaving == self._was_leaving:
             return
         self._was_leaving = leaving
@@ -104,12 +98,12 @@ class TransferPolicy:
 
     def candidates(self) -> list[PeerId]:
         """Return the connected, undrained voters that are nearly caught up."""
-        raft, machine = self._peer.raft, self._peer.machine
+        raft, machine = self._replica.raft, self._replica.machine
         connected = [peer for peer in raft.connected_peers() if raft.is_voter(peer) and not is_drained(machine, peer)]
         return [peer for peer in connected if raft.last_index - raft.match_index(peer) <= MAX_SUCCESSOR_LAG]
 
     def _transfer_if_better_exists(self, now: float) -> None:
-        me = self._peer.settings.me
+        me = self._replica.settings.me
         own = self._samples.get(me)
         if own is None:
             return
@@ -145,13 +139,13 @@ class TransferPolicy:
 
     def _region_rank(self, peer: PeerId) -> int:
         """Return the position of a peer's region in the preference list. Lower is better."""
-        session, regions = self._peer.machine.sessions.get(peer), self._rules.regions
+        session, regions = self._replica.machine.sessions.get(peer), self._rules.regions
         region = "" if session is None else session.info.region
         return regions.index(region) if region in regions else len(regions)
 
     def _transfer_to_best(self, peers: Iterable[PeerId], reason: str) -> bool:
         """Transfer to the most up-to-date peer in the most preferred region."""
-        raft = self._peer.raft
+        raft = self._replica.raft
         best = min(peers, key=lambda peer: (self._region_rank(peer), -raft.match_index(peer)), default=None)
         if best is None or not raft.transfer(best):
             return False
@@ -163,17 +157,6 @@ MAX_PENDING = 64
 """The maximum number of pending transfer requests per peer."""
 RESEND_S = 0.1
 """The delay before retrying a request that reached a peer that was not the leader."""
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    machine: StateMachine
-    raft: Raft
-
-    def now(self) -> float: ...
-
-    def send(self, to: PeerId, message: Message) -> bool: ...
 
 
 class PendingTransfer:
@@ -192,8 +175,8 @@ class PendingTransfer:
 class ManualTransfers:
     """Forwards an operator's transfer request to the leader and waits for the new leader."""
 
-    def __init__(self, peer: Surroundings, policy: TransferPolicy) -> None:
-        self._peer = peer
+    def __init__(self, replica: Replica, policy: TransferPolicy) -> None:
+        self._replica = replica
         self._policy = policy
         self._pending: dict[int, PendingTransfer] = {}
         self._number = 0
@@ -207,27 +190,27 @@ class ManualTransfers:
             reply(Refused("overloaded", f"{MAX_PENDING} transfers are waiting here already"), 0)
             return
         self._number += 1
-        self._pending[self._number] = PendingTransfer(to, self._peer.raft.leader, deadline, reply)
-        self._peer.ticker.request_tick()
+        self._pending[self._number] = PendingTransfer(to, self._replica.raft.leader, deadline, reply)
+        self._replica.ticker.request_tick()
 
     def step(self, now: float) -> None:
         if not self._pending:
             return
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
         for number, pending in list(self._pending.items()):
             outcome = self._advance(number, pending, now)
             if outcome is not None and self._pending.pop(number, None) is not None:
-                pending.reply(outcome, self._peer.raft.applied_index)
+                pending.reply(outcome, self._replica.raft.applied_index)
 
     def wake_at(self) -> float:
         if not self._pending:
             return float("inf")
-        if self._peer.raft.leader is None:  # The election of a leader triggers a step.
+        if self._replica.raft.leader is None:  # The election of a leader triggers a step.
             return min([pending.deadline for pending in self._pending.values()])
         return min([min(pending.check_at, pending.deadline) for pending in self._pending.values()])
 
     def _advance(self, number: int, pending: PendingTransfer, now: float) -> Outcome | None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         leader, term = raft.leader, raft.term
         pending.previous_leader = pending.previous_leader or leader
         if leader is not None and (leader == pending.to or (not pending.to and leader != pending.previous_leader)):
@@ -238,10 +221,10 @@ class ManualTransfers:
             return None
         if pending.sent_to == (leader, term):
             return Unknown(f"{leader} was asked to hand on and still leads")
-        pending.check_at = now + 2 * self._peer.settings.election_max_s
+        pending.check_at = now + 2 * self._replica.settings.election_max_s
         pending.sent_to = (leader, term)
-        if leader != self._peer.settings.me:
-            self._peer.send(leader, TransferLeader(number, pending.to))
+        if leader != self._replica.settings.me:
+            self._replica.send(leader, TransferLeader(number, pending.to))
             return None
         reason = self._begin(pending.to, now)
         return Refused("cannot_take_over", reason, "to") if reason else None
@@ -249,13 +232,13 @@ class ManualTransfers:
     # --- on the leader
 
     def on_request(self, sender: PeerId, message: TransferLeader) -> None:
-        is_leader = self._peer.raft.leading
-        reason = self._begin(message.to, self._peer.now()) if is_leader else ""
-        self._peer.send(sender, TransferLeaderReply(message.number, is_leader, reason))
+        is_leader = self._replica.raft.leading
+        reason = self._begin(message.to, self._replica.now()) if is_leader else ""
+        self._replica.send(sender, TransferLeaderReply(message.number, is_leader, reason))
 
     def _begin(self, to: PeerId, now: float) -> str:
         """Start a transfer. Return "" on success, or the reason why it is not possible."""
-        raft = self._peer.raft
+        raft = self._replica.raft
         if not raft.accepting:
             return "leadership is being handed on already"
         if not to:
@@ -264,7 +247,7 @@ class ManualTransfers:
             return ""
         if to not in raft.connected_peers():
             return f"{to} is not connected to the leader"
-        if is_drained(self._peer.machine, to):
+        if is_drained(self._replica.machine, to):
             return f"{to} is drained; resume it first"
         return f"{to} lacks too much of the log" if raft.is_voter(to) else f"{to} does not vote yet"
 
@@ -273,7 +256,7 @@ class ManualTransfers:
         if pending is None or pending.sent_to is None or pending.sent_to[0] != sender:
             return
         if not message.is_leader:
-            pending.sent_to, pending.check_at = None, self._peer.now() + RESEND_S
+            pending.sent_to, pending.check_at = None, self._replica.now() + RESEND_S
         elif message.reason:
             del self._pending[message.number]
             pending.reply(Refused("cannot_take_over", message.reason, "to"), 0)

@@ -1,0 +1,1 @@
+"""A peer's replica of the cluster state: proposals, linearizable reads, events and task history."""

@@ -13,7 +13,6 @@ Invariants:
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Protocol
 
 import msgspec
 
@@ -262,10 +261,6 @@ FORWARD_BYTES = 512 * 1024
 """The target size of a `Forward` frame, small enough not to delay a heartbeat."""
 
 
-class LocalLeader(Protocol):
-    def accept_local(self, unsent: Sequence[PendingOp], now: float) -> None: ...
-
-
 class Forwarder:
     """Sends pending operations to the leader, which may be this peer.
 
@@ -273,15 +268,16 @@ class Forwarder:
     pending.
     """
 
+    send_to_local_leader: Callable[[Sequence[PendingOp], float], None]
+    """Used instead of the network while this peer is the leader. Set by `Peer`."""
+
     def __init__(
         self,
         proposer: Proposer,
-        leading: LocalLeader,
         send: Callable[[PeerId, Message], bool],
         hit: Callable[[str], None],
     ) -> None:
         self._proposer = proposer
-        self._leading = leading
         self._send = send
         self._hit = hit
 
@@ -291,7 +287,7 @@ class Forwarder:
         proposer.expire(now)
         unsent = proposer.unsent(now)
         if leader == proposer.me and unsent:
-            self._leading.accept_local(unsent, now)
+            self.send_to_local_leader(unsent, now)
         elif leader is not None and unsent:
             self._forward(unsent, leader, now)
         proposer.update_due()

@@ -5,7 +5,7 @@ so a client can resume waiting on another peer with the same key.
 """
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent
@@ -26,13 +26,9 @@ GRANTED = WaitResult("granted")
 GONE = WaitResult("lost", "its place was gone before anybody could say how")
 
 
-class Surroundings(Protocol):
-    machine: StateMachine
-
-
 class CoordinationWaiters:
-    def __init__(self, peer: Surroundings, hit: Callable[[str], None]) -> None:
-        self._peer = peer
+    def __init__(self, machine: Callable[[], StateMachine], hit: Callable[[str], None]) -> None:
+        self._machine = machine
         self._hit = hit
         self._waiters: dict[int, list[WaitCallback]] = {}
 
@@ -72,7 +68,7 @@ class CoordinationWaiters:
                 self._wake(request, result)
 
     def _current_result(self, request: int) -> WaitResult | None:
-        coordination = self._peer.machine.coordination
+        coordination = self._machine().coordination
         record = coordination.generation(request) or coordination.votes.get(request)
         if record is not None:
             return None if record.state == "open" else WaitResult(record.state, record.detail)

@@ -1,0 +1,1 @@
+"""The on-disk formats: the write-ahead log, snapshots and backups."""

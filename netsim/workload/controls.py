@@ -191,7 +191,7 @@ class ControlClient:
             else:
                 self._resend_later(operation, tries, rng)
 
-        peer.groups.submit(group, tasks, items, deadline, answered)
+        peer.intake.groups.submit(group, tasks, items, deadline, answered)
         self._world.after(self._deadline_s + 2.0, self._resend_later, operation, tries, rng)
 
     def _retry_group(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
@@ -199,7 +199,9 @@ class ControlClient:
         if group is None:
             self._record.requests.remove(request)
             return
-        peer.groups.retry(group, deadline, lambda outcome, index: self._record.add_response(request, outcome, index))
+        peer.intake.groups.retry(
+            group, deadline, lambda outcome, index: self._record.add_response(request, outcome, index)
+        )
 
     def _resend_later(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         if operation.do == "group" and operation.key not in self._groups and tries < GROUP_TRIES:
@@ -256,7 +258,7 @@ class ControlClient:
         """Purge the task with this idempotency key, then submit it again."""
         task = self._accepted.get(operation.key)
         found = peer.find(task) if task is not None else None
-        if task is None or found is None or not found.end_seq or not peer.history_complete:
+        if task is None or found is None or not found.end_seq or not peer.replica.history_complete:
             self._record.requests.remove(request)
             return
         self._record.purge_requested.add(task)

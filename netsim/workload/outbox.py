@@ -67,5 +67,5 @@ class SimOutboxClient:
             if isinstance(outcome, Done):
                 self._record.outbox_receipts.append(OutboxReceipt(host.id, disk, int(outcome.value[0]), operation.key))
 
-        peer.outbox.accept([task], answered)
+        peer.islands.outbox.accept([task], answered)
         self._world.wake(host.id)

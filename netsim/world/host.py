@@ -134,7 +134,7 @@ class SimProcess:
 
     def on_start(self, attempt: Attempt) -> None:
         world, peer = self._world, self._host.peer
-        lease_valid = peer is not None and peer.proctor.trusted(peer.now())
+        lease_valid = peer is not None and peer.execution.proctor.trusted(peer.now())
         start = StartedAttempt(self._host.id, self._host.boot_id, attempt, lease_valid)
         if attempt.fence:
             world.started_attempts.append(start)
@@ -164,7 +164,7 @@ class SimProcess:
             return
         if isinstance(request, TakeItem) and request.done:
             self._world.processed_items.append(ProcessedItem(request.task, request.fence, request.done))
-        self._world.deliver_input(self._host, lambda peer: peer.handler_rpc.handle(request, reply))
+        self._world.deliver_input(self._host, lambda peer: peer.execution.handler_rpc.handle(request, reply))
 
     def on_item_acknowledged(self, attempt: Attempt, item: int) -> None:
         self._world.acknowledged_items.append(ProcessedItem(attempt.task, attempt.fence, item))

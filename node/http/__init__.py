@@ -6,8 +6,8 @@ peer through `gateway.PeerGateway` and renders the result. It makes no schedulin
 Invariant: invalid input is rejected with a problem that names the field, and never reaches the log.
 """
 
-from quorate.node.http.ports import HistoryList, PeerPort
+from quorate.node.http.ports import HistoryList
 from quorate.node.http.server import HttpServer, create_server
 from quorate.node.http.settings import HttpLimits, HttpSettings
 
-__all__ = ["HistoryList", "HttpLimits", "HttpServer", "HttpSettings", "PeerPort", "create_server"]
+__all__ = ["HistoryList", "HttpLimits", "HttpServer", "HttpSettings", "create_server"]

@@ -11,13 +11,14 @@ from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from quorate.consensus.admin.backup import BackupStream
+from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Command, Done, Outcome, Unknown
 from quorate.consensus.protocol.events import GroupEvent
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
-from quorate.node.http.ports import PeerPort, Wake
+from quorate.node.http.ports import Wake
 from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
@@ -33,7 +34,7 @@ class PeerGateway:
     operation is rejected or its outcome is unknown.
     """
 
-    def __init__(self, peer: PeerPort, wake: Wake, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, peer: Peer, wake: Wake, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
         self._wake = wake
         self._loop = loop
@@ -51,7 +52,7 @@ class PeerGateway:
 
     def submit_to_outbox(self, tasks: Sequence[NewTask], timeout_s: float) -> Awaitable[tuple[Outcome, int]]:
         """Store tasks in this peer's outbox for later delivery."""
-        return self._await_outcome(lambda reply: self._peer.outbox.accept(tasks, reply), timeout_s)
+        return self._await_outcome(lambda reply: self._peer.islands.outbox.accept(tasks, reply), timeout_s)
 
     def wake(self) -> None:
         """Schedule a step of the peer."""
@@ -107,12 +108,16 @@ class PeerGateway:
     async def renew_session(self, session: str, timeout_s: float) -> int:
         """Renew a client session and return the log index."""
         deadline = self._peer.now() + timeout_s
-        return await self._await_index(lambda reply: self._peer.keepalives.renew(session, deadline, reply), timeout_s)
+        return await self._await_index(
+            lambda reply: self._peer.intake.keepalives.renew(session, deadline, reply), timeout_s
+        )
 
     async def change_member(self, change: ConfChange, timeout_s: float) -> int:
         """Commit a membership change and return its log index."""
         deadline = self._peer.now() + timeout_s
-        return await self._await_index(lambda reply: self._peer.membership.change(change, deadline, reply), timeout_s)
+        return await self._await_index(
+            lambda reply: self._peer.admin.membership.change(change, deadline, reply), timeout_s
+        )
 
     async def retry(self, task: TaskId, timeout_s: float, key: str = "") -> int:
         deadline = self._peer.now() + timeout_s
@@ -124,7 +129,7 @@ class PeerGateway:
         """Submit a group. Return its ID and the log index."""
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
-            lambda reply: self._peer.groups.submit(group, tasks, items, deadline, reply), timeout_s
+            lambda reply: self._peer.intake.groups.submit(group, tasks, items, deadline, reply), timeout_s
         )
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
@@ -132,7 +137,7 @@ class PeerGateway:
 
     async def retry_group(self, group: TaskId, timeout_s: float) -> int:
         deadline = self._peer.now() + timeout_s
-        return await self._await_index(lambda reply: self._peer.groups.retry(group, deadline, reply), timeout_s)
+        return await self._await_index(lambda reply: self._peer.intake.groups.retry(group, deadline, reply), timeout_s)
 
     async def transfer_leadership(self, to: str, timeout_s: float) -> tuple[str, int]:
         """Transfer leadership to `to`, or to the healthiest voter if empty.
@@ -141,7 +146,7 @@ class PeerGateway:
         """
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
-            lambda reply: self._peer.transfers.request(to, deadline, reply), timeout_s
+            lambda reply: self._peer.leadership.transfers.request(to, deadline, reply), timeout_s
         )
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
@@ -151,7 +156,7 @@ class PeerGateway:
         """Raise the feature level to `to`, or as far as possible if 0. Return the new level and the log index."""
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
-            lambda reply: self._peer.upgrades.raise_level(to, deadline, reply), timeout_s
+            lambda reply: self._peer.admin.upgrades.raise_level(to, deadline, reply), timeout_s
         )
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
@@ -167,7 +172,7 @@ class PeerGateway:
             else:
                 _resolve(future, backup)
 
-        self._peer.backups.request(self._peer.now() + timeout_s, on_ready)
+        self._peer.admin.backups.request(self._peer.now() + timeout_s, on_ready)
         self._wake()
         return await self._await_or_default(future, timeout_s, None)
 
@@ -240,7 +245,7 @@ class ShutdownSignal:
 class WaiterPool:
     """Waits for tasks and coordination primitives, and limits the total number of waiters."""
 
-    def __init__(self, peer: PeerPort, limit: int, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, peer: Peer, limit: int, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
         self._shutdown = stopping
         self._limit = limit
@@ -287,7 +292,7 @@ class WaiterPool:
         """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
         with self.reserve(1):
             future: asyncio.Future[WaitResult | None] = self._loop.create_future()
-            unsubscribe = self._peer.waiters.wait(request, lambda result: _resolve(future, result))
+            unsubscribe = self._peer.replica.waiters.wait(request, lambda result: _resolve(future, result))
             timer = self._loop.call_later(max(0.0, seconds), _resolve, future, None)
             try:
                 with self._shutdown.subscribe(lambda: _resolve(future, None)):
@@ -308,7 +313,7 @@ class GroupWaiters:
     response but cannot make it wrong.
     """
 
-    def __init__(self, peer: PeerPort, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, peer: Peer, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
         self._shutdown = stopping
         self._loop = loop

@@ -16,6 +16,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
+from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http import audit
@@ -26,7 +27,7 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
-from quorate.node.http.ports import CertificatePrincipal, HistoryList, PeerPort, Wake
+from quorate.node.http.ports import CertificatePrincipal, HistoryList, Wake
 from quorate.node.http.request import Caller, HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.route import Route
@@ -45,7 +46,7 @@ log = structlog.get_logger(__name__)
 
 
 def create_server(
-    peer: PeerPort,
+    peer: Peer,
     settings: HttpSettings,
     history: HistoryList,
     *,
@@ -74,7 +75,7 @@ def create_server(
         gateway=PeerGateway(peer, wake, loop),
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
         group_waiters=GroupWaiters(peer, shutdown, loop),
-        responses=ResponseBuilder(peer.id, lambda: peer.island.members, lambda: peer.membership.version),
+        responses=ResponseBuilder(peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version),
         registry=registry,
         extra_checks=extra_checks,
         shutdown=shutdown,

@@ -8,11 +8,12 @@ import msgspec
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import no_such_task
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
-from quorate.node.http.ports import HistoryList, PeerPort
+from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.settings import HttpSettings
@@ -26,7 +27,7 @@ CONSISTENCIES: Final = ("linearizable", STALE)
 
 @dataclass(slots=True)
 class HttpService:
-    peer: PeerPort
+    peer: Peer
     settings: HttpSettings
     history: HistoryList
     gateway: PeerGateway

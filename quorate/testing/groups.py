@@ -135,7 +135,7 @@ class SimulatedGroups:
         def start(peer: Peer, deadline: float, reply: Reply) -> None:
             context, peers = submission_context(peer), sorted(peer.machine.sessions)
             submission = _run(groups.build_group(request, found, tasks, key, context, peers, peer.new_id, None))
-            peer.groups.submit(submission.group, submission.tasks, submission.items, deadline, reply)
+            peer.intake.groups.submit(submission.group, submission.tasks, submission.items, deadline, reply)
 
         return SimulatedGroupHandle(self, TaskId(self._client.send(start, None)[0]))
 

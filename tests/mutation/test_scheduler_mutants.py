@@ -40,7 +40,7 @@ def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
     after_last = CronScheduler._next_after_last
 
     def next_from_now(self: CronScheduler, schedule: Any) -> int | None:
-        next_ms, now_ms = after_last(self, schedule), self._peer.ports.clock.wall_ms()
+        next_ms, now_ms = after_last(self, schedule), self._replica.ports.clock.wall_ms()
         return None if next_ms is None else max(next_ms, now_ms - now_ms % 60_000 + 60_000)
 
     patch.setattr(CronScheduler, "_next_after_last", next_from_now)

@@ -46,7 +46,7 @@ def cluster(seed: int = 1, peers: int = 3) -> World:
 
 def has_session(world: World, peer_id: str) -> bool:
     peer = world.running(peer_id)
-    return peer is not None and peer.proctor.trusted(peer.now())
+    return peer is not None and peer.execution.proctor.trusted(peer.now())
 
 
 def submit(

@@ -1,0 +1,1 @@
+"""The state, log, engine and flush gate that all Raft components share."""

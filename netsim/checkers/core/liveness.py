@@ -78,7 +78,7 @@ class HistoriesEqual(LivenessChecker):
 
     def outstanding(self) -> str:
         for host in self._world.live():
-            if host.peer is not None and not host.peer.history_complete:
+            if host.peer is not None and not host.peer.replica.history_complete:
                 return f"{host.id} has gaps in its history"
         return ""
 

@@ -39,10 +39,10 @@ class OutboxDelivered(LivenessChecker):
     def outstanding(self) -> str:
         for host in self._world.live():
             assert host.peer is not None
-            if host.peer.outbox.waiting:
-                return f"{host.peer.outbox.waiting} letters wait at {host.id}"
-            if host.peer.island.offline_log.episodes:
-                return f"{host.id} has not told what it did: {host.peer.uploader.last_rejection or 'no reason'}"
+            if host.peer.islands.outbox.waiting:
+                return f"{host.peer.islands.outbox.waiting} letters wait at {host.id}"
+            if host.peer.islands.island.offline_log.episodes:
+                return f"{host.id} has not told what it did: {host.peer.islands.uploader.last_rejection or 'no reason'}"
         return ""
 
     def end(self) -> None:
@@ -51,7 +51,7 @@ class OutboxDelivered(LivenessChecker):
             if disk != self._world.hosts[peer_id].disk.wipes:
                 continue  # The only disk that held the entry was wiped.
             peer = self._world.running(peer_id)
-            entry = None if peer is None else peer.outbox.entries.get(number)
+            entry = None if peer is None else peer.islands.outbox.entries.get(number)
             if peer is None or entry is None:
                 raise Violation(self.name, f"{peer_id} took in {key!r} as letter {number}, and has lost it")
             if entry.state == "unreadable" and self._world.injected["bit_rot"]:
@@ -97,7 +97,7 @@ class IslandRunsOnce:
 
     def _observe(self, host: SimHost) -> None:
         assert host.peer is not None
-        members, before = host.peer.island.members, self._islands.get(host.id)
+        members, before = host.peer.islands.island.members, self._islands.get(host.id)
         if before is None or before.members != members or before.boot_id != host.boot_id:
             self._islands[host.id] = ObservedIsland(host.boot_id, members, self._world.now)
 
@@ -149,7 +149,7 @@ class PartitionDetected:
             self._reached[host.id] = self._world.now
             return
         partitioned_s = min(peer.isolated_s, self._world.now - self._reached.get(host.id, 0.0))
-        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.proctor.trusted(peer.now()):
+        if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
             raise Violation(self.name, f"{host.id} is cut off for {partitioned_s:.1f} s, and trusts its session")
 
     def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:

@@ -19,8 +19,8 @@ class NoFalseAlarm:
     def step(self, host: SimHost) -> None:
         peer = host.peer
         assert peer is not None
-        if peer.divergence.quarantined:
-            raise Violation(self.name, f"{host.id} has quarantined itself: {peer.divergence.quarantined}")
+        if peer.replica.divergence.quarantined:
+            raise Violation(self.name, f"{host.id} has quarantined itself: {peer.replica.divergence.quarantined}")
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
             if counters[name]:

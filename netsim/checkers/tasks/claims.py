@@ -51,10 +51,10 @@ class ClaimedInTime:
             and peer.raft.commit_index + 50 >= leader.raft.commit_index
             and session is not None
             and session.slots > session.running
-            and peer.attempts.slots > peer.attempts.held
-            and peer.proctor.trusted(peer.now())
-            and peer.serving
-            and peer.history_complete
+            and peer.execution.attempts.slots > peer.execution.attempts.held
+            and peer.execution.proctor.trusted(peer.now())
+            and peer.replica.serving
+            and peer.replica.history_complete
         )
 
     def _check(self, host: SimHost, peer: Peer, now: float) -> None:

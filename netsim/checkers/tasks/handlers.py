@@ -96,7 +96,7 @@ class ValidStart:
         peer = self._progress.current.peer
         if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
             return  # The process crashed in the same step.
-        if grant.incarnation != peer.proposer.incarnation:
+        if grant.incarnation != peer.replica.proposer.incarnation:
             raise Violation(self.name, f"{what}, which was granted to another life of it")
 
     def end(self) -> None:
@@ -137,7 +137,7 @@ class HandlersWarned:
         peer, work = host.peer, host.work
         if peer is None or not isinstance(work, SimWorkers):
             return
-        if peer.proctor.trusted(host.clock.monotonic()):
+        if peer.execution.proctor.trusted(host.clock.monotonic()):
             self._trusted[host.id] = (host.boot_id, work.lease_losses)
             return
         before = self._trusted.pop(host.id, None)

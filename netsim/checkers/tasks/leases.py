@@ -24,9 +24,9 @@ class LeaseSafety:
             if not isinstance(event, SessionEvent) or event.kind != "expired":
                 continue
             holder = self._world.running(event.peer)
-            if holder is None or holder.proposer.incarnation != event.incarnation:
+            if holder is None or holder.replica.proposer.incarnation != event.incarnation:
                 continue
-            if holder.machine.index < index and holder.proctor.trusted(holder.now()):
+            if holder.machine.index < index and holder.execution.proctor.trusted(holder.now()):
                 raise Violation(self.name, f"entry {index} ended the session of {event.peer} while it trusted it")
 
     def end(self) -> None:

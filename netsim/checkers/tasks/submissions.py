@@ -43,7 +43,7 @@ class TaskDurability:
         self._read_responses()
         if self._progress.current.restored:
             self._hosts_to_check.add(host.id)
-        if host.id in self._hosts_to_check and host.peer is not None and host.peer.history_complete:
+        if host.id in self._hosts_to_check and host.peer is not None and host.peer.replica.history_complete:
             self._hosts_to_check.discard(host.id)
             self._check_peer(host.peer)
 

@@ -44,7 +44,7 @@ class LongPoll:
             holders = peer.machine.coordination.tickets_of(request)
             host.deliver(self._on_result, result, [holder.fence for holder in holders])
 
-        peer.waiters.wait(request, on_result)
+        peer.replica.waiters.wait(request, on_result)
         host.after(self._check_interval_s, self._check_peer)
 
     def _on_result(self, result: WaitResult, fences: list[int]) -> None:

@@ -60,7 +60,7 @@ class SimSession:
         if not self._is_closed:
             self._requester.send(
                 f"renew {self.name}",
-                lambda peer, deadline, reply: peer.keepalives.renew(self.name, deadline, reply),
+                lambda peer, deadline, reply: peer.intake.keepalives.renew(self.name, deadline, reply),
                 on_response,
             )
 

@@ -14,8 +14,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from quorate.consensus.peer import Peer
 from quorate.node.http.connection_limits import ConnectionLimiter
-from quorate.node.http.ports import PeerPort
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 from quorate.scheduling.placement.resources import SCALE
@@ -42,9 +42,7 @@ class RequestMetrics:
 
 
 class PeerCollector(Collector):
-    def __init__(
-        self, peer: PeerPort, requests: RequestMetrics, service: HttpService, limiter: ConnectionLimiter
-    ) -> None:
+    def __init__(self, peer: Peer, requests: RequestMetrics, service: HttpService, limiter: ConnectionLimiter) -> None:
         self._peer = peer
         self._requests = requests
         self._service = service
@@ -113,7 +111,7 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily(
             "quorate_stale_seconds", "Age of what this peer knows for current", value=status.stale_s
         )
-        island = self._peer.island
+        island = self._peer.islands.island
         yield GaugeMetricFamily(
             "quorate_island_peers", "Peers cut off together, this one included; 0 with a majority", len(island.members)
         )
@@ -128,7 +126,9 @@ class PeerCollector(Collector):
             value=self._peer.machine.reconciliation.open_count,
         )
         yield GaugeMetricFamily(
-            "quorate_outbox_waiting", "Requests kept here until a majority has them", value=self._peer.outbox.waiting
+            "quorate_outbox_waiting",
+            "Requests kept here until a majority has them",
+            value=self._peer.islands.outbox.waiting,
         )
         yield GaugeMetricFamily(
             "quorate_clock_skew_seconds", "Wall clock minus the voters' median", value=status.skew_ms / 1000

@@ -121,7 +121,7 @@ class _BatchAcquisition:
     def _wait(self, item: _BatchItem, number: int) -> None:
         self._emit(BatchItemInfo(item.key, WAITING))
         self._waiting[number] = lambda: None  # Placeholder, because the callback may run immediately.
-        unsubscribe = self._service.peer.waiters.wait(number, partial(self._on_result, item, number))
+        unsubscribe = self._service.peer.replica.waiters.wait(number, partial(self._on_result, item, number))
         if number in self._waiting:
             self._waiting[number] = unsubscribe
 

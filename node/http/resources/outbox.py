@@ -67,7 +67,7 @@ async def submit_to_outbox(service: HttpService, request: HttpRequest, tasks: Se
     outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    entry = service.peer.outbox.entries[int(outcome.value[0])]
+    entry = service.peer.islands.outbox.entries[int(outcome.value[0])]
     headers = {"Location": f"/v1/outbox/{entry.number}"}
     return service.responses.json(encode(_render_entry(service, entry)), status=202, headers=headers)
 
@@ -76,7 +76,7 @@ async def list_entries(service: HttpService, request: HttpRequest) -> web.Stream
     query = request.query("limit", "cursor")
     limit = parse_limit(query.get("limit"))
     after = _parse_number(query["cursor"], "cursor") if "cursor" in query else 0
-    outbox = service.peer.outbox
+    outbox = service.peer.islands.outbox
     found = list(islice((entry for entry in outbox.entries.values() if entry.number > after), limit + 1))
     cursor = str(found[limit - 1].number) if len(found) > limit else None
     entries = [_render_entry(service, entry) for entry in found[:limit]]
@@ -85,7 +85,7 @@ async def list_entries(service: HttpService, request: HttpRequest) -> web.Stream
 
 async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     request.query()
-    entry = service.peer.outbox.entries.get(_parse_number(request.path_param, "number"))
+    entry = service.peer.islands.outbox.entries.get(_parse_number(request.path_param, "number"))
     if entry is None:
         raise _no_such_entry(service, request)
     return service.responses.json(encode(_render_entry(service, entry)))
@@ -95,9 +95,9 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> web.Stream
     """Withdraw a waiting entry or delete a settled one."""
     request.query()
     number = _parse_number(request.path_param, "number")
-    if number not in service.peer.outbox.entries:
+    if number not in service.peer.islands.outbox.entries:
         raise _no_such_entry(service, request)
-    if not service.peer.outbox.delete(number):
+    if not service.peer.islands.outbox.delete(number):
         raise ProblemError(409, "conflict", "it is on its way to the cluster, or run on an island", field="number")
     service.gateway.wake()
     return service.responses.json(b"", status=204)
@@ -115,7 +115,7 @@ def _no_such_entry(service: HttpService, request: HttpRequest) -> ProblemError:
 
 
 def _render_entry(service: HttpService, entry: OutboxEntry) -> OutboxEntryInfo:
-    results = service.peer.island.offline_log.results
+    results = service.peer.islands.island.offline_log.results
     settled = format_rfc3339(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
         entry.number,

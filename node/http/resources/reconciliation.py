@@ -204,8 +204,8 @@ async def list_reconciliations(service: HttpService, request: HttpRequest) -> we
     records = service.peer.machine.reconciliation
     page, cursor = await _paginate(records.episodes(below), matches, limit)
     pending_uploads, upload_error = (
-        service.peer.island.offline_log.pending_upload,
-        service.peer.uploader.last_rejection or None,
+        service.peer.islands.island.offline_log.pending_upload,
+        service.peer.islands.uploader.last_rejection or None,
     )
     info = ReconciliationListInfo(
         [render_reconciliation(record) for record in page], cursor, pending_uploads, upload_error

@@ -9,6 +9,8 @@ from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest
 from quorate.consensus.replica.ticker import Ticker
 
+UPGRADES: Any = SimpleNamespace(is_compatible=lambda peer: peer == "d")
+
 
 def config(index: int, members: str) -> SimpleNamespace:
     return SimpleNamespace(index=index, members=dict.fromkeys(members))
@@ -22,16 +24,16 @@ def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[Membershi
         sent.append(message)
         return True
 
-    peer: Any = SimpleNamespace(
-        agenda=Ticker(),
+    replica: Any = SimpleNamespace(
+        ticker=Ticker(),
         settings=SimpleNamespace(me="b", replace_voter_after_s=0.0),
         raft=SimpleNamespace(
-            leader="a", contacts_edition=0, removed=False, ready_to_serve=False, config=config(1, "abc")
+            leader="a", contacts_version=0, removed=False, ready_to_serve=False, config=config(1, "abc")
         ),
         proposer=SimpleNamespace(incarnation=incarnation),
         send=send,
     )
-    membership = MembershipManager(peer)
+    membership = MembershipManager(replica, UPGRADES)
     membership.change(ConfChange("c", None), 10.0, lambda outcome, _index: replies.append(outcome))
     membership.step(0.0)
     (message,) = sent
@@ -51,13 +53,13 @@ def test_reply_to_previous_incarnation_is_ignored() -> None:
 def test_new_leader_deletes_pause_of_removed_peer_after_commit() -> None:
     proposed: list[Any] = []
     raft = SimpleNamespace(config=config(0, ""), applied_index=1, ready_to_serve=False)
-    peer: Any = SimpleNamespace(
+    replica: Any = SimpleNamespace(
         raft=raft,
         machine=SimpleNamespace(pauses={("peer", "b"): None, ("peer", "c"): None}),
-        proposer=SimpleNamespace(offer=lambda command, *_: proposed.append(command)),
+        propose=lambda command, *_: proposed.append(command),
         now=lambda: 0.0,
     )
-    cleanup = RemovedPeerCleanup(peer)
+    cleanup = RemovedPeerCleanup(replica)
     raft.config = config(0, "abc")  # The cluster is bootstrapped.
     cleanup.step()
     raft.config = config(5, "ab")
@@ -75,18 +77,17 @@ def test_offline_voter_is_replaced_by_compatible_nonvoter() -> None:
     changes: list[ConfChange] = []
     roles = {"a": "voter", "b": "voter", "c": "voter", "d": "nonvoter", "e": "nonvoter"}
     members = {peer: SimpleNamespace(role=role) for peer, role in roles.items()}
-    peer: Any = SimpleNamespace(
+    replica: Any = SimpleNamespace(
         settings=SimpleNamespace(replace_voter_after_s=5.0),
         machine=SimpleNamespace(sessions="abde", pauses={}),
         raft=SimpleNamespace(
             config=SimpleNamespace(voters="abc", members=members),
             connected_peers=lambda: "bde",
-            held_by=lambda _peer: 7,
+            match_index=lambda _peer: 7,
             change=changes.append,
         ),
-        upgrading=SimpleNamespace(fits=lambda one: one == "d"),
     )
-    replacer = VoterReplacer(peer)
+    replacer = VoterReplacer(replica, UPGRADES)
     replacer.step(0.0)
     replacer.step(6.0)
     assert changes == [ConfChange("d", "voter")]

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.protocol.commands import Command, Outcome, RaiseLevel, Refused
-from quorate.consensus.protocol.members import RaftMember as Role
+from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
@@ -24,7 +24,7 @@ class FakeLeader:
         self.proposed: list[Command] = []
         self.can_campaign = True
         self.machine: Any = SimpleNamespace(level=level, index=9)
-        self.members = {peer: Role("", "voter", "") for peer in VOTERS}
+        self.members = {peer: RaftMember("", "voter", "") for peer in VOTERS}
         raft = SimpleNamespace(
             leading=True,
             voters=VOTERS,
@@ -32,12 +32,16 @@ class FakeLeader:
             connected_peers=lambda: self.connected,
             stand_down=self.stand_down,
         )
-        proposer = SimpleNamespace(offer=self.propose, offer_reserved=self.propose)
-        proctor = SimpleNamespace(tell_again=lambda: None)
+        proctor: Any = SimpleNamespace(resend_descriptor=lambda: None)
         replica: Any = SimpleNamespace(
-            agenda=Ticker(), settings=settings, machine=self.machine, raft=raft, proposer=proposer, proctor=proctor
+            ticker=Ticker(),
+            settings=settings,
+            machine=self.machine,
+            raft=raft,
+            propose=self.propose,
+            propose_reserved=self.propose,
         )
-        self.upgrades = UpgradeManager(replica)
+        self.upgrades = UpgradeManager(replica, proctor)
 
     def stand_down(self) -> None:
         self.can_campaign = False
@@ -85,7 +89,7 @@ def test_level_stays_with_old_voter_or_in_manual_mode() -> None:
 
 def test_level_stays_while_old_learner_is_connected() -> None:
     leader = FakeLeader()
-    leader.members["d"] = Role("", "learner", "")
+    leader.members["d"] = RaftMember("", "learner", "")
     for peer, newest in (("b", 2), ("c", 2), ("d", 1)):
         leader.connect(peer, (1, newest))
     leader.upgrades.step(1.0)

@@ -20,7 +20,7 @@ BIG = 1
 
 
 def big(number: int = BIG, cpu: int = CPU, **more: object) -> NewTask:
-    return new(number, terms=TaskOptions(requires={"cpu": cpu}, **more))  # type: ignore[arg-type]  # fields of `Terms`
+    return new(number, options=TaskOptions(requires={"cpu": cpu}, **more))  # type: ignore[arg-type]  # fields of `Terms`
 
 
 class Cluster:
@@ -62,7 +62,7 @@ def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
     cluster = Cluster(*"abc"[:peers])
     last = 1
     began: int | None = None
-    cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in range(2, 14)])
+    cluster.log.submit(*[new(n, options=TaskOptions(requires={"cpu": 1_000})) for n in range(2, 14)])
     last = 13
     cluster.step(rng)
     cluster.log.submit(big())
@@ -71,7 +71,7 @@ def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
         more = range(last + 1, last + 1 + max(0, 20 - cluster.log.machine.ready_count))
         last += len(more)
         if more:
-            cluster.log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in more])
+            cluster.log.submit(*[new(n, options=TaskOptions(requires={"cpu": 1_000})) for n in more])
         if id_of(BIG) in cluster.step(rng):
             began = step
             break
@@ -83,7 +83,7 @@ def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
     cluster = Cluster(*peers)
     for number, peer in enumerate(peers, 100):
         where = (Constraint("peer", "=", (peer,)),)
-        cluster.log.submit(new(number, terms=TaskOptions(requires={"cpu": 1_000}, where=where)))
+        cluster.log.submit(new(number, options=TaskOptions(requires={"cpu": 1_000}, where=where)))
         cluster.log.claim(number, peer)
     cluster.log.submit(big(**more))
     cluster.log.wait(STARVATION_MS)
@@ -93,7 +93,7 @@ def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
 def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
     """Submit small tasks and return the ready tasks that any planner chooses."""
     log = cluster.log
-    log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 500}), **more) for n in numbers])
+    log.submit(*[new(n, options=TaskOptions(requires={"cpu": 500}), **more) for n in numbers])
     chosen = set()
     for peer in cluster.planners:
         planner = make_planner(peer, 0.0)
@@ -103,7 +103,7 @@ def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
 
 def test_no_reservation_before_delay_or_if_task_fits_elsewhere() -> None:
     cluster = Cluster("a")
-    cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
+    cluster.log.submit(new(100, options=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)
     cluster.log.submit(big())
     cluster.log.wait(STARVATION_MS - 1_000)
@@ -136,7 +136,7 @@ def test_reservation_allows_higher_priority_and_unrelated_tasks() -> None:
 
 def test_many_large_tasks_do_not_block_task_without_requirements() -> None:
     cluster = Cluster("a")
-    cluster.log.submit(new(100, terms=TaskOptions(requires={"cpu": 1_000})))
+    cluster.log.submit(new(100, options=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)
     cluster.log.submit(*[big(number, CPU - number) for number in range(1, 5 * MAX_STARVED_CLASSES)])
     cluster.log.wait(STARVATION_MS)

@@ -41,7 +41,7 @@ def chosen(machine: StateMachine, peer: str, policy: PlacementPolicy = BUILT_IN)
 def submit(log: LogHarness, count: int, **options: Any) -> list[TaskId]:
     ids = [id_of(n) for n in range(1, count + 1)]
     task_options = TaskOptions(**options) if options else None
-    log.done(Submit(tuple([new(n, terms=task_options) for n in range(1, count + 1)]), log.machine.index))
+    log.done(Submit(tuple([new(n, options=task_options) for n in range(1, count + 1)]), log.machine.index))
     return ids
 
 
@@ -77,7 +77,7 @@ def test_claims_are_limited_by_free_resources() -> None:
 
 def test_tasks_that_do_not_fit_do_not_block_later_tasks() -> None:
     log = cluster(a={"resources": {"cpu": 1_000}})
-    big = [new(n, terms=TaskOptions(requires={"cpu": 1_000})) for n in range(1, 200)]
+    big = [new(n, options=TaskOptions(requires={"cpu": 1_000})) for n in range(1, 200)]
     log.submit(*big, new(200))
     log.claim(1)
     assert chosen(log.machine, "a") == [id_of(200)]
@@ -110,10 +110,10 @@ def test_prefetch_is_limited_by_slots_for_handler() -> None:
 def test_planner_wakes_when_each_steal_delay_ends() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     options = TaskOptions(strategy="cost")
-    log.submit(new(1, terms=options))
+    log.submit(new(1, options=options))
     planner = make_planner("a", PATIENCE_S)
     assert planner.choose(log.machine, (), 10, 0.0) == []
-    log.submit(new(2, terms=options))
+    log.submit(new(2, options=options))
     assert planner.choose(log.machine, (), 10, 0.6 * PATIENCE_S) == []
     assert planner.due == PATIENCE_S
     assert [task.id for task in planner.choose(log.machine, (), 10, planner.due)] == [id_of(1)]
@@ -144,7 +144,7 @@ def test_planner_skips_pass_when_inputs_are_unchanged(monkeypatch: pytest.Monkey
         assert len(scans) == expected_scans
     planner.on_claim_resolved(id_of(3))
     assert planner.choose(log.machine, (), 9, 0.02) == []
-    log.submit(new(4, terms=TaskOptions(strategy="cost")))
+    log.submit(new(4, options=TaskOptions(strategy="cost")))
     assert planner.choose(log.machine, (), 9, 0.02) == []
     assert len(scans) == 5
     assert [task.id for task in planner.choose(log.machine, (), 9, PATIENCE_S)][:2] == [id_of(1), id_of(2)]
@@ -176,7 +176,9 @@ def test_custom_default_strategy_applies_and_disables_immediate_claims() -> None
     assert chosen(log.machine, "a", policy) == []
     assert not make_planner("a", PATIENCE_S, policy).can_claim_immediately(new(9), log.machine)
     assert make_planner("a", PATIENCE_S).can_claim_immediately(new(9), log.machine)
-    assert not make_planner("a", PATIENCE_S).can_claim_immediately(new(9, terms=TaskOptions(where=IN_EU)), log.machine)
+    assert not make_planner("a", PATIENCE_S).can_claim_immediately(
+        new(9, options=TaskOptions(where=IN_EU)), log.machine
+    )
 
 
 def test_strategy_rollout_applies_to_its_share_until_rolled_back() -> None:

@@ -30,7 +30,7 @@ def test_decision_and_strategy_name_are_stored_in_task_options() -> None:
 def test_strategy_is_called_only_for_possible_failures() -> None:
     strategies = {failure: StubStrategy(RecoveryDecision("hold")) for failure in (*PRECOMPUTED_ACTIONS, "timeout")}
     assert [item.failure for item in precompute(new(1), **strategies)] == ["peer_lost", "poison"]
-    assert [item.failure for item in precompute(new(1, after=(2,), terms=LIMITED), **strategies)] == list(
+    assert [item.failure for item in precompute(new(1, after=(2,), options=LIMITED), **strategies)] == list(
         PRECOMPUTED_ACTIONS
     )
     assert strategies["timeout"].cases == [], "that one is asked by the peer that ran the attempt"
@@ -48,6 +48,6 @@ INVALID_CASES: list[tuple[FailureType, object]] = [
 
 @pytest.mark.parametrize(("failure", "decision"), INVALID_CASES)
 def test_faulty_strategy_falls_back_to_built_in_rule(failure: FailureType, decision: object) -> None:
-    (item,) = precompute(new(1, terms=LIMITED), **{failure: StubStrategy(decision)})
+    (item,) = precompute(new(1, options=LIMITED), **{failure: StubStrategy(decision)})
     assert item.action == ""
     assert item.strategy.startswith("built-in (")

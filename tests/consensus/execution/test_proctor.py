@@ -14,16 +14,14 @@ from quorate.consensus.replica.ticker import Ticker
 
 def test_descriptor_is_resent_if_feature_level_rises_while_session_opens() -> None:
     proposed: list[tuple[Command, Reply]] = []
-    peer: Any = SimpleNamespace(
-        agenda=Ticker(),
+    replica: Any = SimpleNamespace(
+        ticker=Ticker(),
         settings=PeerSettings(me="a", voters=("a",), cluster="shop"),
-        ports=SimpleNamespace(points=NO_FAILPOINTS),
-        proposer=SimpleNamespace(
-            incarnation=1, offer_reserved=lambda command, _deadline, reply: proposed.append((command, reply))
-        ),
-        meter=LoadMeter(0.0),
+        ports=SimpleNamespace(failpoints=NO_FAILPOINTS),
+        proposer=SimpleNamespace(incarnation=1),
+        propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),
     )
-    proctor = Proctor(peer)
+    proctor = Proctor(replica, LoadMeter(0.0))
     proctor.describe(PeerDescriptor("", 4, ("h",), versions={"h": ("2",)}))
     proctor.step(0.0)
     proctor.resend_descriptor()

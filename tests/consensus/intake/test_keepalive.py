@@ -1,11 +1,15 @@
 """Tests for batching client keepalives."""
 
+from types import SimpleNamespace
+from typing import cast
+
 from quorate.consensus.intake.keepalive import MAX_BATCH, KeepaliveBatcher
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.proposer import Proposer, Reply
+from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
 
 STEP_S = 0.05
@@ -19,7 +23,9 @@ class IsolatedReplica:
         self.at = 0.0
         self.ticker = Ticker()
         self.proposer = Proposer(PeerId("a"), 1, 100, lambda: NEWEST)
-        self.keepalives = KeepaliveBatcher(self, NO_FAILPOINTS.hit)
+        self.propose_reserved = self.proposer.propose_reserved
+        self.ports = SimpleNamespace(failpoints=NO_FAILPOINTS)
+        self.keepalives = KeepaliveBatcher(cast(Replica, self))
         self.outcomes: dict[str, tuple[float, Outcome]] = {}
         self.operations = 0
 

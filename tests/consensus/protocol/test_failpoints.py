@@ -8,13 +8,13 @@ import quorate.consensus
 from quorate.consensus.protocol.failpoints import FAILPOINTS, NO_FAILPOINTS
 
 ROOT = Path(next(iter(quorate.consensus.__path__)))
-CALLS = {"reach", "_reach"}
+CALLS = {"hit", "_hit"}
 
 
-def _reached() -> Iterator[tuple[str, str]]:
+def _failpoint_calls() -> Iterator[tuple[str, str]]:
     """Yield the source location and the argument of every failpoint call."""
     for path in sorted(ROOT.rglob("*.py")):
-        if path.name == "points.py":
+        if path.name == "failpoints.py":
             continue
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and _name(node.func) in CALLS:
@@ -30,11 +30,11 @@ def _name(called: ast.expr) -> str:
 
 
 def test_every_listed_failpoint_is_used() -> None:
-    assert set(FAILPOINTS) - {point for _, point in _reached()} == set()
+    assert set(FAILPOINTS) - {point for _, point in _failpoint_calls()} == set()
 
 
 def test_every_used_failpoint_is_listed() -> None:
-    assert [(where, point) for where, point in _reached() if point not in FAILPOINTS] == []
+    assert [(where, point) for where, point in _failpoint_calls() if point not in FAILPOINTS] == []
 
 
 def test_failpoints_have_descriptions() -> None:

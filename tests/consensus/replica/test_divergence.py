@@ -23,7 +23,7 @@ def quarantine_reason(*hashes: bytes) -> str:
     )
     settings: Any = SimpleNamespace(me="a")
     divergence = DivergenceDetector(
-        settings, raft, lambda _to, _message: True, cast(Failpoints, SimpleNamespace(reach=str))
+        settings, raft, lambda _to, _message: True, cast(Failpoints, SimpleNamespace(hit=str))
     )
     divergence.on_applied(999, 1_000, StateMachine())
     divergence.latest = (1_000, hashes[0])

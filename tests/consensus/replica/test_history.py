@@ -1,5 +1,6 @@
 """Tests for the history backfill."""
 
+from types import SimpleNamespace
 from typing import cast
 
 import msgspec
@@ -23,18 +24,25 @@ from quorate.scheduling.model.task import State, Task, TaskId
 class _Ports:
     def __init__(self) -> None:
         self.history = SimHistory(lambda _delay_s, _call: None)
-        self.points = NO_FAILPOINTS
+        self.failpoints = NO_FAILPOINTS
+        self.clock = SimpleNamespace(monotonic=lambda: 0.0)
 
 
 class _State:
-    def __init__(self, ends: int, stubs: list[int]) -> None:
+    def __init__(self, ends: int, tombstones: list[int]) -> None:
         self.end_seq = ends
-        self.ended: dict[TaskId, Tombstone] = {TaskId(f"t{end}"): tombstone_of(row(end), end, 0) for end in stubs}
+        self.tasks: dict[TaskId, Task] = {}
+        self.tombstones: dict[TaskId, Tombstone] = {
+            TaskId(f"t{end}"): tombstone_of(row(end), end, 0) for end in tombstones
+        }
 
-    def forgotten_spans(self) -> list[tuple[int, int]]:
+    def history_floor(self) -> tuple[int, int]:
+        return 0, -1
+
+    def purged_spans(self) -> list[tuple[int, int]]:
         return []
 
-    def is_forgotten(self, _end_seq: int) -> bool:
+    def is_purged(self, _end_seq: int) -> bool:
         return False
 
 
@@ -49,22 +57,18 @@ class _Raft:
 class FakeReplica:
     """A replica stub that records the messages it sends."""
 
-    def __init__(self, *, ends: int, rows: int, stubs: list[int]) -> None:
+    def __init__(self, *, ends: int, rows: int, tombstones: list[int]) -> None:
         self.ticker = Ticker()
         self.settings = PeerSettings(me="a", voters=("a", "b", "c"), cluster="t")
         self.ports = cast(Ports, _Ports())
-        self.machine = cast(StateMachine, _State(ends, stubs))
+        self.machine = cast(StateMachine, _State(ends, tombstones))
         self.raft = cast(Raft, _Raft())
         self.reactor = Reactor(10)
         self.sent: list[Message] = []
         self.ports.history.fill([row(end) for end in range(1, rows + 1)])
-        self.gap = HistoryBackfill(self)
-
-    def find(self, task: TaskId) -> Task | None:
-        return self.ports.history.find(task)
-
-    def now(self) -> float:
-        return 0.0
+        self.backfill = HistoryBackfill(
+            self.settings, self.ports, self.raft, self.reactor, self.ticker, lambda: self.machine, self.send
+        )
 
     def send(self, _to: PeerId, message: Message) -> bool:
         self.sent.append(message)
@@ -79,35 +83,35 @@ def row(end: int) -> Task:
 
 
 def test_rows_after_a_missing_tombstone_are_requested() -> None:
-    replica = FakeReplica(ends=20, rows=10, stubs=[11, 18, 19, 20])
-    assert not replica.gap.complete
-    replica.gap.step(0.0)
+    replica = FakeReplica(ends=20, rows=10, tombstones=[11, 18, 19, 20])
+    assert not replica.backfill.complete
+    replica.backfill.step(0.0)
     assert replica.sent == [HistoryRequest(11, 20)]
 
 
 def test_consecutive_tombstones_complete_the_history() -> None:
-    replica = FakeReplica(ends=13, rows=10, stubs=[11, 12, 13])
-    assert replica.gap.complete
+    replica = FakeReplica(ends=13, rows=10, tombstones=[11, 12, 13])
+    assert replica.backfill.complete
     assert replica.ports.history.last_end() == 13
 
 
 def test_lagging_peer_replies_only_up_to_its_last_row() -> None:
     """Otherwise the requester would assume that the remaining rows were pruned."""
-    lagging = FakeReplica(ends=15, rows=15, stubs=[])
-    lagging.gap.on_request("b", HistoryRequest(10, 20))
+    lagging = FakeReplica(ends=15, rows=15, tombstones=[])
+    lagging.backfill.on_request("b", HistoryRequest(10, 20))
     reply = lagging.sent[0]
     assert isinstance(reply, HistoryReply)
     assert reply.upto_end == 15
     assert [msgspec.msgpack.decode(data, type=Task).end_seq for data in reply.rows] == [11, 12, 13, 14, 15]
-    lagging.gap.on_request("b", HistoryRequest(15, 20))
+    lagging.backfill.on_request("b", HistoryRequest(15, 20))
     assert lagging.sent[1:] == []
 
 
 def test_backfilled_row_wakes_task_waiter() -> None:
-    replica = FakeReplica(ends=20, rows=10, stubs=[])
+    replica = FakeReplica(ends=20, rows=10, tombstones=[])
     woken: list[Task] = []
     replica.reactor.wait(TaskId("t15"), woken.append)
     rows = [msgspec.msgpack.encode(row(end)) for end in range(11, 21)]
-    replica.gap.on_reply("b", HistoryReply(rows, 20))
+    replica.backfill.on_reply("b", HistoryReply(rows, 20))
     assert [task.id for task in woken] == ["t15"]
-    assert replica.gap.complete
+    assert replica.backfill.complete

@@ -1,7 +1,6 @@
 """Tests for waking requests that wait for a lock."""
 
 from functools import partial
-from types import SimpleNamespace
 
 from quorate.consensus.protocol.commands import Acquire, OpenClientSession, Release
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
@@ -15,7 +14,7 @@ IN_AN_ENTRY = 1_000
 
 def test_release_wakes_only_the_next_waiter() -> None:
     log = LogHarness()
-    waiters = CoordinationWaiters(SimpleNamespace(machine=log.machine), NO_FAILPOINTS.hit)
+    waiters = CoordinationWaiters(lambda: log.machine, NO_FAILPOINTS.hit)
     log.done(OpenClientSession("s", 3_600_000))
     acquire = [
         log.op(Acquire("lock", "default", ("door",), "s", str(number), "k", wait_ms=3_600_000))
@@ -46,7 +45,7 @@ def test_acquire_and_release_cost_is_independent_of_queue_length() -> None:
 
     def steps(queue_length: int) -> int:
         log = LogHarness()
-        waiters = CoordinationWaiters(SimpleNamespace(machine=log.machine), NO_FAILPOINTS.hit)
+        waiters = CoordinationWaiters(lambda: log.machine, NO_FAILPOINTS.hit)
         log.done(OpenClientSession("s", 3_600_000))
 
         def enqueue(number: int) -> None:

@@ -7,14 +7,13 @@ from msgspec.structs import replace
 from quorate.consensus.admin import restore
 from quorate.consensus.admin.backup import BackupCallback, BackupService
 from quorate.consensus.execution.attempts import AttemptManager
-from quorate.consensus.leader.health import LeaderHealth, TimedDisk
 from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
-from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Outcome
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.bootstrap import Bootstrap
 from quorate.consensus.raft.compaction import Compaction
+from quorate.consensus.replica.health import LeaderHealth, TimedDisk
 from quorate.consensus.replica.settings import LeadershipSettings
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -62,7 +61,7 @@ def acknowledge_transfer_early(patch: Patcher) -> None:
 
 def keep_leading_while_drained(patch: Patcher) -> None:
     """Transfer leadership on shutdown, but not on drain."""
-    patch.setattr(Peer, "leaving", property(lambda self: self.stopping))
+    patch.setattr(TransferPolicy, "leaving", property(lambda self: self._replica.stopping))
 
 
 def never_requeue_on_drain(patch: Patcher) -> None:

@@ -17,7 +17,7 @@ from quorate.consensus.raft import components, recovery
 from quorate.consensus.raft.apply import Applier
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.raft import Raft
-from quorate.consensus.replica import history
+from quorate.consensus.replica import lookup
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import PendingOp, Proposer
 from quorate.consensus.storage import snapshot, wal_format, wal_recovery
@@ -153,18 +153,18 @@ def ignore_live_idempotency_keys(patch: Patcher) -> None:
 
 def ignore_idempotency_keys_in_history(patch: Patcher) -> None:
     """Ignore the idempotency keys of finished tasks."""
-    patch.setattr(history, "_find_by_key", always(None))
+    patch.setattr(lookup, "_find_by_key", always(None))
 
 
 def skip_body_check_on_key_reuse(patch: Patcher) -> None:
     """Accept the key of a finished task without comparing the request bodies."""
-    used_before = history._find_by_key
+    used_before = lookup._find_by_key
 
     def mutated(peer: Any, task: Any) -> Any:
         first = used_before(peer, task)
         return None if first is None else replace(first, digest=task.digest)
 
-    patch.setattr(history, "_find_by_key", mutated)
+    patch.setattr(lookup, "_find_by_key", mutated)
 
 
 def accept_stale_history_lookup(patch: Patcher) -> None:

@@ -159,7 +159,7 @@ def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
     claim = AttemptManager._claim
 
     def reserved(self: AttemptManager, wanted: list[tuple[TaskId, int]], _offer: Any, *then: Any) -> None:
-        claim(self, wanted, self._peer.proposer.propose_reserved, *then)
+        claim(self, wanted, self._replica.proposer.propose_reserved, *then)
 
     patch.setattr(AttemptManager, "_claim", reserved)
 
@@ -196,7 +196,7 @@ def start_lease_at_renewal_reply(patch: Patcher) -> None:
     original = Proctor._on_outcome
 
     def late(self: Proctor, outcome: Outcome, _sent_at: float, *rest: Any) -> None:
-        original(self, outcome, self._peer.ports.clock.monotonic(), *rest)
+        original(self, outcome, self._replica.ports.clock.monotonic(), *rest)
 
     patch.setattr(Proctor, "_on_outcome", late)
 

@@ -104,7 +104,7 @@ def delay_history_purge(patch: Patcher) -> None:
     late: dict[HistoryBackfill, list[tuple[float, int, Sequence[int]]]] = {}
 
     def defer(self: HistoryBackfill, index: int, ends: Sequence[int]) -> None:
-        late.setdefault(self, []).append((self._peer.now() + LATE_S, index, ends))
+        late.setdefault(self, []).append((self._now() + LATE_S, index, ends))
 
     def step_and_forget(self: HistoryBackfill, now: float) -> None:
         while late.get(self) and late[self][0][0] <= now:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.islands import outbox
 from quorate.consensus.islands.exchange import IslandExchange
-from quorate.consensus.islands.island import Island
+from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.islands.runner import OfflineJob, OfflineRunner
 from quorate.consensus.protocol.messages import AssignmentReply
 from tests.mutation.mutants.replication import always
@@ -39,7 +39,7 @@ def enter_island_mode_early(patch: Patcher) -> None:
 
     def mutated(self: Island, now: float) -> None:
         original(self, now)
-        if not self.active and self._peer.raft.bootstrapped and self.without_quorum_s > 0.3:
+        if not self.active and self._replica.raft.bootstrapped and self.without_quorum_s > 0.3:
             self._enter(now)
         self._check_at = now + 0.1
 

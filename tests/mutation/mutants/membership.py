@@ -65,7 +65,7 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
     """Demote an offline voter and promote its replacement in a single entry."""
 
     def swap(self: VoterReplacer, gone: PeerId) -> None:
-        raft = self._peer.raft
+        raft = self._replica.raft
         for peer in self._live_members("nonvoter"):
             disk = raft._core.voters.disk_of(peer) or ""
             raft._p.confchange._propose(

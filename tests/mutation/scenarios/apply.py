@@ -292,7 +292,9 @@ def resent_proposal_rejected_once() -> None:
     peer.submit([cluster.new_task(requester, held=True)], peer.now() + 4.0, reply)
     cluster.world.wake(requester)
     cluster.run_until(lambda: len(taken) >= 2, 3.0, "the proposal is resent")
-    numbers = [number for number in peer.proposer.numbers() if not peer.proposer.pending[number].reserved]
+    numbers = [
+        number for number in peer.replica.proposer.numbers() if not peer.replica.proposer.pending[number].reserved
+    ]
     peer.on_frame(leader, encode_message(ForwardRejected(numbers, "not_leader")))
     cluster.isolate(requester)
     cluster.world.network.drop(requester, leader)
@@ -351,8 +353,8 @@ def hash_comparison_after_snapshot_restart() -> None:
             cluster.run(1.5)
             cluster.world.start(cluster.ids[iteration % 3])
         cluster.run(10.0)
-        reported = [cluster.peer(peer).divergence.latest[0] for peer in cluster.ids]
+        reported = [cluster.peer(peer).replica.divergence.latest[0] for peer in cluster.ids]
         require(min(reported) >= 40, "directed", f"a peer has not reached a hash comparison index: {reported}")
-        quarantined = [cluster.peer(peer).divergence.quarantined for peer in cluster.ids]
+        quarantined = [cluster.peer(peer).replica.divergence.quarantined for peer in cluster.ids]
         require(not any(quarantined), "no_false_divergence", f"peers with equal states were quarantined: {quarantined}")
         cluster.finish()

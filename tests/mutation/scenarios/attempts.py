@@ -29,7 +29,7 @@ def result_with_stale_fencing_token() -> None:
             0.0,
         )
     reply = cluster.submit(frozen, [cluster.new_task(frozen)])
-    cluster.run_until(lambda: cluster.peer(frozen).attempts.held > 0, 5.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has begun")
     cluster.world.freeze(frozen)
     cluster.run(12.0)
     cluster.world.thaw(frozen)
@@ -151,7 +151,7 @@ def peer_dies_during_attempt() -> None:
     gone = cluster.others(cluster.leader())[0]
     cluster.workers(gone).run_s = LONG_RUN_S
     reply = cluster.submit(gone, [cluster.new_task(gone)])
-    cluster.run_until(lambda: cluster.peer(gone).attempts.held > 0, 5.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(gone).execution.attempts.held > 0, 5.0, "the attempt has begun")
     cluster.world.kill(gone)
     other = cluster.others(gone)[0]
     cluster.run_until(lambda: _ended(cluster.find(other, reply.task)), 12.0, "the task finishes on another peer")
@@ -215,7 +215,7 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
     work = cluster.workers(slow)
     work.run_s = (60.0, 61.0)
     reply = cluster.submit(slow, [cluster.new_task(slow)])
-    cluster.run_until(lambda: cluster.peer(slow).attempts.held > 0, 10.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(slow).execution.attempts.held > 0, 10.0, "the attempt has begun")
     cluster.run(since_s)
     losses_before = work.lease_losses
     cluster.world.network.delay_s = (0.0001, 0.001)
@@ -244,7 +244,7 @@ def leader_wall_clock_jumps() -> None:
         cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (12.0, 13.0), 0.0
     reply = [cluster.submit(peer, [cluster.new_task(peer)]) for peer in cluster.ids]
     cluster.run_until(
-        lambda: sum(cluster.peer(p).attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
+        lambda: sum(cluster.peer(p).execution.attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
     )
     cluster.host(cluster.leader()).clock.wall_offset_ms += 3_600_000
     for item in reply:
@@ -422,7 +422,7 @@ def claim_follows_submission() -> None:
     for peer in cluster.ids:
         reply = cluster.submit(peer, [cluster.new_task(peer)])
         cluster.run_until(reply.answered, 5.0, "the request is answered")
-        held = cluster.peer(peer).attempts.held
+        held = cluster.peer(peer).execution.attempts.held
         require(held == 1, "immediate_start", f"{peer} runs {held} attempts, expected 1")
         cluster.run(2.0)
     cluster.finish()

@@ -22,7 +22,7 @@ def _submit_group(cluster: ScenarioCluster, peer: str, spec: GroupParams) -> Tas
     group, tasks, items = build_group(
         spec, f"group {len(cluster.replies)} {cluster.world.now}", cluster.peer(peer).new_id
     )
-    cluster.peer(peer).groups.submit(group, tasks, items, cluster.peer(peer).now() + 10.0, reply)
+    cluster.peer(peer).intake.groups.submit(group, tasks, items, cluster.peer(peer).now() + 10.0, reply)
     cluster.world.wake(peer)
     cluster.run_until(reply.answered, 10.0, "the group is accepted")
     return reply.task
@@ -141,7 +141,7 @@ def failed_group_is_retried() -> None:
     )
     _wait_for_phase(cluster, group, "ended")
     reply = ReplyRecorder()
-    cluster.peer(leader).groups.retry(group, cluster.peer(leader).now() + 10.0, reply)
+    cluster.peer(leader).intake.groups.retry(group, cluster.peer(leader).now() + 10.0, reply)
     cluster.world.wake(leader)
     cluster.run_until(reply.answered, 10.0, "the group is retried")
     _wait_for_phase(cluster, group, "running")

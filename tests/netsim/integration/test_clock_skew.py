@@ -44,19 +44,19 @@ def test_wiped_peer_with_slow_clock_gets_higher_incarnation() -> None:
     """A new disk derives its incarnation from the wall clock, so the first value is lower than the old disk's."""
     world = cluster(seed=20)
     wiped = others(world, leader_id(world))[0]
-    earlier = running(world, wiped).proposer.incarnation
+    earlier = running(world, wiped).replica.proposer.incarnation
     world.wipe(wiped)
     world.hosts[wiped].clock.wall_offset_ms -= DAY_MS
     peer = world.start(wiped)
     handshake_incarnation = peer.hello().incarnation
     assert handshake_incarnation < earlier
-    assert world.run_until(lambda: peer.proctor.trusted(peer.now()), 5.0)
+    assert world.run_until(lambda: peer.execution.proctor.trusted(peer.now()), 5.0)
     assert peer.hello().incarnation == handshake_incarnation, "to its connections it is the same process"
     reply = submit(world, wiped)
     assert wait_for_reply(world, reply, 5.0)
     assert world.run_until(ended_everywhere(world, reply.task), 5.0)
     world.kill(wiped)
-    assert world.start(wiped).proposer.incarnation > peer.proposer.incarnation > earlier
+    assert world.start(wiped).replica.proposer.incarnation > peer.replica.proposer.incarnation > earlier
 
 
 def test_outbox_entry_survives_incarnation_change() -> None:

@@ -66,7 +66,7 @@ def test_handler_registered_during_session_renewal_is_advertised() -> None:
     peer = running(world, peer_id)
     for _ in range(200):
         world.run(0.01)
-        if peer.proctor._in_flight:
+        if peer.execution.proctor._in_flight:
             break
     else:
         pytest.fail("no renewal was seen under way")
@@ -216,7 +216,7 @@ def test_staged_task_is_deduplicated_against_history(same: bool) -> None:
         workers_of(world, peer_id).run_s = (50.0, 50.0)
     parent = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}")
     assert wait_for_reply(world, submit_tasks(world, "a", [parent]))
-    assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
+    assert world.run_until(lambda: peer.execution.attempts.held == 1, 5.0)
     staged = msgspec.structs.replace(first, id=peer.new_id(), digest=(b"d" if same else b"e") * 16)
     peer.on_work_done(parent.id, peer.machine.tasks[parent.id].fence, Succeeded(b"1", (staged,)))
     world.wake("a")

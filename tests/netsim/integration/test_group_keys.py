@@ -19,7 +19,7 @@ def submit_group(world: World, peer_id: str, digest: bytes = b"1") -> tuple[Repl
     reply = ReplyRecorder()
     new = NewGroup(group, "parallel", key="once", digest=digest)
     tasks = [NewTask(task, "sim.work", b"{}", options=TaskOptions(group=group))]
-    peer.groups.submit(new, tasks, (), peer.now() + 10.0, reply)
+    peer.intake.groups.submit(new, tasks, (), peer.now() + 10.0, reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     return reply, task

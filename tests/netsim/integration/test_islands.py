@@ -20,7 +20,7 @@ def accept(world: World, peer_id: str, run_s: float = 0.1, key: str = "", option
     peer, reply = running(world, peer_id), ReplyRecorder()
     args = msgspec.json.encode(HandlerBehavior(run_s, 0))
     task = NewTask(peer.new_id(), "sim.work", args, key=key, digest=b"same" if key else b"", options=options)
-    peer.outbox.accept([task], reply)
+    peer.islands.outbox.accept([task], reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     assert isinstance(reply.outcome, Done)
@@ -40,7 +40,7 @@ def starts_of(world: World, task: TaskId) -> list[StartedAttempt]:
 
 def wait_for_offline_results(world: World, peer_id: str, *tasks: TaskId) -> bool:
     """Run until the peer has stored an offline result for each task. Returns False on timeout."""
-    results = running(world, peer_id).island.offline_log.results
+    results = running(world, peer_id).islands.island.offline_log.results
     return world.run_until(lambda: all(task in results for task in tasks), 10.0)
 
 
@@ -50,15 +50,15 @@ def test_peer_detects_partition_after_two_to_three_seconds(peers: int) -> None:
     for island in (leader_id(world), others(world, leader_id(world))[0]):
         with world.partition(island):
             world.run(2.0)
-            assert not running(world, island).island.active
+            assert not running(world, island).islands.island.active
             world.run(1.0)
-            assert running(world, island).island.active
+            assert running(world, island).islands.island.active
             assert workers_of(world, island).lease_losses, "its handlers are told at the same moment"
             status = running(world, island).status()
             assert (status.island, status.ready, status.checks["quorum"].ok) == ((island,), False, False)
-            assert not any(running(world, peer).island.active for peer in others(world, island))
+            assert not any(running(world, peer).islands.island.active for peer in others(world, island))
         world.run(3.0)
-        assert not running(world, island).island.active
+        assert not running(world, island).islands.island.active
 
 
 def test_leaderless_majority_does_not_enter_island_mode() -> None:
@@ -68,7 +68,7 @@ def test_leaderless_majority_does_not_enter_island_mode() -> None:
     world.kill(second)
     for _ in range(40):
         world.run(0.1)
-        assert not any(host.peer.island.active for host in world.live() if host.peer is not None)
+        assert not any(host.peer.islands.island.active for host in world.live() if host.peer is not None)
 
 
 def test_island_peers_share_tasks_without_duplicates() -> None:
@@ -112,12 +112,12 @@ def test_offline_results_survive_power_loss_and_second_partition() -> None:
     with world.partition(island):
         world.run(4.0)
     assert all_ended(world, *tasks)
-    assert world.run_until(lambda: not running(world, island).island.offline_log.episodes, 10.0)
+    assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
     for task in tasks:
         record = finished(world, leader_id(world), task)
         assert record is not None
         assert (record.state, record.peer, runs_of(world, task)) == (State.SUCCEEDED, island, [island])
-    assert not running(world, island).outbox.waiting
+    assert not running(world, island).islands.outbox.waiting
     assert [name for name in world.hosts[island].disk.names() if name.startswith("island-")] == []
 
 
@@ -133,7 +133,7 @@ def test_large_offline_upload_is_split_into_several_commands() -> None:
         tasks = [accept(world, island, key=f"k{n}") for n in range(24)]
         assert wait_for_offline_results(world, island, *tasks)
         world.run(17.0)  # Wait until the tombstones have expired.
-    assert world.run_until(lambda: not running(world, island).island.offline_log.episodes, 10.0)
+    assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
     (episode,) = running(world, leader).machine.reconciliation.episodes()
     assert (episode.uploaded, episode.conflicts) == (24, 24)
 
@@ -186,5 +186,5 @@ def test_corrupted_outbox_entry_is_reported_as_unreadable() -> None:
     )
     worlds: list[World] = []
     assert play(scenario, observers=(worlds.append,)).violation is None
-    states = [entry.state for entry in running(worlds[0], "b").outbox.entries.values()]
+    states = [entry.state for entry in running(worlds[0], "b").islands.outbox.entries.values()]
     assert sorted(states) == ["taken"] * 9 + ["unreadable"]

@@ -13,7 +13,7 @@ def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fie
     peer = running(world, peer_id)
     reply = ReplyRecorder()
     task = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", key=key, digest=digest, **fields)  # type: ignore[arg-type]  # arbitrary task fields
-    peer.outbox.accept([task], reply)
+    peer.islands.outbox.accept([task], reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     return reply
@@ -21,11 +21,11 @@ def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fie
 
 def outbox_entry(world: World, peer_id: str, reply: ReplyRecorder) -> OutboxEntry:
     assert isinstance(reply.outcome, Done)
-    return running(world, peer_id).outbox.entries[int(reply.outcome.value[0])]
+    return running(world, peer_id).islands.outbox.entries[int(reply.outcome.value[0])]
 
 
 def wait_until_drained(world: World, peer_id: str) -> bool:
-    return world.run_until(lambda: not running(world, peer_id).outbox.waiting, 20.0)
+    return world.run_until(lambda: not running(world, peer_id).islands.outbox.waiting, 20.0)
 
 
 def succeeds(world: World, peer_id: str, reply: ReplyRecorder) -> bool:
@@ -49,7 +49,7 @@ def test_outbox_entries_survive_power_loss_and_are_forwarded() -> None:
         world.run(1.0)
         world.start(island)
         world.run(3.0)
-        assert running(world, island).outbox.waiting == 2
+        assert running(world, island).islands.outbox.waiting == 2
     assert wait_until_drained(world, island)
     for reply in (first, second):
         assert outbox_entry(world, island, reply).task_ids == outbox_entry(world, island, reply).ids
@@ -91,7 +91,7 @@ def test_forwarded_entries_do_not_fill_outbox(monkeypatch: pytest.MonkeyPatch) -
         last = [accept(world, island) for _ in range(4)][-1]
     assert wait_until_drained(world, island)
     assert outbox_entry(world, island, last).state == "taken"
-    assert running(world, island).outbox.size_bytes <= 300
+    assert running(world, island).islands.outbox.size_bytes <= 300
 
 
 def test_rate_limited_entries_are_retried_instead_of_rejected() -> None:
@@ -144,10 +144,10 @@ def test_full_outbox_rejects_entries_until_one_is_deleted(
         assert isinstance(third.outcome, Refused)
         assert third.outcome.reason == "outbox_full"
         number = outbox_entry(world, island, first).number
-        assert running(world, island).outbox.delete(number)
-        assert not running(world, island).outbox.delete(number)
+        assert running(world, island).islands.outbox.delete(number)
+        assert not running(world, island).islands.outbox.delete(number)
         accept(world, island)
-        assert running(world, island).outbox.waiting == 2
+        assert running(world, island).islands.outbox.waiting == 2
 
 
 def test_entry_numbers_are_not_reused_after_restart() -> None:
@@ -156,7 +156,7 @@ def test_entry_numbers_are_not_reused_after_restart() -> None:
     with world.partition(island):
         world.run(5.0)
         number = outbox_entry(world, island, accept(world, island)).number
-        assert running(world, island).outbox.delete(number)
+        assert running(world, island).islands.outbox.delete(number)
         world.wake(island)
         world.run(1.0)
         world.lose_power(island)

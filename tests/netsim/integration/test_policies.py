@@ -81,7 +81,7 @@ def test_priority_policy_applies_to_group_members_and_scheduled_tasks() -> None:
     peer, reply = running(world, "a"), ReplyRecorder()
     group = peer.new_id()
     member = NewTask(peer.new_id(), "sim.work", b"{}", options=TaskOptions(group=group, stage="step"))
-    peer.groups.submit(NewGroup(group, "sequential"), (member,), (), peer.now() + 10.0, reply)
+    peer.intake.groups.submit(NewGroup(group, "sequential"), (member,), (), peer.now() + 10.0, reply)
     world.wake("a")
     assert wait_for_reply(world, reply, 11.0)
     recurring = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "sim.work", b"{}"), overlap="allow")

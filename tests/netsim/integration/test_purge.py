@@ -79,7 +79,7 @@ def test_purge_survives_immediate_restart_of_all_peers() -> None:
     world.run(5.0)
     for peer in world.ids:
         assert finds(world, peer, tasks) == [False, False, True], peer
-        assert running(world, peer).history_complete
+        assert running(world, peer).replica.history_complete
 
 
 def test_key_of_purged_task_can_be_reused_on_any_peer() -> None:

@@ -1,11 +1,13 @@
 """Regression tests for bugs that the simulator found."""
 
 from collections.abc import Mapping
+from typing import cast
 
 import pytest
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Done, PeerDescriptor, PurgeTasks
@@ -13,9 +15,10 @@ from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.replica import divergence
-from quorate.consensus.replica.history import find_finished
+from quorate.consensus.replica.lookup import find_finished
 from quorate.consensus.replica.proposer import Proposer
 from quorate.consensus.replica.reads import ReadReply
+from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.netsim.runner.play import TOMBSTONES_EXPIRED_S
@@ -39,12 +42,12 @@ from tests.netsim.cluster import (
 def test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation() -> None:
     world = cluster(seed=20)
     wiped = others(world, leader_id(world))[0]
-    earlier = running(world, wiped).proposer.incarnation
+    earlier = running(world, wiped).replica.proposer.incarnation
     before = [submit(world, wiped, held=True) for _ in range(30)]
     assert world.run_until(lambda: all(reply.answered for reply in before), 10.0)
     world.wipe(wiped)
     peer = world.start(wiped)
-    assert peer.proposer.incarnation > earlier
+    assert peer.replica.proposer.incarnation > earlier
     after = [submit(world, wiped, held=True) for _ in range(30)]
     assert world.run_until(lambda: all(reply.answered for reply in after), 10.0)
     assert not {reply.task for reply in before} & {reply.task for reply in after}
@@ -65,8 +68,8 @@ def test_restart_from_snapshot_reports_no_false_divergence(
         world.run(1.5)
         world.start(world.ids[n % 3])
     world.run(10.0)
-    assert all(running(world, peer).divergence.latest[0] >= 40 for peer in world.ids), "no mark was crossed"
-    assert [running(world, peer).divergence.quarantined for peer in world.ids] == ["", "", ""]
+    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), "no mark was crossed"
+    assert [running(world, peer).replica.divergence.quarantined for peer in world.ids] == ["", "", ""]
 
 
 def test_idle_cluster_claims_task_together_with_its_submission() -> None:
@@ -75,7 +78,9 @@ def test_idle_cluster_claims_task_together_with_its_submission() -> None:
     for peer_id in world.ids:
         reply = submit(world, peer_id)
         assert world.run_until(reply.is_answered, 5.0)
-        assert running(world, peer_id).attempts.held == 1, f"{peer_id} was told of its task before it had claimed it"
+        assert running(world, peer_id).execution.attempts.held == 1, (
+            f"{peer_id} was told of its task before it had claimed it"
+        )
         world.run(2.0)
 
 
@@ -133,7 +138,6 @@ class FakePeer:
 
     serving = True
     history_complete = True
-    attempts: AttemptManager
 
     def __init__(self, machine: StateMachine, settings: PeerSettings, ports: Ports) -> None:
         self.ticker = Ticker()
@@ -142,11 +146,11 @@ class FakePeer:
         self.ports = ports
         self.proposer = Proposer("a", 1, 100, lambda: NEWEST)
         self.meter = LoadMeter(0.0)
-        self.proctor = Proctor(self)
+        self.propose_reserved = self.proposer.propose_reserved
+        self.proctor = Proctor(cast(Replica, self), self.meter)
         self.proctor.describe(PeerDescriptor("", 10, ("h",)))
         self.proctor.step(self.now())
         self.proposer.on_applied(1, Done(), 1)
-        self.island = NoIsland()
 
     def now(self) -> float:
         return 1.0
@@ -170,7 +174,9 @@ def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManag
         history=world.hosts["a"].history,
     )
     peer = FakePeer(log.machine, settings, ports)
-    attempts = peer.attempts = AttemptManager(settings, ports, peer)
+    replica = cast(Replica, peer)
+    attempts = AttemptManager(replica, peer.proctor, peer.meter, TaskAnnotator(replica))
+    attempts.island = NoIsland()
     attempts.on_events([event for change in log.changes for event in change.events if _starts(event, id_of(1))])
     return attempts, peer
 
@@ -246,11 +252,11 @@ def test_lagging_peer_does_not_deduplicate_staged_task_against_purged_task() -> 
     lagging = others(world, leader)[0]
     for peer_id in world.ids:
         workers_of(world, peer_id).run_s = (60.0, 60.0)
-        running(world, peer_id).attempts.slots = 8 if peer_id == lagging else 0
+        running(world, peer_id).execution.attempts.slots = 8 if peer_id == lagging else 0
     parent = submit(world, lagging)
     assert wait_for_reply(world, parent)
     peer = running(world, lagging)
-    assert world.run_until(lambda: peer.attempts.held == 1, 5.0)
+    assert world.run_until(lambda: peer.execution.attempts.held == 1, 5.0)
     for other in others(world, lagging):
         world.network.block(other, lagging)
     leader_peer, purged = running(world, leader), ReplyRecorder()
@@ -286,7 +292,7 @@ def test_lagging_peer_deduplicates_after_leader_dropped_tombstone() -> None:
         again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
         world.run(0.1)
         offline_task = NewTask(TaskId("z" * 26), "sim.work", b"{}", key="k", digest=b"1")
-        found = find_finished(running(world, lagging), offline_task.id, offline_task)
+        found = find_finished(running(world, lagging).replica, offline_task.id, offline_task)
         assert found is not None, "what an island has done under that key would be new to the cluster"
         assert found.id == first.task
     assert wait_for_reply(world, again, 20.0)
@@ -313,7 +319,9 @@ def test_batched_keepalives_time_out_at_their_own_deadlines() -> None:
 
     def renew(session: str, timeout_s: float) -> None:
         deadline = peer.now() + timeout_s
-        peer.keepalives.renew(session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline}))
+        peer.intake.keepalives.renew(
+            session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline})
+        )
         world.wake("a")
 
     with world.partition("a"):
@@ -332,10 +340,12 @@ def test_short_keepalive_deadline_does_not_abort_batched_keepalives() -> None:
         host.disk.flush_s = (0.45, 0.45)
     answered_at: list[int] = []
     for number in range(25):
-        peer.keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
+        peer.intake.keepalives.renew(f"hasty{number}", peer.now() + 0.4, lambda _outcome, _index: None)
         world.wake(peer.id)
         world.run(0.1)
-        peer.keepalives.renew(f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index))
+        peer.intake.keepalives.renew(
+            f"patient{number}", peer.now() + 3.0, lambda _outcome, index: answered_at.append(index)
+        )
         world.wake(peer.id)
         world.run(0.1)
     world.run(3.0)

@@ -23,7 +23,7 @@ def submit_saga(world: World, peer_id: str) -> TaskId:
         options = TaskOptions(group=group, stage="step", compensate=Compensation("sim.work", LONG, (task,)))
         tasks.append(NewTask(task, "sim.work", args, after=tuple(ids[n - 1 : n]) if n else (), options=options))
     reply = ReplyRecorder()
-    peer.groups.submit(NewGroup(group, "saga"), tasks, (), peer.now() + 10.0, reply)
+    peer.intake.groups.submit(NewGroup(group, "saga"), tasks, (), peer.now() + 10.0, reply)
     world.wake(peer_id)
     assert wait_for_reply(world, reply)
     assert reply.task == group

@@ -77,9 +77,9 @@ def disable_idle_checks(patch: Patcher) -> None:
     step = Peer.step
 
     def full_step(self: Peer) -> None:
-        self.ticker.request_tick()
-        self.leading.on_connection_change()
-        self.attempts.busy, self.proposer.due = True, NOW
+        self.replica.ticker.request_tick()
+        self.leadership.leader.on_connection_change()
+        self.execution.attempts.busy, self.replica.proposer.due = True, NOW
         step(self)
 
     patch.setattr(Peer, "step", full_step)
@@ -104,11 +104,11 @@ def test_skipping_idle_components_does_not_change_long_outages(name: str, monkey
 RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
     "other handlers": lambda peer: peer.describe(PeerDescriptor("", 1, ("another",))),
     "more places": lambda peer: peer.set_slots(99),
-    "a wish for another leader": lambda peer: peer.transfers.request("", peer.now() + 9.0, ignore),
-    "a wish for another member": lambda peer: peer.membership.change(
+    "a wish for another leader": lambda peer: peer.leadership.transfers.request("", peer.now() + 9.0, ignore),
+    "a wish for another member": lambda peer: peer.admin.membership.change(
         ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore
     ),
-    "a wish for a copy": lambda peer: peer.backups.request(peer.now() + 9.0, lambda _backup: None),
+    "a wish for a copy": lambda peer: peer.admin.backups.request(peer.now() + 9.0, lambda _backup: None),
 }
 
 
@@ -117,9 +117,9 @@ def test_rare_input_wakes_its_component(name: str) -> None:
     """The profiles do not generate these inputs. A missing wake-up would delay them by up to one second."""
     stage = ScenarioCluster(101)
     peer = stage.peer(stage.others(stage.leader())[0])
-    stage.run_until(lambda: peer.ticker.due > peer.now(), 5.0, "none of the parts has anything to do")
+    stage.run_until(lambda: peer.replica.ticker.due > peer.now(), 5.0, "none of the parts has anything to do")
     RARE_INPUTS[name](peer)
-    assert peer.ticker.due <= peer.now()
+    assert peer.replica.ticker.due <= peer.now()
 
 
 def test_digest_comparison_detects_missing_wakeup(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,7 +136,7 @@ def test_pending_transfer_on_partitioned_leader_causes_no_busy_loop() -> None:
     peer = stage.peer(leader)
     outcomes: list[Outcome] = []
     with stage.partition(leader):
-        peer.transfers.request("", peer.now() + 5.0, lambda outcome, _index: outcomes.append(outcome))
+        peer.leadership.transfers.request("", peer.now() + 5.0, lambda outcome, _index: outcomes.append(outcome))
         stage.world.wake(leader)
         steps: list[str] = []
         stage.world.watchers.append(lambda host: steps.append(host.id))

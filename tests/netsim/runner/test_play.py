@@ -108,7 +108,7 @@ def test_peer_exception_becomes_violation_with_traceback() -> None:
         def break_peer() -> None:
             peer = world.running("a")
             assert peer is not None
-            peer.reads = None  # type: ignore[assignment]  # causes the exception
+            peer.replica.reads = None  # type: ignore[assignment]  # causes the exception
 
         world.after(1.0, break_peer)
 

@@ -3,12 +3,13 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import aiohttp
 import pytest
 from prometheus_client import CollectorRegistry
 
+from quorate.consensus.peer import Peer
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.http import HttpServer, HttpSettings, create_server
@@ -51,7 +52,7 @@ async def open_site() -> AsyncIterator[OpenSite]:
         peer = peer or FakePeer()
         registry = CollectorRegistry()
         server = create_server(
-            peer,
+            cast(Peer, peer),
             settings or HttpSettings(request_timeout_s=2.0, join_issuer=JOIN_BUNDLE),
             peer.list_history,
             wake=peer.wake,

@@ -6,12 +6,15 @@ both are empty. As with a real peer, replies arrive in a later event-loop iterat
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import SimpleNamespace
+from typing import cast
 
 import msgspec
 
 from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
+from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import (
@@ -41,6 +44,7 @@ from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig, apply_change, initial_config
 from quorate.consensus.protocol.ports import DiskOp
 from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription
+from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
 from quorate.consensus.replica.waiters import CoordinationWaiters
 from quorate.consensus.status import MemberStatus, PeerStatus, ReadinessCheck
@@ -78,11 +82,6 @@ class FakeGroups:
             RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000)
         )
         self._peer.propose(RetryGroup(group, retry_command), deadline, reply)
-
-
-class FakeProposer:
-    def __init__(self, peer: "FakePeer") -> None:
-        self.offer_reserved = peer.propose
 
 
 class FakeTransfers:
@@ -155,7 +154,7 @@ class FakePorts:
 
     clock = FakeClock()
     zones = staticmethod(load_zone)
-    points = NO_FAILPOINTS
+    failpoints = NO_FAILPOINTS
 
 
 class FakeMembership:
@@ -219,7 +218,7 @@ class FakeIsland:
 
 
 class FakePeer:
-    """A single-process stand-in for `Peer`.
+    """A single-process stand-in for `Peer` and its `Replica`.
 
     Attributes:
         quorum: If false, reads and writes are rejected when their deadline passes.
@@ -250,20 +249,25 @@ class FakePeer:
         self._ids = 0
         self._loop = asyncio.get_running_loop()
         self.groups = FakeGroups(self)
-        self.waiters = CoordinationWaiters(self, NO_FAILPOINTS.hit)
-        self.proposer = FakeProposer(self)
-        self.keepalives = KeepaliveBatcher(self, NO_FAILPOINTS.hit)  # type: ignore[arg-type]  # Only one proposer method is used.
+        self.waiters = CoordinationWaiters(lambda: self.machine, NO_FAILPOINTS.hit)
+        self.propose_reserved = self.propose
         self.membership = FakeMembership()
         self.ports = FakePorts()
         self.raft = FakeRaft()
         self.isolated_s = 0.0
         self.island = FakeIsland()
         self.uploader = FakeReconciler()
-        self.agenda = Ticker()
-        self.outbox = Outbox(self)  # type: ignore[arg-type]  # Only the disk and the clock are used.
+        self.ticker = Ticker()
+        self.replica = cast(Replica, self)
+        self.outbox = Outbox(self.replica, cast(TaskSubmitter, self))
+        self.outbox.island = self.island
         self.transfers = FakeTransfers()
         self.upgrades = FakeUpgrader(self)
         self.backups = FakeBackupManager(self)
+        self.intake = SimpleNamespace(groups=self.groups, keepalives=KeepaliveBatcher(self.replica))
+        self.leadership = SimpleNamespace(transfers=self.transfers)
+        self.admin = SimpleNamespace(membership=self.membership, upgrades=self.upgrades, backups=self.backups)
+        self.islands = SimpleNamespace(outbox=self.outbox, island=self.island, uploader=self.uploader)
         info = PeerDescriptor("http://127.0.0.1:1", 4, HANDLERS, version="1")
         self._apply(OpenSession(ME, 1, SESSION_MS, info))
 
@@ -293,10 +297,10 @@ class FakePeer:
             IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
         )
 
-    def refuses_submissions(self, _reply: Reply) -> bool:
+    def reject_submission_if_unavailable(self, _reply: Reply) -> bool:
         return False
 
-    def refuses_writes(self, _reply: Reply) -> bool:
+    def reject_write_if_unavailable(self, _reply: Reply) -> bool:
         return False
 
     def read(self, deadline: float, reply: Callable[[int | None], None]) -> None:

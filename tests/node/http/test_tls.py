@@ -4,11 +4,13 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import cast
 
 import aiohttp
 import pytest
 from prometheus_client import CollectorRegistry
 
+from quorate.consensus.peer import Peer
 from quorate.node.config import TlsConfig, TokensConfig
 from quorate.node.http import HttpLimits, HttpServer, HttpSettings, create_server
 from quorate.node.security.certs import default_paths
@@ -32,7 +34,7 @@ async def place(tmp_path: Path) -> AsyncIterator[TlsServer]:
     )
     peer = FakePeer()
     server = create_server(
-        peer,
+        cast(Peer, peer),
         HttpSettings(requires_auth=True, limits=HttpLimits(pre_auth_s=0.5)),
         peer.list_history,
         wake=peer.wake,

@@ -10,22 +10,21 @@ Invariants:
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Protocol
 
+from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.islands.continued_attempts import ContinuedAttempts
 from quorate.consensus.islands.exchange import IslandExchange
 from quorate.consensus.islands.offline_log import OfflineLog
+from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.islands.runner import NO_FENCE, OfflineJob, OfflineRunner
 from quorate.consensus.islands.view import HEARTBEAT_S, IslandView
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import PeerId, Ports
-from quorate.consensus.raft import Raft
-from quorate.consensus.replica.settings import PeerSettings
-from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import AttemptOutcome, HlcTimestamp, NewTask, TaskId
 
@@ -34,61 +33,27 @@ QUORUM_SUSPECT_S = 1.0
 """The time without a quorum after which a peer starts sending island heartbeats."""
 
 
-class Attempting(Protocol):
-    slots: int
-
-    @property
-    def held(self) -> int: ...
-
-    def requeue_unfinished(self, task: TaskId, fence: int) -> None: ...
-
-
-class Accepting(Protocol):
-    def waiting_task(self, task: TaskId) -> NewTask | None: ...
-
-    def waiting_tasks(self) -> Iterable[NewTask]: ...
-
-
-class Surroundings(Protocol):
-    ticker: Ticker
-    settings: PeerSettings
-    ports: Ports
-    machine: StateMachine
-    raft: Raft
-    proctor: Proctor
-
-    @property
-    def attempts(self) -> Attempting: ...
-
-    @property
-    def outbox(self) -> Accepting: ...
-
-    @property
-    def serving(self) -> bool: ...
-
-    def now(self) -> float: ...
-
-    def send(self, to: PeerId, message: Message) -> bool: ...
-
-
 class Island:
     """The island mode of one peer."""
 
-    def __init__(self, peer: Surroundings, incarnation: int) -> None:
+    def __init__(self, replica: Replica, proctor: Proctor, attempts: AttemptManager, outbox: Outbox) -> None:
         self.active = False
         """Whether this peer is in island mode."""
         self.members: tuple[PeerId, ...] = ()
         """The mutually reachable peers at the last check, including this one. Empty outside island mode."""
-        self._peer = peer
-        self._me = peer.settings.me
-        self._opened_at = peer.now()
+        self._replica = replica
+        self._proctor = proctor
+        self._attempts = attempts
+        self._outbox = outbox
+        self._me = replica.settings.me
+        self._opened_at = replica.now()
         self.offline_log = OfflineLog(
-            peer.ports.disk, peer.raft, lambda: peer.machine.reconciliation.latest_partition_ms(self._me)
+            replica.ports.disk, replica.raft, lambda: replica.machine.reconciliation.latest_partition_ms(self._me)
         )
         self.continued = ContinuedAttempts(self._me, self)
         self._view = IslandView(self._me)
         self._runner = OfflineRunner(self._me, self, self._on_job_done)
-        self.exchange = IslandExchange(self._me, incarnation, self, self._view, self._runner)
+        self.exchange = IslandExchange(self._me, replica.proposer.incarnation, self, self._view, self._runner)
         self._stamp: HlcTimestamp = 0
         self._check_at = float("-inf")
 
@@ -97,7 +62,7 @@ class Island:
     @property
     def without_quorum_s(self) -> float:
         """The seconds since the last contact with a leader or quorum, or since startup."""
-        return self._peer.now() - max(self._peer.raft.leader_contact, self._opened_at)
+        return self._replica.now() - max(self._replica.raft.leader_contact, self._opened_at)
 
     @property
     def has_pending_work(self) -> bool:
@@ -111,7 +76,7 @@ class Island:
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
         """Return whether the outbox must delay these tasks, because one is running offline or has a result to upload."""
-        now, results = self._peer.now(), self.offline_log.results
+        now, results = self._replica.now(), self.offline_log.results
         return any(task in results or self.exchange.assignments.holds_back(task, now) for task in tasks)
 
     def on_accepted(self, tasks: Iterable[NewTask]) -> None:
@@ -121,9 +86,9 @@ class Island:
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
         """Open a partition episode. `held` maps this peer's running tasks to their fencing tokens."""
-        self.offline_log.begin(self._peer.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
+        self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         self.continued.on_lease_lost(held)
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
 
     def is_continued(self, task: TaskId, fence: int) -> bool:
         """Return whether an attempt may keep running although its lease was lost."""
@@ -145,14 +110,14 @@ class Island:
             self.exchange.request_assignments(now)
         self._runner.step(now, on_island=self.active)
         if self.active or self._runner.jobs:
-            self._peer.ticker.request_tick()
+            self._replica.ticker.request_tick()
 
     def wake_at(self) -> float:
         return min(self._check_at, self._runner.wake_at())
 
     def _check_quorum(self, now: float) -> None:
         """Enter or leave island mode, send heartbeats if needed, and schedule the next check."""
-        without_quorum_s, after_s = self.without_quorum_s, self._peer.settings.island_after_s
+        without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
         if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
             self._leave(now)
         elif not self.active and without_quorum_s >= after_s and not self._can_elect(now):
@@ -170,74 +135,74 @@ class Island:
 
     def _can_elect(self, now: float) -> bool:
         """Return True if the reachable peers form a quorum, or if this peer is not a cluster member."""
-        raft = self._peer.raft
+        raft = self._replica.raft
         if not raft.bootstrapped or raft.removed or not raft.voters:
             return True
         return len(raft.voters.keys() & set(self._view.members(now))) >= majority_of(raft.voters)
 
     def _enter(self, now: float) -> None:
         self.active = True
-        self._peer.proctor.distrust(now)
-        self.offline_log.begin(self._peer.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
-        self.exchange.assignments.begin(self._peer.outbox.waiting_tasks())
+        self._proctor.distrust(now)
+        self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
+        self.exchange.assignments.begin(self._outbox.waiting_tasks())
 
     def _leave(self, now: float) -> None:
         if self.active:
             self.active, self.members = False, ()
             self.exchange.end(now)
-        self.offline_log.mark_healed(self._peer.ports.clock.wall_ms())
+        self.offline_log.mark_healed(self._replica.ports.clock.wall_ms())
 
     # --- used by the exchange, the runner and continued attempts
 
     @property
     def machine(self) -> StateMachine:
-        return self._peer.machine
+        return self._replica.machine
 
     @property
     def ports(self) -> Ports:
-        return self._peer.ports
+        return self._replica.ports
 
     def now(self) -> float:
-        return self._peer.now()
+        return self._replica.now()
 
     def stamp(self) -> HlcTimestamp:
-        last = max(self._stamp, self._peer.machine.stamp)
-        self._stamp = hlc.next_stamp(last, self._peer.ports.clock.wall_ms())
+        last = max(self._stamp, self._replica.machine.stamp)
+        self._stamp = hlc.next_stamp(last, self._replica.ports.clock.wall_ms())
         return self._stamp
 
     def send(self, to: PeerId, message: Message) -> bool:
-        return self._peer.send(to, message)
+        return self._replica.send(to, message)
 
     def other_peers(self) -> list[PeerId]:
-        return sorted(self._peer.raft.contacts - {self._me})
+        return sorted(self._replica.raft.contacts - {self._me})
 
     def handlers(self) -> tuple[str, ...]:
-        info = self._peer.proctor.info
+        info = self._proctor.info
         return () if info is None else info.handlers
 
     def free_slots(self) -> int:
         """Return the number of slots available for offline attempts."""
-        if not self._peer.serving:
+        if not self._replica.serving:
             return 0
-        return max(0, min(self._peer.attempts.slots - self._peer.attempts.held, self.offline_log.capacity))
+        return max(0, min(self._attempts.slots - self._attempts.held, self.offline_log.capacity))
 
     def is_runnable(self, task: NewTask) -> bool:
-        if task.id in self.offline_log.results or self._peer.outbox.waiting_task(task.id) is None:
+        if task.id in self.offline_log.results or self._outbox.waiting_task(task.id) is None:
             return False
-        if task.deadline_ms and task.deadline_ms <= self._peer.ports.clock.wall_ms():
+        if task.deadline_ms and task.deadline_ms <= self._replica.ports.clock.wall_ms():
             return False
-        pauses, queue = self._peer.machine.pauses, f"{task.namespace}/{task.queue}"
+        pauses, queue = self._replica.machine.pauses, f"{task.namespace}/{task.queue}"
         scopes = (("cluster", ""), ("namespace", task.namespace), ("queue", queue), ("handler", task.handler))
         return not any(key in pauses for key in scopes)
 
     def waiting_task(self, task: TaskId) -> NewTask | None:
-        return None if task in self.offline_log.results else self._peer.outbox.waiting_task(task)
+        return None if task in self.offline_log.results else self._outbox.waiting_task(task)
 
     def enqueue(self, job: OfflineJob) -> None:
         self._runner.enqueue(job)
 
     def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
-        hit = self._peer.ports.failpoints.hit
+        hit = self._replica.ports.failpoints.hit
         hit("deed.note")
 
         def written() -> None:
@@ -245,7 +210,7 @@ class Island:
             on_durable()
 
         self.offline_log.append(result, written)
-        self._peer.ticker.request_tick()
+        self._replica.ticker.request_tick()
 
     def _on_job_done(self, job: OfflineJob, result: OfflineResult | None) -> None:
         if job.new is not None:
@@ -253,7 +218,7 @@ class Island:
         elif result is not None:
             self.record_result(result, _noop)
         else:
-            self._peer.attempts.requeue_unfinished(job.task, job.fence)
+            self._attempts.requeue_unfinished(job.task, job.fence)
 
 
 def _noop() -> None:

@@ -1,0 +1,16 @@
+"""The component of a peer that serves cluster operators."""
+
+from quorate.consensus.admin.backup import BackupService
+from quorate.consensus.admin.membership import MembershipManager
+from quorate.consensus.admin.upgrade import UpgradeManager
+from quorate.consensus.execution.execution import Execution
+from quorate.consensus.replica.replica import Replica
+
+
+class Admin:
+    """Handles rolling upgrades, membership changes and backups."""
+
+    def __init__(self, replica: Replica, execution: Execution) -> None:
+        self.upgrades = UpgradeManager(replica, execution.proctor)
+        self.membership = MembershipManager(replica, self.upgrades)
+        self.backups = BackupService(replica)

@@ -1,0 +1,98 @@
+"""Look up the idempotency keys and finished dependencies of a submission in the history.
+
+Invariant: `apply` never reads the history. The accepting peer does the lookup, and the command carries the results and
+the log index at which they were valid.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.protocol.commands import FinishedDependency, Refused
+from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.group import NewGroup, first_task_key
+from quorate.scheduling.model.task import NewTask, Task, TaskId
+
+
+class SubmissionLookup(NamedTuple):
+    """The result of checking a submission against the history."""
+
+    new_tasks: tuple[NewTask, ...]
+    """The tasks that do not repeat the idempotency key of a finished task."""
+    duplicates: dict[TaskId, TaskId]
+    """The ID of the original task for each duplicate."""
+    found: tuple[FinishedDependency, ...]
+    missing: str
+    """The first dependency that this replica cannot find, or ""."""
+
+
+def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> SubmissionLookup | Refused:
+    """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request."""
+    duplicates: dict[TaskId, TaskId] = {}
+    for task in tasks:
+        first = _find_by_key(replica, task)
+        if first is None:
+            continue
+        if first.digest != task.digest:
+            detail = f"the key {task.key!r} was used for task {first.id} with other contents"
+            return Refused("key_reused", detail, "key")
+        duplicates[task.id] = first.id
+    new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
+    submitted = {task.id for task in new_tasks}
+    found, missing = look_up_ended(replica, [d for task in new_tasks for d in task.after if d not in submitted])
+    return SubmissionLookup(new_tasks, duplicates, found, missing)
+
+
+def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:
+    """Return the finished dependencies, and the ID of the first unknown one or ""."""
+    found: dict[TaskId, FinishedDependency] = {}
+    missing = ""
+    for dependency in dependencies:
+        if dependency in found or dependency in replica.machine.tasks:
+            continue
+        ended = replica.find(dependency)
+        if ended is None:
+            missing = missing or dependency
+        else:
+            found[dependency] = FinishedDependency(dependency, ended.state, ended.result)
+    return tuple(found.values()), missing
+
+
+def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task | None:
+    """Return the finished task with this ID or, failing that, with the idempotency key of `new`."""
+    if task in replica.machine.tasks:
+        return None
+    return replica.find(task) or (None if new is None else _find_by_key(replica, new))
+
+
+def find_group_by_key(replica: Replica, group: NewGroup) -> Task | None:
+    """Return the first task of an earlier group with the same idempotency key, if that task has finished."""
+    return _find_by_key(replica, NewTask(group.id, "", b"", group.namespace, key=first_task_key(group.key)))
+
+
+def _find_by_key(replica: Replica, task: NewTask) -> Task | None:
+    """Return the finished task with the same idempotency key. The state machine checks unfinished tasks itself.
+
+    Tombstones count too, because they may already have expired on replicas that are further ahead.
+    """
+    if not task.key:
+        return None
+    known = replica.machine.by_key(task.namespace, task.key)
+    if known is None:
+        found = replica.ports.history.find_key(task.namespace, task.key)
+        return None if found is None else replica.find(found.id)
+    return None if known in replica.machine.tasks else replica.find(known)
+
+
+def _redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> NewTask:
+    """Replace references to duplicate tasks with the original IDs, in `after` and in `$result` references.
+
+    Byte replacement is safe because task IDs have a fixed length and are random enough not to occur by accident.
+    """
+    args, named = task.args, [dependency for dependency in task.after if dependency in duplicates]
+    if not named:
+        return task
+    for dependency in named:
+        args = args.replace(dependency.encode(), duplicates[dependency].encode())
+    return msgspec.structs.replace(task, args=args, after=tuple(duplicates.get(d, d) for d in task.after))

@@ -1,0 +1,200 @@
+"""One peer's copy of the replicated state, with the operations to write and read it.
+
+A write follows this path: `Replica.propose`, `Forwarder.step`, `Leader.append_batch`, `Raft.propose` and, once the
+entry is committed, `Peer.apply`.
+"""
+
+from collections.abc import Callable
+
+from quorate.consensus.fsm import SnapshotRestore, StateMachine
+from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.commands import Command, Refused
+from quorate.consensus.protocol.messages import Message
+from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.raft import Raft, StartupRecovery
+from quorate.consensus.replica.divergence import DivergenceDetector
+from quorate.consensus.replica.health import TimedDisk
+from quorate.consensus.replica.history import HistoryBackfill, find_task
+from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
+from quorate.consensus.replica.reactor import Reactor
+from quorate.consensus.replica.reads import LinearizableReads, ReadReply
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
+from quorate.consensus.replica.waiters import CoordinationWaiters
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+
+
+class Replica:
+    """Raft and the state machine. All other components of a peer are built on this one.
+
+    Args:
+        settings: The peer's settings.
+        ports: The peer's I/O interfaces.
+        bootstrap: Whether to bootstrap with a majority instead of waiting for all listed peers.
+        apply: Called with the index, term and data of each committed entry.
+        can_apply: Returns False to pause applying entries.
+    """
+
+    on_snapshot_installed: Callable[[StateMachine], None]
+    """Called after the leader's snapshot has replaced the state machine. Set by `Peer`."""
+
+    def __init__(
+        self,
+        settings: PeerSettings,
+        ports: Ports,
+        *,
+        bootstrap: bool,
+        apply: Callable[[int, int, bytes], None],
+        can_apply: Callable[[], bool],
+    ) -> None:
+        self.settings = settings
+        self.ports = ports
+        self.now = ports.clock.monotonic
+        self.ticker = Ticker()
+        self.machine = StateMachine()
+        """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
+        self.reactor = Reactor(settings.events_kept)
+        self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
+        self.rejected_frames = 0
+        self.stopping = False
+        self.disk = TimedDisk(ports.disk, ports.clock)
+        self._restore: SnapshotRestore | None = None
+        self.raft: Raft = Raft(
+            me=settings.me,
+            listed=settings.voters,
+            address=settings.address,
+            cluster=settings.cluster,
+            settings=settings.raft,
+            clock=ports.clock,
+            entropy=ports.entropy,
+            disk=self.disk,
+            send=self.send,
+            apply=apply,
+            can_apply=can_apply,
+            begin_snapshot=lambda: self.machine.begin_snapshot(),  # noqa: PLW0108 - `machine` can be replaced
+            install_begin=self._begin_restore,
+            install_feed=self._feed_restore,
+            install_finish=self._finish_install,
+            state_hash=lambda: self.divergence.latest,
+            on_hashes=lambda *hashes: self.divergence.compare(*hashes),  # noqa: PLW0108 - created below
+            force_bootstrap=bootstrap,
+            failpoints=ports.failpoints,
+        )
+        self.divergence: DivergenceDetector = DivergenceDetector(settings, self.raft, self.send, ports.failpoints)
+        self.reads = LinearizableReads(self.raft.read_index, settings.waiting_reads)
+
+    def open(self) -> StartupRecovery:
+        """Load the data directory and restore the latest snapshot. See `Raft.open` for the exceptions."""
+        settings, ports = self.settings, self.ports
+        recovery = self.raft.open()
+        if recovery.snapshot_index:
+            ports.failpoints.hit("recover.restore")
+            self._begin_restore()
+            for chunk in recovery.snapshot_chunks:
+                self._feed_restore(chunk)
+            self._finish_restore(recovery.snapshot_index)
+        self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
+        self.forwarder = Forwarder(self.proposer, self.send, ports.failpoints.hit)
+        self.backfill = HistoryBackfill(
+            settings, ports, self.raft, self.reactor, self.ticker, lambda: self.machine, self.send
+        )
+        self.raft.when_members_change(self.ticker.request_tick)
+        return recovery
+
+    def send(self, to: PeerId, message: Message) -> bool:
+        """Send a message to another peer. Return False if it was dropped."""
+        return self.ports.network.send(to, codec.encode_message(message))
+
+    def new_id(self) -> TaskId:
+        """Generate a task or group ID."""
+        return ulid.make(self.ports.clock.wall_ms(), self.ports.entropy.getrandbits(80))
+
+    @property
+    def serving(self) -> bool:
+        """Whether this peer may start attempts."""
+        return not (self.stopping or self.divergence.quarantined)
+
+    # --- writes
+
+    def propose(self, command: Command, deadline: float, reply: Reply) -> None:
+        """Replicate a command. `reply` is called once, when it is applied locally, is rejected or times out."""
+        self.proposer.propose(command, deadline, reply)
+
+    def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
+        """Replicate a renewal, completion or release, which backpressure from submissions must not block."""
+        self.proposer.propose_reserved(command, deadline, reply)
+
+    def reject_submission_if_unavailable(self, reply: Reply) -> bool:
+        """Reply with a rejection and return True if this peer accepts no writes or its disk is nearly full."""
+        if self.reject_write_if_unavailable(reply):
+            return True
+        if self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
+            reply(Refused("disk_full", "this peer's data disk is nearly full; submissions are refused first"), 0)
+            return True
+        return False
+
+    def reject_write_if_unavailable(self, reply: Reply) -> bool:
+        """Reply with a rejection and return True if this peer is quarantined or stopping."""
+        if self.divergence.quarantined:
+            reply(Refused("quarantined", self.divergence.quarantined), 0)
+            return True
+        if self.stopping:
+            reply(Refused("stopping", "this peer is stopping; ask another"), 0)
+            return True
+        return False
+
+    # --- reads
+
+    def read(self, deadline: float, reply: ReadReply) -> None:
+        """Call `reply` with the applied index once reading `machine` is linearizable, or with None on failure."""
+        if self.divergence.quarantined:
+            reply(None)
+            return
+        self.reads.add(deadline, reply)
+
+    def step_reads(self, leader: PeerId | None, now: float) -> None:
+        """Answer confirmed reads. They wait for the history backfill, because they can return finished tasks."""
+        self.reads.has_leader = leader is not None
+        self.reads.step(now, self.raft.applied_index if self.backfill.complete else 0)
+
+    def find(self, task: TaskId) -> Task | None:
+        """Look up a live or finished task in the local state and history."""
+        return find_task(self.machine, self.ports.history, task)
+
+    @property
+    def history_complete(self) -> bool:
+        """Whether the local history has no missing rows."""
+        return self.backfill.complete
+
+    # --- restoring snapshots
+
+    def _begin_restore(self) -> None:
+        self._restore = SnapshotRestore()
+
+    def _feed_restore(self, chunk: bytes) -> None:
+        assert self._restore is not None
+        self._restore.feed(chunk)
+
+    def _finish_restore(self, index: int) -> None:
+        assert self._restore is not None
+        self.machine = self._restore.finish()
+        self._restore = None
+        self.reactor.restart(index)
+
+    def _finish_install(self, index: int, _term: int) -> None:
+        """Switch to the leader's snapshot. It delivers no events, so check every waiter against the new state."""
+        self._finish_restore(index)
+        proposer = self.proposer
+        for number in proposer.numbers():
+            outcome = self.machine.recorded(proposer.me, proposer.incarnation, number)
+            if outcome is not None:
+                proposer.on_applied(number, outcome, index)
+        for task in self.reactor.awaited_tasks():
+            found = self.find(task)
+            if found is not None and found.state in TERMINAL_STATES:
+                self.reactor.wake(found)
+        self.waiters.resync()
+        self.on_snapshot_installed(self.machine)
+        self.backfill.refresh()
+        self.ticker.request_tick()
