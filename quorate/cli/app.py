@@ -9,86 +9,36 @@ import click
 
 from quorate.cli.common.connection import common_options
 from quorate.cli.common.errors import ExitCode, describe_error
+from quorate.cli.common.help import LazyGroup
 
-COMMANDS = {
-    "up": "cluster.peer",
-    "peer": "cluster.peer",
-    "submit": "tasks.submit",
-    "get": "tasks.task",
-    "list": "tasks.task",
-    "wait": "tasks.wait",
-    "cancel": "tasks.task",
-    "ready": "tasks.task",
-    "retry": "tasks.task",
-    "why": "tasks.task",
-    "placement": "tasks.placement",
-    "bulk": "tasks.bulk",
-    "breakers": "resources.breaker",
-    "rollouts": "resources.rollout",
-    "events": "tasks.events",
-    "groups": "tasks.group",
-    "configs": "resources.config",
-    "namespaces": "resources.namespace",
-    "pause": "resources.namespace",
-    "resume": "resources.namespace",
-    "pauses": "resources.namespace",
-    "drain": "cluster.restart",
-    "rolling": "cluster.restart",
-    "snapshot": "admin.snapshot",
-    "schedule": "resources.schedule",
-    "values": "resources.kv",
-    "outbox": "cluster.outbox",
-    "reconcile": "cluster.island",
-    "checkpoints": "tasks.checkpoint",
-    "restore": "tasks.checkpoint",
-    "status": "cluster.status",
-    "members": "cluster.member",
-    "leader": "cluster.member",
-    "failures": "cluster.member",
-    "level": "cluster.status",
-    "openapi": "cluster.member",
-    "doctor": "admin.certs",
-    "certs": "admin.certs",
-    "tokens": "admin.certs",
-    "completion": "admin.completion",
-    "barriers": "coordination.barrier",
-    "latches": "coordination.barrier",
-    "locks": "coordination.coord",
-    "semaphores": "coordination.coord",
-    "elections": "coordination.coord",
-    "rings": "coordination.coord",
-    "votes": "coordination.vote",
-    "memberships": "coordination.presence",
-    "limit": "coordination.presence",
-    "lock": "coordination.lock",
-    "elect": "coordination.lock",
-    "standby": "coordination.standby",
-    "top": "cluster.top",
-    "recover": "admin.recover",
-    "netsim": "netsim.netsim",
+SECTIONS = {
+    "Run peers": ("cluster.up", "cluster.peer"),
+    "Tasks": (
+        "tasks.submit",
+        "tasks.task",
+        "tasks.group",
+        "resources.schedule",
+        "resources.config",
+        "resources.rollout",
+        "resources.breaker",
+        "resources.namespace",
+    ),
+    "Coordination": ("coordination.lock", "coordination.standby", "resources.kv", "coordination.coord"),
+    "Cluster": ("cluster.status", "cluster.top", "tasks.events", "cluster.member", "cluster.cluster", "cluster.island"),
+    "Administration": ("admin.doctor", "admin.certs", "admin.tokens", "admin.snapshot", "admin.recover"),
+    "Tools": ("netsim.netsim", "admin.completion"),
 }
-"""Name of a command -> module it stands in, which is imported when the command is asked for."""
+"""The modules that define the top-level commands, by help section."""
 
 
-class Commands(click.Group):
-    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002  # as click calls it
-        return list(COMMANDS)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
-        if cmd_name not in COMMANDS:
-            return None
-        import importlib
-
-        module = importlib.import_module(f"quorate.cli.{COMMANDS[cmd_name]}")
-        command: click.Command = module.COMMANDS[cmd_name]
-        return command
-
-
-@click.command(
-    cls=Commands,
+@click.group(
+    cls=LazyGroup,
+    sections=SECTIONS,
     context_settings={"auto_envvar_prefix": "QUORATE", "help_option_names": ["-h", "--help"]},
-    epilog="Exit codes: 0 done, 1 usage or refused, 2 cannot connect, 3 not found, 4 conflict, 5 no quorum, 6 unknown, "
-    "7 the awaited task did not succeed, or a simulation found a broken promise.",
+    epilog=(
+        "Exit codes: 0 success, 1 usage error or rejected request, 2 cannot connect, 3 not found, 4 "
+        "conflict, 5 no quorum, 6 unknown outcome, 7 the awaited task or check failed."
+    ),
 )
 @common_options
 @click.version_option(package_name="quorate", prog_name="quorate")
@@ -124,8 +74,8 @@ def _report_error(error: BaseException, *, debug: bool) -> int:
 
         traceback.print_exception(error)
     if report is None:
-        click.echo(f"Error: something nobody foresaw: {type(error).__name__}: {error}", err=True)
-        click.echo("Repeat it with QUORATE_DEBUG=1 and report what it prints, please.", err=True)
+        click.echo(f"Error: unexpected {type(error).__name__}: {error}", err=True)
+        click.echo("This is a bug. Please run the command with QUORATE_DEBUG=1 and report the output.", err=True)
         return ExitCode.REJECTED
     click.echo(f"Error: {report.message}", err=True)
     if report.hint:

@@ -1,0 +1,1 @@
+"""Commands for certificates, tokens, diagnostics, backups and disaster recovery."""

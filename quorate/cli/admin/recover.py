@@ -1,6 +1,6 @@
 """The `quorate recover` command."""
 
-from __future__ import annotations  # the client is imported when a peer is asked
+from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,19 +11,20 @@ import click
 
 from quorate.cli.common.connection import client_arguments_from_file
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE
 
 if TYPE_CHECKING:
     from quorate.node.config import ClusterConfig
 
-FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 PROBE_TIMEOUT_S = 3.0
 """Seconds to wait for each of the other peers to respond."""
 
 
-@click.command()
-@click.argument("file", envvar="QUORATE_FILE", type=FILE)
+@click.command(epilog=examples("recover cluster.yaml a --yes"))
+@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
 @click.argument("peer_id", metavar="ID")
-@click.option("--yes", is_flag=True, help="Do it; otherwise only tell what would be.")
+@click.option("--yes", is_flag=True, help="Perform the recovery. Without this flag, the command is a dry run.")
 def recover(file: Path, peer_id: str, yes: bool) -> None:
     """Force a new cluster after a permanent loss of quorum.
 
@@ -32,7 +33,7 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     they have caught up.
     """
     from quorate.node.admin.restore import read_last_entry
-    from quorate.node.admin.restore import recover as go_on_alone
+    from quorate.node.admin.restore import recover as force_new_cluster
     from quorate.node.config import load
 
     config = load(file, peer_id)
@@ -40,13 +41,13 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     with translate_storage_errors():
         survivor = read_last_entry(config, peer_id)
         click.echo(f"{peer_id} holds the log up to entry {survivor.index} of term {survivor.term}.")
-        click.echo("Whatever was acknowledged after that is lost. Of several survivors, recover the one with the")
-        click.echo("highest term, and among equals the highest entry.")
+        click.echo("Writes acknowledged after that entry will be lost. If several peers survived, recover the one")
+        click.echo("with the highest term, or with the highest entry if their terms are equal.")
         if not yes:
-            click.echo("Nothing was done; repeat it with --yes.")
+            click.echo("This was a dry run. Add --yes to recover the cluster.")
             return
-        go_on_alone(config, peer_id)
-    click.echo(f"Done: start {peer_id}, then empty the data folders of the others and start them.")
+        force_new_cluster(config, peer_id)
+    click.echo(f"Recovered. Start {peer_id}, then start the other peers with empty data directories.")
 
 
 def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> None:
@@ -66,32 +67,12 @@ def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> Non
             continue
         reachable.append(peer.id)
     if len(reachable) + 1 > len(config.peers) // 2:
-        they = f"{', '.join(reachable)} answer{'s' if len(reachable) == 1 else ''}"
+        survivors = f"{', '.join(reachable)} and {peer_id}"
         raise CommandError(
-            f"{they}: with {peer_id} that is a majority of {len(config.peers)}, and nothing is lost.",
-            f"Start {peer_id}; the cluster goes on by itself. Nothing was done.",
+            f"Recovery is not needed: {survivors} still form a majority of the {len(config.peers)} peers.",
+            f"Start {peer_id} normally. Nothing was changed.",
             ExitCode.REJECTED,
         )
-
-
-@click.command()
-@click.argument("saved", type=FILE)
-@click.argument("file", envvar="QUORATE_FILE", type=FILE)
-@click.argument("peer_id", metavar="ID")
-def restore(saved: Path, file: Path, peer_id: str) -> None:
-    """Create a new cluster from a backup.
-
-    Run this command on the host of the peer ID, whose data directory must be empty. FILE is the cluster file. The other
-    peers start with empty data directories and vote once they have caught up. Peers of the old cluster cannot join.
-    """
-    from quorate.node.admin.restore import restore as begin_with
-    from quorate.node.config import load
-
-    config = load(file, peer_id)
-    with translate_storage_errors():
-        summary = begin_with(config, peer_id, saved)
-    click.echo(f"{peer_id} begins with {summary.live_tasks} live and {summary.ended_tasks} ended tasks.")
-    click.echo(f"Start {peer_id}, then the others with empty data folders.")
 
 
 @contextmanager
@@ -104,7 +85,4 @@ def translate_storage_errors() -> Iterator[None]:
     try:
         yield
     except (*DATA_DIRECTORY_ERRORS, InvalidBackupError, RestoreError) as error:
-        raise CommandError(f"{error}.", "Nothing was done.", ExitCode.REJECTED) from error
-
-
-COMMANDS = {"recover": recover}
+        raise CommandError(f"{error}.", "Nothing was changed.", ExitCode.REJECTED) from error

@@ -6,12 +6,11 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.admin.recover import restore
+from quorate.cli.admin.recover import translate_storage_errors
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.output import JSON, TABLE, Output
-
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 
 
 @click.group()
@@ -19,7 +18,7 @@ def snapshot() -> None:
     """Back up and restore the cluster."""
 
 
-@snapshot.command()
+@snapshot.command(epilog=examples("snapshot save monday.backup"))
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @with_connection
 def save(connection: CliConnection, file: Path) -> None:
@@ -41,15 +40,15 @@ def save(connection: CliConnection, file: Path) -> None:
     connection.output.record(summary)
 
 
-@snapshot.command()
-@click.argument("file", type=_FILE)
-@click.option("-o", "--output", envvar="QUORATE_OUTPUT", type=click.Choice([TABLE, JSON]), default=TABLE)
-def inspect(file: Path, output: str) -> None:
+@snapshot.command(epilog=examples("snapshot inspect monday.backup"))
+@click.argument("file", type=EXISTING_FILE)
+@OUTPUT
+def inspect(file: Path, output: str | None) -> None:
     """Verify a backup file and summarize its contents.
 
     This command does not need a running cluster.
     """
-    Output(output).record(_verify_backup(file))
+    resolve_output(output).record(_verify_backup(file))
 
 
 def _verify_backup(file: Path) -> dict[str, object]:
@@ -61,7 +60,9 @@ def _verify_backup(file: Path) -> dict[str, object]:
         try:
             summary = verify_backup(opened)
         except InvalidBackupError as error:
-            raise CommandError(f"{file} is no usable copy: {error}.", "Take another one.", ExitCode.REJECTED) from error
+            raise CommandError(
+                f"{file} is not a valid backup: {error}.", "Use another backup file.", ExitCode.REJECTED
+            ) from error
     header = summary.header
     return {
         "cluster": header.cluster,
@@ -75,6 +76,21 @@ def _verify_backup(file: Path) -> dict[str, object]:
     }
 
 
-snapshot.add_command(restore)
+@snapshot.command(epilog=examples("snapshot restore monday.backup cluster.yaml a"))
+@click.argument("backup", type=EXISTING_FILE)
+@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
+@click.argument("peer_id", metavar="ID")
+def restore(backup: Path, file: Path, peer_id: str) -> None:
+    """Create a new cluster from a backup.
 
-COMMANDS = {"snapshot": snapshot}
+    Run this command on the host of the peer ID, whose data directory must be empty. FILE is the cluster file. The other
+    peers start with empty data directories and vote once they have caught up. Peers of the old cluster cannot join.
+    """
+    from quorate.node.admin.restore import restore as restore_backup
+    from quorate.node.config import load
+
+    config = load(file, peer_id)
+    with translate_storage_errors():
+        summary = restore_backup(config, peer_id, backup)
+    click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
+    click.echo(f"Start {peer_id}, then start the other peers with empty data directories.")

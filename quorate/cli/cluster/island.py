@@ -1,29 +1,41 @@
 """The `quorate island` commands, which deal with work done in a minority partition."""
 
-from typing import Any, cast
+from typing import cast
 
 import click
 import msgspec
 
+from quorate.cli.cluster.outbox import outbox
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.tasks.task import CONSISTENCY
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import CONSISTENCY, LIMIT
+from quorate.cli.common.output import to_dict
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.reconciliation import Keep
-from quorate.errors import NotFoundError, QuorateError
+from quorate.errors import QuorateError
 
 COLUMNS = ("id", "peer", "phase", "cut_at", "healed_at", "deeds", "taken", "joined", "conflicts", "open")
 CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "outcome", "detail")
 
 
-@click.group()
-def reconcile() -> None:
+@click.group(commands=[outbox])
+def island() -> None:
+    """Manage work done in a minority partition.
+
+    An island is a group of peers that cannot reach a majority. It can store new tasks in an outbox and run tasks that
+    allow it. When the partition heals, reconciliation uploads the results and records any conflicts.
+    """
+
+
+@island.group()
+def reconciliation() -> None:
     """Inspect what peers uploaded after a partition."""
 
 
-@reconcile.command("list")
-@click.option("--peer", default="", help="Only of this one.")
-@click.option("--phase", type=click.Choice(["telling", "open", "settled"]), help="Only those in this phase.")
-@click.option("--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="At most so many.")
+@reconciliation.command("list")
+@click.option("--peer", default="", help="Only reconciliations of this peer.")
+@click.option("--phase", type=click.Choice(["telling", "open", "settled"]), help="Only reconciliations in this phase.")
+@LIMIT
 @CONSISTENCY
 @with_connection
 def list_reconciliations(
@@ -48,54 +60,66 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
         with connection.client(http) as client:
             info = client.reconciliations.pending_upload()
     except QuorateError as error:
-        click.echo(f"Peer {peer} does not say whether it has more to tell: {error}", err=True)
+        click.echo(f"Cannot check peer {peer} for pending uploads: {error}", err=True)
         return
     if info.untold or info.held_up:
-        blocker = f"; held up by {info.held_up}" if info.held_up else ""
-        click.echo(f"Peer {peer} has done {info.untold} more that the cluster has not heard of{blocker}.", err=True)
+        blocker = f" (blocked by {info.held_up})" if info.held_up else ""
+        click.echo(f"Peer {peer} has {info.untold} offline result(s) left to upload{blocker}.", err=True)
 
 
-@reconcile.command()
-@click.option("--open", "is_open", is_flag=True, help="Only those that are not settled.")
-@click.option("--namespace", default="", help="Only of this one.")
-@click.option("--of", "reconciliation", default="", metavar="ID", help="Only of this reconciliation.")
-@click.option("--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="At most so many.")
+@reconciliation.command("show", epilog=examples("island reconciliation show 12"))
+@click.argument("reconciliation_id", metavar="ID")
 @with_connection
-def conflicts(connection: CliConnection, is_open: bool, namespace: str, reconciliation: str, limit: int) -> None:
+def show_reconciliation(connection: CliConnection, reconciliation_id: str) -> None:
+    """Show a reconciliation."""
+    with connection.client() as client:
+        connection.output.record(to_dict(client.reconciliations.get(reconciliation_id)))
+
+
+@island.group()
+def conflict() -> None:
+    """Resolve tasks that both sides of a partition handled."""
+
+
+@conflict.command("list")
+@click.option("--open", "is_open", is_flag=True, help="Only unresolved conflicts.")
+@click.option("--namespace", default="", help="Only conflicts in this namespace.")
+@click.option(
+    "--reconciliation", "reconciliation_id", default="", metavar="ID", help="Only conflicts from this reconciliation."
+)
+@LIMIT
+@with_connection
+def list_conflicts(
+    connection: CliConnection, is_open: bool, namespace: str, reconciliation_id: str, limit: int
+) -> None:
     """List conflicts, newest first."""
     phase = "open" if is_open else ""
     with connection.client() as client:
-        found = client.reconciliations.conflicts(limit, phase=phase, namespace=namespace, reconciliation=reconciliation)
+        found = client.reconciliations.conflicts(
+            limit, phase=phase, namespace=namespace, reconciliation=reconciliation_id
+        )
     connection.output.rows(CONFLICT_COLUMNS, [msgspec.to_builtins(info) for info in found])
 
 
-@reconcile.command()
-@click.argument("number", metavar="ID")
-@with_connection
-def show(connection: CliConnection, number: str) -> None:
-    """Show a reconciliation, or what both sides say of a conflict. No two of them have the same id."""
-    with connection.client() as client:
-        info: Any
-        try:
-            info = client.reconciliations.conflict(number)
-        except NotFoundError:
-            info = client.reconciliations.get(number)
-    connection.output.record(msgspec.to_builtins(info))
-
-
-@reconcile.command()
-@click.argument("conflict", metavar="ID")
+@conflict.command(epilog=examples("island conflict resolve 13 island"))
+@click.argument("conflict_id", metavar="ID")
 @click.argument("keep", type=click.Choice(["cluster", "island", "merge", "undo"]))
 @with_connection
-def resolve(connection: CliConnection, conflict: str, keep: str) -> None:
+def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
     """Resolve a conflict by choosing which result to keep.
 
-    `cluster` and `island` keep the result of that side, and `merge` runs the task's merge handler. The last choice
+    `cluster` and `island` keep the result of that side, and `merge` runs the task's merge handler. `compensate`
     keeps the cluster's result and compensates the island's execution.
     """
     with connection.client() as client:
-        info = client.reconciliations.resolve(conflict, cast("Keep", keep))
+        info = client.reconciliations.resolve(conflict_id, cast("Keep", keep))
     connection.output.record(msgspec.to_builtins(info))
 
 
-COMMANDS = {"reconcile": reconcile}
+@conflict.command("show", epilog=examples("island conflict show 13"))
+@click.argument("conflict_id", metavar="ID")
+@with_connection
+def show_conflict(connection: CliConnection, conflict_id: str) -> None:
+    """Show both sides of a conflict."""
+    with connection.client() as client:
+        connection.output.record(to_dict(client.reconciliations.conflict(conflict_id)))

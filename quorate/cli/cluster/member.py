@@ -5,9 +5,11 @@ from collections.abc import Callable
 import click
 import msgspec
 
+from quorate.cli.cluster.join_token import join_token
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.tasks.task import CONSISTENCY
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import CONSISTENCY, DRAIN_TIMEOUT, REASON
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.members import MemberChange, MemberRole
 from quorate.client.sync import Client
@@ -43,12 +45,12 @@ FAILURE_COLUMNS = (
 )
 
 
-@click.group()
-def members() -> None:
+@click.group(commands=[join_token])
+def member() -> None:
     """Add, remove and inspect the cluster's peers."""
 
 
-@members.command("list")
+@member.command("list")
 @with_connection
 def list_members(connection: CliConnection) -> None:
     """List the members, as seen by the responding peer.
@@ -62,14 +64,18 @@ def list_members(connection: CliConnection) -> None:
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
         if peer.get("duty") == "away" and not connection.output.is_json:
-            hint = f"{peer['id']} is away. Start it, or take it out for good: quorate members remove {peer['id']}"
+            hint = f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}"
             click.echo(hint, err=True)
 
 
-@members.command("add")
+@member.command("add", epilog=examples("member add d --raft 10.0.0.4:7101"))
 @click.argument("peer")
-@click.option("--raft", default="", metavar="HOST:PORT", help="Where other peers reach it; else it says so itself.")
-@click.option("--nonvoter", is_flag=True, help="It follows and runs tasks, and does not vote.")
+@click.option(
+    "--raft", default="", metavar="HOST:PORT", help="Raft address of the peer (default: the address that it announces)."
+)
+@click.option(
+    "--nonvoter", is_flag=True, help="Add a member that replicates the log and runs tasks, but does not vote."
+)
 @with_connection
 def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) -> None:
     """Add a peer, or change the address of a member.
@@ -80,7 +86,7 @@ def add_member(connection: CliConnection, peer: str, raft: str, nonvoter: bool) 
     _change(connection, lambda client: client.add_member(peer, "nonvoter" if nonvoter else "voter", raft))
 
 
-@members.command("remove")
+@member.command("remove", epilog=examples("member remove d"))
 @click.argument("peer")
 @with_connection
 def remove_member(connection: CliConnection, peer: str) -> None:
@@ -91,54 +97,7 @@ def remove_member(connection: CliConnection, peer: str) -> None:
     _change(connection, lambda client: client.remove_member(peer))
 
 
-@members.command()
-@click.option("--uses", type=click.IntRange(1, 64), default=1, help="So many peers may join with it (default 1).")
-@click.option(
-    "--ttl", type=click.FloatRange(1, 2_592_000), default=3_600.0, metavar="S", help="Seconds (default 3600)."
-)
-@click.option("--voter", is_flag=True, help="They will vote; otherwise they follow and run tasks.")
-@with_connection
-def invite(connection: CliConnection, uses: int, ttl: float, voter: bool) -> None:
-    """Create a join token and print the command that uses it.
-
-    The token is shown only once.
-    """
-    with connection.client() as client:
-        created = client.operations.create_join_token(uses=uses, ttl=ttl, role="voter" if voter else "nonvoter")
-    if connection.output.is_json:
-        connection.output.record(msgspec.to_builtins(created))
-        return
-    click.echo(f"quorate peer --join {created.join} --token {created.token}")
-    if created.join.startswith("https:") and not created.certificates:
-        click.echo(
-            "That peer cannot make certificates: name one that has ca.key beside its ca.pem, or bring certificates.",
-            err=True,
-        )
-
-
-@members.command()
-@with_connection
-def invitations(connection: CliConnection) -> None:
-    """List join tokens and the peers that have used them."""
-    with connection.client() as client:
-        found = [msgspec.to_builtins(entry) for entry in client.operations.join_tokens()]
-    connection.output.rows(("id", "role", "uses", "joined", "expires_at", "by"), found)
-
-
-@members.command()
-@click.argument("invitation")
-@with_connection
-def revoke(connection: CliConnection, invitation: str) -> None:
-    """Revoke a join token.
-
-    Peers that have already joined remain members.
-    """
-    with connection.client() as client:
-        client.operations.revoke_join_token(invitation)
-    connection.output.record({"id": invitation, "revoked": True})
-
-
-@members.command()
+@member.command(epilog=examples("member promote d"))
 @click.argument("peer")
 @with_connection
 def promote(connection: CliConnection, peer: str) -> None:
@@ -146,7 +105,7 @@ def promote(connection: CliConnection, peer: str) -> None:
     _change(connection, lambda client: _set_role(client, peer, "voter"))
 
 
-@members.command()
+@member.command(epilog=examples("member demote d"))
 @click.argument("peer")
 @with_connection
 def demote(connection: CliConnection, peer: str) -> None:
@@ -156,8 +115,8 @@ def demote(connection: CliConnection, peer: str) -> None:
 
 def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChange:
     """Change a member's role. Check that it exists first, because `add_member` would add a mistyped ID."""
-    if peer not in (known := [member["id"] for member in client.cluster()["peers"]]):
-        hint = f"There are {', '.join(known)}. A new one comes with `quorate members add {peer}`."
+    if peer not in (known := [info["id"] for info in client.cluster()["peers"]]):
+        hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
     return client.add_member(peer, role)
 
@@ -168,35 +127,7 @@ def _change(connection: CliConnection, change: Callable[[Client], MemberChange])
     connection.output.record({"id": changed.id, "role": changed.role or "none"})
 
 
-@click.group()
-def leader() -> None:
-    """Show or transfer Raft leadership."""
-
-
-@leader.command("show")
-@with_connection
-def show_leader(connection: CliConnection) -> None:
-    """Show the leader and term, as seen by the responding peer."""
-    with connection.client() as client:
-        cluster = client.cluster()
-    names = ("leader", "term", "commit_index", "peer", "role", "stale_s", "island")
-    connection.output.record({name: cluster.get(name) for name in names})
-
-
-@leader.command("transfer")
-@click.argument("to", required=False)
-@with_connection
-def transfer_leadership(connection: CliConnection, to: str | None) -> None:
-    """Transfer leadership to another peer.
-
-    TO defaults to the healthiest voter. Writes pause briefly, and the command returns once the new leader has taken
-    over.
-    """
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.operations.transfer_leadership(to)))
-
-
-@click.command()
+@member.command()
 @CONSISTENCY
 @with_connection
 def failures(connection: CliConnection, consistency: Consistency) -> None:
@@ -216,12 +147,16 @@ def failures(connection: CliConnection, consistency: Consistency) -> None:
     connection.output.rows(FAILURE_COLUMNS, found)
 
 
-@click.command()
+@member.command(epilog=examples("member drain b --reason 'kernel update'"))
+@click.argument("peer")
+@DRAIN_TIMEOUT
+@REASON
 @with_connection
-def openapi(connection: CliConnection) -> None:
-    """Print the OpenAPI document of the HTTP API."""
+def drain(connection: CliConnection, peer: str, drain_timeout: float, reason: str) -> None:
+    """Move all work and leadership away from a peer.
+
+    The command returns when the peer runs no tasks and is not the leader. The peer accepts no new tasks, even after a
+    restart, until you run `quorate cluster resume peer PEER`.
+    """
     with connection.client() as client:
-        connection.output.document(client.openapi())
-
-
-COMMANDS = {"members": members, "leader": leader, "failures": failures, "openapi": openapi}
+        connection.output.record(msgspec.to_builtins(client.operations.drain(peer, drain_timeout, reason=reason)))

@@ -7,7 +7,9 @@ import msgspec
 
 from quorate.cli.common.arguments import parse_args
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.task_options import partition_options
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import KEY, with_options
+from quorate.cli.common.task_options import PARTITION_OPTIONS
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "became", "done", "why")
 
@@ -20,11 +22,11 @@ def outbox() -> None:
     """
 
 
-@outbox.command()
+@outbox.command(epilog=examples("island outbox put shop.count shelf=A-12 --island run"))
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
-@click.option("--key", help="Idempotency key: repeated with the same key, it is the same task.")
-@partition_options
+@KEY
+@with_options(PARTITION_OPTIONS)
 @with_connection
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:
     """Submit a task, or store it if there is no quorum.
@@ -51,14 +53,11 @@ def list_entries(connection: CliConnection) -> None:
     connection.output.rows(COLUMNS, found)
 
 
-@outbox.command()
+@outbox.command(epilog=examples("island outbox delete 7"))
 @click.argument("number", type=click.IntRange(1))
 @with_connection
-def forget(connection: CliConnection, number: int) -> None:
+def delete(connection: CliConnection, number: int) -> None:
     """Withdraw a pending entry, or remove a delivered one."""
     with connection.client() as client:
         client.outbox.delete(number)
-    connection.output.record({"number": number, "forgotten": True})
-
-
-COMMANDS = {"outbox": outbox}
+    connection.output.record({"number": number, "deleted": True})

@@ -6,8 +6,9 @@ from typing import Literal
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE
 
-FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
 
@@ -15,41 +16,47 @@ JOIN_TIMEOUT_S = 60.0
 """Seconds for which a new peer retries its join request."""
 
 
-@click.command()
-@click.argument("file", envvar="QUORATE_FILE", type=FILE, required=False)
-@click.argument("peer_id", metavar="ID", envvar="QUORATE_PEER_ID", required=False)
+@click.command(epilog=examples("peer cluster.yaml a", 'peer --join 10.0.0.1:8101 --token "$JOIN_TOKEN"'))
+@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, required=False)
+@click.argument("peer_id", metavar="[ID]", envvar="QUORATE_PEER_ID", required=False)
+@click.option("--join", "address", metavar="HOST:PORT", help="Join the cluster through the peer at this HTTP address.")
+@click.option("--token", metavar="TOKEN", help="With --join: the token from `quorate member join-token create`.")
 @click.option(
-    "--join", "at", metavar="HOST:PORT", help="Without FILE and ID: join the cluster of that peer (its HTTP)."
-)
-@click.option("--token", metavar="TOKEN", help="With --join: what `quorate members invite` printed.")
-@click.option(
-    "--folder",
+    "--dir",
+    "directory",
     type=DIRECTORY,
     default="peer",
-    help="With --join: for all that belongs to the new peer (default peer).",
-)
-@click.option("--id", "wanted", default="", metavar="ID", help="With --join: its id; else one is made up.")
-@click.option("--raft", default="", metavar="HOST:PORT", help="With --join: where other peers reach it.")
-@click.option("--http", default="", metavar="HOST:PORT", help="With --join: where clients reach it.")
-@click.option("--no-start", is_flag=True, help="With --join: only join; something else starts the peer.")
-@click.option(
-    "--found", is_flag=True, help="Found a new cluster with the peers that answer, though not all do (a majority must)."
+    help="With --join: directory for the new peer's configuration and data (default: peer).",
 )
 @click.option(
-    "--log-format", type=click.Choice(["text", "json"]), default="text", help="Of the log, which goes to stderr."
+    "--id", "requested_id", default="", metavar="ID", help="With --join: ID of the new peer (default: generated)."
+)
+@click.option("--raft", default="", metavar="HOST:PORT", help="With --join: address for connections from other peers.")
+@click.option("--http", default="", metavar="HOST:PORT", help="With --join: address for connections from clients.")
+@click.option("--no-start", is_flag=True, help="With --join: register the peer without starting it.")
+@click.option(
+    "--bootstrap",
+    is_flag=True,
+    help="Create a new cluster as soon as a majority of its peers is up, without waiting for all.",
+)
+@click.option(
+    "--log-format",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    help="Format of the log on stderr (default: text).",
 )
 def peer(
     file: Path | None,
     peer_id: str | None,
     *,
-    at: str | None,
+    address: str | None,
     token: str | None,
-    folder: Path,
-    wanted: str,
+    directory: Path,
+    requested_id: str,
     raft: str,
     http: str,
     no_start: bool,
-    found: bool,
+    bootstrap: bool,
     log_format: Literal["text", "json"],
 ) -> int:
     """Run one peer, or join a running cluster.
@@ -62,47 +69,30 @@ def peer(
     from quorate.node.system.logs import configure_logging
 
     configure_logging(log_format)
-    if at is not None:
+    if address is not None:
         if not token:
-            raise click.UsageError("--join needs --token; `quorate members invite` makes one")
-        file, peer_id = _join(at, token, folder, wanted, raft, http)
+            raise click.UsageError("--join requires --token. Create one with `quorate member join-token create`.")
+        file, peer_id = _join(address, token, directory, requested_id, raft, http)
         if no_start:
             return ExitCode.SUCCESS
     if file is None or peer_id is None:
-        raise click.UsageError("name the cluster FILE and the peer's ID, or --join and --token")
+        raise click.UsageError("Specify FILE and ID, or --join and --token.")
     try:
-        return run(load(file, peer_id), peer_id, bootstrap=found)
+        return run(load(file, peer_id), peer_id, bootstrap=bootstrap)
     except StartupError as error:
         raise CommandError(str(error), error.hint, ExitCode.REJECTED) from error
 
 
-def _join(at: str, token: str, folder: Path, wanted: str, raft: str, http: str) -> tuple[Path, str]:
+def _join(address: str, token: str, directory: Path, requested_id: str, raft: str, http: str) -> tuple[Path, str]:
     from quorate.node.admin.join import JoinError, JoinOptions, join
 
     try:
         file, peer_id = join(
-            JoinOptions(at, token, folder, wanted, raft, http),
+            JoinOptions(address, token, directory, requested_id, raft, http),
             JOIN_TIMEOUT_S,
-            lambda reason: click.echo(f"{reason}. Asking again, for {JOIN_TIMEOUT_S:g} s at most.", err=True),
+            lambda reason: click.echo(f"{reason}. Retrying for up to {JOIN_TIMEOUT_S:g} s.", err=True),
         )
     except JoinError as error:
         raise CommandError(f"{error}.", error.hint, ExitCode.REJECTED) from error
-    click.echo(f"This is peer {peer_id}, and from now on started by: quorate peer {file} {peer_id}", err=True)
+    click.echo(f"Joined as peer {peer_id}. To start it again, run: quorate peer {file} {peer_id}", err=True)
     return file, peer_id
-
-
-@click.command()
-@click.argument("file", envvar="QUORATE_FILE", type=FILE, default="cluster.yaml")
-def up(file: Path) -> int:
-    """Run all peers of a cluster file on this host.
-
-    FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
-    """
-    from quorate.cli.cluster.up import PeerSupervisor
-    from quorate.node.config import load
-
-    config = load(file)
-    return PeerSupervisor(file, config).run()
-
-
-COMMANDS = {"peer": peer, "up": up}

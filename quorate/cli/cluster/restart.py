@@ -1,6 +1,6 @@
 """The `quorate cluster restart` command."""
 
-from __future__ import annotations  # the client is imported when a command connects
+from __future__ import annotations
 
 import os
 import subprocess
@@ -8,54 +8,36 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import DRAIN_TIMEOUT
 
 if TYPE_CHECKING:
     from quorate.client.rolling_restart import View
     from quorate.client.sync import Client
 
-DRAIN_TIMEOUT = click.option(
-    "--within",
-    type=click.FloatRange(0, 86_400),
-    default=60.0,
-    show_default=True,
-    metavar="S",
-    help="What runs may end for so long; then other peers run it.",
+
+@click.command(
+    context_settings={"ignore_unknown_options": True},
+    epilog=examples("cluster restart -- ssh {host} sudo systemctl restart quorate@{peer}"),
 )
-
-
-@click.command()
-@click.argument("peer")
 @DRAIN_TIMEOUT
-@click.option("--why", default="", help="Shown with the pause.")
-@with_connection
-def drain(connection: CliConnection, peer: str, within: float, why: str) -> None:
-    """Move all work and leadership away from a peer.
-
-    The command returns when the peer runs no tasks and is not the leader. The peer accepts no new tasks, even after a
-    restart, until you run `quorate cluster resume peer PEER`.
-    """
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.operations.drain(peer, within, reason=why)))
-
-
-@click.command(context_settings={"ignore_unknown_options": True})
-@DRAIN_TIMEOUT
-@click.option("--only", metavar="PEER,...", default="", help="These, and no others.")
+@click.option("--only", metavar="PEER,...", default="", help="Restart only these peers.")
 @click.option(
-    "--ready-within",
+    "--ready-timeout",
     type=click.FloatRange(1, 86_400),
     default=300.0,
     show_default=True,
-    metavar="S",
-    help="So long a peer may take until it is back and has caught up.",
+    metavar="SECONDS",
+    help="Maximum time for a peer to restart and catch up.",
 )
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_connection
-def rolling(connection: CliConnection, within: float, only: str, ready_within: float, command: tuple[str, ...]) -> None:
+def restart(
+    connection: CliConnection, drain_timeout: float, only: str, ready_timeout: float, command: tuple[str, ...]
+) -> None:
     """Restart the peers one at a time, with the leader last.
 
     For each peer, this drains the peer, runs COMMAND on the local host, and waits until all peers are healthy and
@@ -64,7 +46,7 @@ def rolling(connection: CliConnection, within: float, only: str, ready_within: f
     """
     from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
 
-    def restart(peer: str, http: str) -> None:
+    def restart_peer(peer: str, http: str) -> None:
         host = urlsplit(http).hostname or ""
         argv = [word.replace("{peer}", peer).replace("{host}", host) for word in command]
         try:
@@ -78,14 +60,17 @@ def rolling(connection: CliConnection, within: float, only: str, ready_within: f
         chosen = [name for name in only.split(",") if name]
         try:
             for peer, status in rolling_restart(
-                _ClusterAdapter(connection, client), chosen, restart, RestartTimeouts(within, ready_within)
+                _ClusterAdapter(connection, client), chosen, restart_peer, RestartTimeouts(drain_timeout, ready_timeout)
             ):
                 click.echo(f"{peer}  {status}")
         except RollingRestartError as halted:
-            resume_hint = f"{halted.drained} stays drained: when it is well, `quorate resume peer {halted.drained}`. "
-            hint = "Then repeat the command, with --only for the peers that are left."
+            resume_hint = (
+                f"{halted.drained} is still drained. Once it is healthy, run `quorate cluster resume peer "
+                f"{halted.drained}`. "
+            )
+            hint = "To continue, repeat this command with --only and the remaining peers."
             raise CommandError(
-                f"Halted: {halted}.", (resume_hint if halted.drained else "") + hint, ExitCode.REJECTED
+                f"The rolling restart stopped: {halted}.", (resume_hint if halted.drained else "") + hint, ExitCode.REJECTED
             ) from halted
 
 
@@ -108,6 +93,3 @@ class _ClusterAdapter:
 
     def resume(self, peer: str) -> None:
         self._client.resume("peer", peer)
-
-
-COMMANDS = {"drain": drain, "rolling": rolling}

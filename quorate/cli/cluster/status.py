@@ -1,11 +1,9 @@
 """The `quorate status` command."""
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 
-COLUMNS = ("id", "role", "connected", "version", "levels")
 STATUS_FIELDS = (
     "cluster", "peer", "leader", "ready", "level", "next_level", "live_tasks", "stale_s", "partitions", "quarantined",
 )  # fmt: skip
@@ -21,33 +19,3 @@ def status(connection: CliConnection) -> None:
     with connection.client() as client:
         cluster = client.cluster()
     connection.output.record({name: cluster.get(name) for name in STATUS_FIELDS})
-
-
-@click.group()
-def level() -> None:
-    """Show or raise the cluster's feature level."""
-
-
-@level.command("show")
-@with_connection
-def show_level(connection: CliConnection) -> None:
-    """List each member's version and supported feature levels."""
-    with connection.client() as client:
-        cluster = client.cluster()
-    connection.output.rows(COLUMNS, cluster["peers"])
-
-
-@level.command("raise")
-@click.argument("to", type=click.IntRange(1, 1_000_000), required=False)
-@with_connection
-def raise_level(connection: CliConnection, to: int | None) -> None:
-    """Enable the features of a new version after an upgrade.
-
-    TO defaults to the highest level that all voters support. Afterwards, peers cannot be downgraded to a version that
-    lacks this level.
-    """
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.operations.raise_level(to)))
-
-
-COMMANDS = {"status": status, "level": level}

@@ -4,7 +4,7 @@ It reads one peer's local state, so it works without a quorum and puts no load o
 successful sample, connection errors are displayed and retried.
 """
 
-from __future__ import annotations  # the client is imported when a command connects
+from __future__ import annotations
 
 import sys
 import time
@@ -87,29 +87,29 @@ class ClusterSampler:
 
 @click.command()
 @click.option(
-    "--every",
+    "--interval",
     type=click.FloatRange(0.1, 3600),
     default=2.0,
     show_default=True,
-    metavar="S",
-    help="Seconds between looks.",
+    metavar="SECONDS",
+    help="Time between refreshes.",
 )
 @click.option(
-    "--looks",
+    "--iterations",
     type=click.IntRange(1),
     metavar="N",
-    help="End after so many (default: on a terminal go on until Ctrl-C, else one).",
+    help="Exit after N refreshes (default: unlimited on a terminal, otherwise 1).",
 )
 @with_connection
-def top(connection: CliConnection, every: float, looks: int | None) -> None:
+def top(connection: CliConnection, interval: float, iterations: int | None) -> None:
     """Show a live view of peers and running tasks.
 
     With -o json, each refresh prints one line.
     """
-    if looks is None and not sys.stdout.isatty():
-        looks = 1
+    if iterations is None and not sys.stdout.isatty():
+        iterations = 1
     with connection.client() as client:
-        ticks = _ticks(every, looks)
+        ticks = _ticks(interval, iterations)
         if connection.output.is_json:
             sampler = ClusterSampler(client)
             for _ in ticks:
@@ -118,8 +118,8 @@ def top(connection: CliConnection, every: float, looks: int | None) -> None:
             _watch(ClusterSampler(client), ticks)
 
 
-def _ticks(interval_s: float, looks: int | None) -> Iterator[int]:
-    for number in count() if looks is None else range(looks):
+def _ticks(interval_s: float, iterations: int | None) -> Iterator[int]:
+    for number in count() if iterations is None else range(iterations):
         if number:
             time.sleep(interval_s)
         yield number
@@ -148,6 +148,3 @@ def _watch(sampler: ClusterSampler, ticks: Iterator[int]) -> None:
             except QuorateError as error:
                 last_error = str(error)
             screen.update(render(sample, console.height, last_error), refresh=True)
-
-
-COMMANDS = {"top": top}

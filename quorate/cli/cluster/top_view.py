@@ -1,6 +1,6 @@
 """Render the screen of `quorate top`. User-supplied names are stripped of control characters."""
 
-from __future__ import annotations  # looks are made by `top`, which draws with this
+from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
@@ -30,30 +30,30 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
     max_rows = len(sample.running) if height is None else max(0, height - HEADER_LINES - len(peers))
     hidden = len(sample.running) - max_rows
     parts: list[RenderableType] = [_status_line(sample.cluster, last_error), _task_summary(sample), ""]
-    parts.append(_table(("peer", "standing", "region", "running", "behind", "version"), map(_peer_row, peers)))
+    parts.append(_table(("peer", "state", "region", "running", "lag", "version"), map(_peer_row, peers)))
     tasks = map(_task_row, sample.running[:max_rows])
-    parts += ["", _table(("task", "handler", "namespace", "peer", "attempt", "for"), tasks)]
+    parts += ["", _table(("task", "handler", "namespace", "peer", "attempt", "elapsed"), tasks)]
     if hidden > 0:
         parts.append(Text(f"and {hidden:,} more", style="dim"))
     return Group(*parts)
 
 
 def _status_line(cluster: ClusterSummary, last_error: str) -> Text:
-    line = Text.assemble((format_value(cluster.cluster), "bold"), f" as {cluster.peer} sees it: ")
+    line = Text.assemble((format_value(cluster.cluster), "bold"), f" (via {cluster.peer}): ")
     if cluster.leader:
-        line.append(f"{cluster.leader} leads, term {cluster.term}")
+        line.append(f"leader {cluster.leader}, term {cluster.term}")
     else:
-        line.append("nobody leads", style=ALERT_STYLE)
+        line.append("no leader", style=ALERT_STYLE)
     if cluster.partitions:
         line.append(f"; cannot reach {', '.join(cluster.partitions)}", style=ALERT_STYLE)
     if last_error:
-        line.append(f"; seen before this: {format_value(last_error)}", style=ALERT_STYLE)
+        line.append(f"; refresh failed: {format_value(last_error)}", style=ALERT_STYLE)
     return _one_line(line)
 
 
 def _task_summary(sample: ClusterSample) -> Text:
     by_state = ", ".join(f"{count:,} {state}" for state, count in sorted(sample.cluster.tasks.items()))
-    summary = f"{sample.cluster.live_tasks:,} live tasks" + (f": {by_state}" if by_state else "")
+    summary = f"{sample.cluster.live_tasks:,} unfinished tasks" + (f": {by_state}" if by_state else "")
     if sample.accepted_per_s is not None:
         summary += f"; {sample.accepted_per_s:,g}/s accepted, {sample.ended_per_s:,g}/s ended"
     return _one_line(Text(summary))
@@ -65,7 +65,7 @@ def _one_line(text: Text) -> Text:
 
 
 def _peer_row(peer: MemberSummary) -> Sequence[str | Text]:
-    state = peer.duty if peer.connected else Text("not reached", style=ALERT_STYLE)
+    state = peer.duty if peer.connected else Text("unreachable", style=ALERT_STYLE)
     behind = "" if peer.behind is None else f"{peer.behind:,}"
     running = f"{peer.running} of {peer.slots}"
     return peer.id, state, format_value(peer.region), running, behind, format_value(peer.version)
@@ -73,7 +73,7 @@ def _peer_row(peer: MemberSummary) -> Sequence[str | Text]:
 
 def _task_row(task: TaskInfo) -> Sequence[str | Text]:
     ran_s = 0.0 if task.started_at is None else max(0.0, (datetime.now(UTC) - task.started_at).total_seconds())
-    attempt = Text(f"{task.attempt} (again)", style="yellow") if task.attempt > 1 else str(task.attempt)
+    attempt = Text(f"{task.attempt} (retry)", style="yellow") if task.attempt > 1 else str(task.attempt)
     return (
         task.id,
         format_value(task.handler),

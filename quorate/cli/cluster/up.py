@@ -16,9 +16,11 @@ from types import FrameType
 import click
 
 from quorate.cli.common.errors import ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE
 from quorate.client.sync import Client
 from quorate.errors import QuorateError
-from quorate.node.config import ClusterConfig
+from quorate.node.config import ClusterConfig, load
 from quorate.node.security import certs
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
@@ -92,13 +94,13 @@ class PeerSupervisor:
         return codes
 
     def _describe_exit(self, peer: str, code: int, left: int) -> str:
-        how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
+        how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
         if not left:
-            return f"Peer {peer} {how}; none is left."
-        return f"Peer {peer} {how}; {left} go on. To start it again: quorate peer {self._file} {peer}"
+            return f"Peer {peer} {how}. No peers are running."
+        return f"Peer {peer} {how}; {left} still running. To restart it: quorate peer {self._file} {peer}"
 
     def _stop(self) -> int:
-        self._print("Stopping all peers; Ctrl-C again ends them at once.")
+        self._print("Stopping all peers. Press Ctrl-C again to kill them.")
         self._stopping.set()
         for process in self._processes.values():
             if process.poll() is None:
@@ -108,7 +110,7 @@ class PeerSupervisor:
             for process in self._processes.values():
                 process.wait(max(0.0, until - time.monotonic()))
         except (subprocess.TimeoutExpired, KeyboardInterrupt):
-            self._print("Some peers did not end in time; they are ended now. Nothing acknowledged is lost.")
+            self._print("Killing the peers that did not stop in time. No acknowledged writes are lost.")
             return ExitCode.INTERRUPTED
         return ExitCode.SUCCESS
 
@@ -126,14 +128,11 @@ class PeerSupervisor:
             return
         where = f"--cluster {self._file}"
         process = self._processes.get(leader)  # None if the leader is a peer that joined later.
-        to_kill = f"  kill -9 {process.pid}    # {leader} dies, and the others go on\n" if process else ""
+        to_kill = f"  kill -9 {process.pid}    # Kill the leader; the other peers elect a new one.\n" if process else ""
         self._print(
-            f"\nThe cluster {self._config.cluster} is up, {leader} leads. Try in another terminal:\n\n"
-            f"  quorate {where} submit builtin.echo hello=world --wait\n"
-            f"  quorate {where} members list\n"
-            f"  quorate {where} events -f\n"
-            f"{to_kill}\n"
-            "Ctrl-C stops all peers.\n"
+            f"\nCluster {self._config.cluster} is up, with leader {leader}. Try in another terminal:\n\n  "
+            f"quorate {where} submit builtin.echo hello=world --wait\n  quorate {where} member list\n  "
+            f"quorate {where} events -f\n{to_kill}\nCtrl-C stops all peers.\n"
         )
 
     def _wait_for_leader(self, endpoints: list[str]) -> str | None:
@@ -166,3 +165,15 @@ def _current_leader(client: Client) -> str | None:
 
 def _raise_interrupt(_number: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt
+
+
+@click.command(epilog=examples("up cluster.example.yaml"))
+@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, default="cluster.yaml")
+def up(file: Path) -> int:
+    """Run all peers of a cluster file on this host.
+
+    FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
+    """
+
+    config = load(file)
+    return PeerSupervisor(file, config).run()

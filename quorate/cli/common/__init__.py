@@ -1,0 +1,1 @@
+"""Options, output formatting and error handling shared by all commands."""

@@ -21,7 +21,7 @@ def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
         if not equals or not name:
             raise click.BadParameter(f"got {word!r}, expected name=value, or one JSON object or array")
         if name in args:
-            raise click.BadParameter(f"{name} stands twice")
+            raise click.BadParameter(f"argument {name!r} is given more than once")
         args[name] = parse_value(text)
     return args
 

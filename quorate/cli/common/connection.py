@@ -4,7 +4,7 @@ Options after the command override options before it, which override the environ
 of the place where it is named, but explicit options in the same place override it.
 """
 
-from __future__ import annotations  # `Client` is imported when a command connects, so that `--help` costs nothing
+from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from quorate.cli.common.output import JSON, TABLE, Output
+from quorate.cli.common.options import EXISTING_FILE, OUTPUT
+from quorate.cli.common.output import TABLE, Output
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
@@ -25,36 +26,30 @@ CONNECT_TIMEOUT_S = 2.0
 
 _OPTIONS = (
     click.option(
-        "--endpoints", envvar="QUORATE_ENDPOINTS", metavar="HOST:PORT,...", help="Peers to ask, in this order."
+        "--endpoints", envvar="QUORATE_ENDPOINTS", metavar="HOST:PORT,...", help="Peer addresses, tried in order."
     ),
     click.option(
         "--cluster",
         envvar="QUORATE_CLUSTER",
         metavar="FILE",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
-        help="Cluster file to take peers and certificates from.",
+        type=EXISTING_FILE,
+        help="Read peer addresses and certificates from a cluster file.",
     ),
     click.option(
-        "--token", envvar="QUORATE_TOKEN", help="Bearer token (better in QUORATE_TOKEN than on a command line)."
+        "--token", envvar="QUORATE_TOKEN", help="Bearer token. Prefer QUORATE_TOKEN, which process lists do not show."
     ),
-    click.option("--ca", envvar="QUORATE_CA", metavar="PEM", help="Certificate authority of the cluster."),
+    click.option("--ca", envvar="QUORATE_CA", metavar="PEM", help="CA certificate of the cluster."),
     click.option("--cert", envvar="QUORATE_CERT", metavar="PEM", help="Client certificate."),
-    click.option("--tls-key", envvar="QUORATE_KEY", metavar="PEM", help="Key of the client certificate."),
+    click.option("--tls-key", envvar="QUORATE_KEY", metavar="PEM", help="Private key of the client certificate."),
     click.option(
         "--timeout",
         envvar="QUORATE_TIMEOUT",
         type=click.FloatRange(min=0.1),
-        metavar="S",
-        help=f"Seconds for each request, over all peers it is tried on (default {TIMEOUT_S:g}).",
+        metavar="SECONDS",
+        help=f"Time limit per request, including failover (default: {TIMEOUT_S:g}).",
     ),
-    click.option(
-        "-o",
-        "--output",
-        envvar="QUORATE_OUTPUT",
-        type=click.Choice([TABLE, JSON]),
-        help="How to print (default table).",
-    ),
-    click.option("--debug", is_flag=True, default=None, help="Show where an error comes from."),
+    OUTPUT,
+    click.option("--debug", is_flag=True, default=None, help="Print a traceback on errors."),
 )
 
 _NAMES = ("endpoints", "cluster", "token", "ca", "cert", "tls_key", "timeout", "output", "debug")
@@ -128,7 +123,9 @@ def _client_arguments(options: dict[str, Any]) -> dict[str, Any]:
 
 def _warn_if_partitioned(client: Client) -> None:
     if client.island:
-        click.echo(f"Cut off from the majority: {', '.join(client.island)}. What is told here may be old.", err=True)
+        click.echo(
+            f"Warning: this response from a minority partition ({', '.join(client.island)}) may be stale.", err=True
+        )
 
 
 def client_arguments_from_file(file: Path) -> dict[str, Any]:

@@ -53,7 +53,7 @@ def describe_error(error: BaseException) -> ErrorReport | None:
             return ErrorReport(error.message, error.hint, error.code)
         case click.UsageError():
             path = error.ctx.command_path if error.ctx else "quorate"
-            return ErrorReport(error.format_message(), f"`{path} --help` shows how it is used.", ExitCode.REJECTED)
+            return ErrorReport(error.format_message(), f"Run `{path} --help` for usage.", ExitCode.REJECTED)
         case click.ClickException():
             return ErrorReport(error.format_message(), "", ExitCode.REJECTED)
         case QuorateError():
@@ -67,58 +67,59 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
     message = str(error)
     match error:
         case TaskFailedError():
-            return ErrorReport(message, f"`quorate get {error.task}` shows all of it.", ExitCode.FAILED)
+            return ErrorReport(message, f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED)
         case TaskCancelledError():
             return ErrorReport(message, f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED)
         case ConnectError():
             hint = (
-                "Start the peers with `quorate up FILE`, or name them with --endpoints or QUORATE_ENDPOINTS;"
-                " where they want TLS, --cluster FILE finds addresses and certificates."
+                "Start the peers with `quorate up FILE`, or set their addresses with --endpoints or "
+                "QUORATE_ENDPOINTS. For a TLS cluster, --cluster FILE provides addresses and "
+                "certificates."
             )
             return ErrorReport(message, hint, ExitCode.CANNOT_CONNECT)
         case OutcomeUnknownError():
             return ErrorReport(
-                message, "Repeat the command with the same --key: it is done at most once.", ExitCode.UNKNOWN
+                message, "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
             )
         case NotFoundError():
-            hint = (
-                "Look at the name or id, and at --namespace; a task that has ended is kept for 7 days unless the"
-                " cluster file says otherwise."
-            )
+            hint = "Check the name or ID, and --namespace. Finished tasks are retained for 7 days by default."
             return ErrorReport(message, hint, ExitCode.NOT_FOUND)
         case ConflictError():
             hint = _CONFLICT_HINTS.get(
-                error.kind, "Look how it stands now, with `get` or `show` in place of this command."
+                error.kind, "Check the current state with the corresponding `show` or `get` command."
             )
             return ErrorReport(message, hint, ExitCode.CONFLICT)
         case NoQuorumError():
             hint = (
-                "A majority of the peers must be up; `quorate members list` shows how one of them sees it."
-                " Until then `quorate outbox put` leaves a task with one peer, and reads take `--consistency stale`."
+                "A majority of the peers must be reachable. Check them with `quorate member list`. "
+                "Without a quorum, you can read with `--consistency stale` and store tasks with `quorate "
+                "island outbox put`."
             )
             return ErrorReport(message, hint, ExitCode.NO_QUORUM)
         case RequestRejectedError():
             return ErrorReport(
-                message, _STATUS_HINTS.get(error.status, "Nothing was done; correct it and repeat."), ExitCode.REJECTED
+                message,
+                _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again."),
+                ExitCode.REJECTED,
             )
     return ErrorReport(message, "", ExitCode.REJECTED)
 
 
 _STATUS_HINTS = {
-    401: "Show who you are: --token or QUORATE_TOKEN, or a client certificate with --cert and --tls-key.",
-    403: "Ask somebody who may, or with another token.",
-    413: "Nothing was done; send less at once.",
-    422: "Nothing was done; use another --key, or the same contents as before.",
-    429: "Nothing was done; repeat it in a moment.",
-    501: "Nothing was done; `quorate --help` shows what there is.",
+    401: "Authenticate with --token or QUORATE_TOKEN, or with --cert and --tls-key.",
+    403: "Use a token or certificate that has the required permission.",
+    413: "Nothing was changed. Send a smaller request.",
+    422: "Nothing was changed. Use a new --key, or repeat the original request exactly.",
+    429: "Nothing was changed. Try again later.",
+    501: "Nothing was changed. The cluster does not support this request.",
 }
 
 
 _CONFLICT_HINTS = {
-    "held": "Repeat it later, or wait for it with --wait.",
-    "timed_out": "Repeat it, all of you, with a longer --within.",
-    "broken": "Repeat it, all of you: that begins a new round.",
-    "version_mismatch": "`quorate values get KEY` shows the version it has now.",
+    "held": "Try again later, or increase --wait-timeout.",
+    "timed_out": "All parties must try again, with a longer --wait-timeout.",
+    "broken": "All parties must try again, which starts a new generation of the barrier.",
+    "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
 }
 """Hints for HTTP 409 responses, by problem kind."""
 
@@ -126,9 +127,7 @@ _CONFLICT_HINTS = {
 def _describe_local_error(error: BaseException) -> ErrorReport | None:
     if isinstance(error, OSError):
         prefix = f"{error.filename}: " if error.filename else ""
-        return ErrorReport(
-            f"{prefix}{error.strerror or error}", "Mend that and repeat; nothing else was done.", ExitCode.REJECTED
-        )
+        return ErrorReport(f"{prefix}{error.strerror or error}", "Fix the problem and try again.", ExitCode.REJECTED)
     if type(error).__name__ in ("ConfigError", "CertsError", "TokensError") or isinstance(error, ValueError):
-        return ErrorReport(str(error), "Nothing was done.", ExitCode.REJECTED)
+        return ErrorReport(str(error), "Nothing was changed.", ExitCode.REJECTED)
     return None

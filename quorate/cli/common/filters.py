@@ -1,7 +1,6 @@
 """Task filter options shared by `task list`, `task bulk` and `events`."""
 
 import re
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -45,36 +44,32 @@ def parse_labels(_context: click.Context, _option: click.Parameter, values: tupl
 
 
 STREAM_FILTERS = (
-    click.option("--namespace"),
-    click.option("--queue"),
-    click.option("--state", type=STATES),
-    click.option("--handler"),
+    click.option("--namespace", help="Only tasks in this namespace."),
+    click.option("--queue", help="Only tasks in this queue."),
+    click.option("--state", type=STATES, help="Only tasks in this state."),
+    click.option("--handler", help="Only tasks for this handler."),
     click.option(
         "--label",
         "labels",
         multiple=True,
         metavar="NAME=VALUE",
         callback=parse_labels,
-        help="Has this label; repeatable.",
+        help="Only tasks with this label. Repeatable.",
     ),
-    click.option("--group", metavar="ID", help="Belongs to this group."),
-    click.option("--schedule", metavar="NAMESPACE/NAME", help="Is an occasion of this recurring task."),
+    click.option("--group", metavar="ID", help="Only tasks in this group."),
+    click.option("--schedule", metavar="NAMESPACE/NAME", help="Only tasks created by this schedule."),
 )
 FILTERS = (
     *STREAM_FILTERS,
-    click.option("--reason", help="Stays where it is for this reason, e.g. quota."),
-    click.option("--error", metavar="TYPE", help="Its last error is of this type."),
-    click.option("--submitted-before", type=TimeOrAge(), metavar="TIME", help="RFC 3339, or an age such as 36h."),
-    click.option("--submitted-after", type=TimeOrAge(), metavar="TIME"),
-    click.option("--ended-before", type=TimeOrAge(), metavar="TIME"),
-    click.option("--ended-after", type=TimeOrAge(), metavar="TIME"),
+    click.option("--state-reason", help="Only tasks that are in their state for this reason, such as `quota`."),
+    click.option("--error", metavar="TYPE", help="Only tasks whose last error has this type."),
+    click.option(
+        "--submitted-before",
+        type=TimeOrAge(),
+        metavar="TIME",
+        help="Only tasks submitted before TIME (RFC 3339, or an age such as 36h).",
+    ),
+    click.option("--submitted-after", type=TimeOrAge(), metavar="TIME", help="Only tasks submitted after TIME."),
+    click.option("--ended-before", type=TimeOrAge(), metavar="TIME", help="Only tasks that finished before TIME."),
+    click.option("--ended-after", type=TimeOrAge(), metavar="TIME", help="Only tasks that finished after TIME."),
 )
-
-
-def with_options(options: tuple[Callable[[Any], Any], ...]) -> Callable[[Any], Any]:
-    def decorated(command: Any) -> Any:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return decorated

@@ -64,3 +64,9 @@ def format_value(value: object) -> str:
         return ""
     text = value if isinstance(value, str) else "yes" if value is True else msgspec.json.encode(value).decode()
     return "".join(char if char.isprintable() else " " for char in text)
+
+
+def to_dict(response: object) -> dict[str, Any]:
+    """Convert a response object to a dictionary of JSON values."""
+    fields: dict[str, Any] = msgspec.to_builtins(response)
+    return fields

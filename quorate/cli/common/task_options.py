@@ -3,13 +3,10 @@
 An omitted option falls back to the default of the handler, the queue or the cluster.
 """
 
-from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
-
-C = TypeVar("C", bound=Callable[..., Any])
 
 
 def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
@@ -23,34 +20,55 @@ def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str 
         raise click.BadParameter(f"the arguments of {handler} are not JSON: {error}") from None
 
 
-OPTIONS = (
+PARTITION_OPTIONS = (
     click.option(
         "--on-partition",
         type=click.Choice(["stop", "finish", "continue"]),
-        help="What its peer does with it when it is cut off.",
+        help="What a running attempt does if its peer loses contact with the majority.",
     ),
     click.option(
         "--island",
         type=click.Choice(["wait", "run"]),
-        help="Whether peers that are cut off may run what they took in.",
+        help="Whether a minority partition that accepted the task may run it.",
     ),
     click.option(
         "--on-conflict",
         type=click.Choice(["keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask"]),
-        help="Whose result stands if an island and the cluster both dealt with it.",
+        help="Which result to keep if both sides of a partition handled the task.",
     ),
-    click.option("--merge", metavar="HANDLER", help="With --on-conflict merge: it makes one result of two."),
+    click.option("--merge", metavar="HANDLER", help="Handler that merges two results, for `--on-conflict merge`."),
     click.option(
         "--compensate",
         metavar="HANDLER[=JSON]",
         callback=parse_handler_call,
-        help="It undoes what an island did; its own arguments.",
+        help="Handler and arguments that undo an execution in a minority partition.",
     ),
 )
 
 
-def partition_options(command: C) -> C:
-    """With these options."""
-    for option in reversed(OPTIONS):
-        command = option(command)
-    return command
+TASK_OPTIONS = (
+    click.option("--priority", type=click.IntRange(-100, 100), help="Tasks with a higher priority start first."),
+    click.option("--queue", help="Queue to submit to."),
+    click.option("--retries", type=click.IntRange(0, 1_000), help="Maximum number of retries after handler errors."),
+    click.option(
+        "--attempt-timeout",
+        "timeout_",
+        type=click.FloatRange(min=0),
+        metavar="SECONDS",
+        help="Time limit per attempt, or 0 for no limit.",
+    ),
+    click.option(
+        "--total-timeout",
+        type=click.FloatRange(min=0),
+        metavar="SECONDS",
+        help="Time limit from submission to completion, including retries.",
+    ),
+    click.option(
+        "--at-deadline",
+        type=click.Choice(["nothing", "cancel", "raise"]),
+        help="What happens at the deadline. `escalate` gives the task the highest priority.",
+    ),
+    click.option(
+        "--allow-unknown-handler", is_flag=True, default=None, help="Accept a handler that no peer has registered yet."
+    ),
+)

@@ -1,0 +1,1 @@
+"""Commands for locks, elections, barriers and other coordination primitives."""

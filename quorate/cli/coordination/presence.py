@@ -3,33 +3,27 @@
 import click
 import msgspec
 
-from quorate.cli.common.arguments import parse_value as value_of
+from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.coordination.lock import (
-    TTL_S,
-    SupervisedGrant,
-    grace_option,
-    namespace_option,
-    report_exit,
-    stop_policy,
-    warn,
-)
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import NAMESPACE
+from quorate.cli.coordination.supervision import COMMAND, GRACE, TTL, SupervisedGrant, report_exit, stop_policy, warn
 from quorate.supervise import Interrupted, run_once
 
 COLUMNS = ("owner", "value", "since", "fence")
 
 
 @click.group()
-def memberships() -> None:
+def presence() -> None:
     """Track which of your processes are alive.
 
     These commands use the same membership groups as `Client.membership` in Python.
     """
 
 
-@memberships.command()
+@presence.command(epilog=examples("coord presence show workers"))
 @click.argument("name")
-@namespace_option
+@NAMESPACE
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
     """List the members of a membership group, oldest first."""
@@ -38,9 +32,9 @@ def show(connection: CliConnection, name: str, namespace: str) -> None:
     connection.output.rows(COLUMNS, [msgspec.to_builtins(member) for member in found])
 
 
-@memberships.command()
+@presence.command(epilog=examples("coord presence watch workers"))
 @click.argument("name")
-@namespace_option
+@NAMESPACE
 @with_connection
 def watch(connection: CliConnection, name: str, namespace: str) -> None:
     """Print the members as a JSON line after every change."""
@@ -51,14 +45,14 @@ def watch(connection: CliConnection, name: str, namespace: str) -> None:
             )
 
 
-@memberships.command()
+@presence.command(epilog=examples("coord presence join workers --member w1 -- ./worker"))
 @click.argument("name")
-@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@click.option("--member", default="", help="By which name; default: this program's.")
-@click.option("--value", help="What the others can see of it.")
-@click.option("--ttl", type=click.FloatRange(min=2), default=TTL_S, show_default=True, metavar="S")
-@grace_option
-@namespace_option
+@COMMAND
+@click.option("--member", default="", help="Member name (default: derived from this process).")
+@click.option("--value", help="Metadata to publish with the member.")
+@TTL
+@GRACE
+@NAMESPACE
 @with_connection
 def join(
     connection: CliConnection,
@@ -77,7 +71,7 @@ def join(
     policy = stop_policy(ttl, grace)
     try:
         with connection.client() as client:
-            metadata = None if value is None else value_of(value)
+            metadata = None if value is None else parse_value(value)
             membership = client.membership(name, metadata, member=member, ttl=ttl, namespace=namespace)
             return report_exit(
                 run_once(
@@ -86,34 +80,3 @@ def join(
             )
     except Interrupted as interrupted:
         return interrupted.exit_code
-
-
-@click.command()
-@click.argument("name")
-@click.argument("rate", type=click.IntRange(1, 1_000_000))
-@click.option("--per", type=click.FloatRange(0.001, 86_400), default=1.0, show_default=True, metavar="S")
-@click.option("--burst", type=click.IntRange(1, 1_000_000), help="So many at once; default: RATE.")
-@click.option("--count", type=click.IntRange(1, 1_000_000), default=1, show_default=True, help="For so many deeds.")
-@click.option("--wait", type=click.FloatRange(0, 300), default=300.0, show_default=True, metavar="S")
-@namespace_option
-@with_connection
-def limit(
-    connection: CliConnection,
-    name: str,
-    rate: int,
-    per: float,
-    burst: int | None,
-    count: int,
-    wait: float,
-    namespace: str,
-) -> None:
-    """Wait for a permit from a rate limiter.
-
-    The limiter NAME allows RATE permits every --per seconds across the cluster. Exits with code 4 if the wait would
-    exceed --wait-timeout.
-    """
-    with connection.client() as client:
-        client.limiter(name, rate, per=per, burst=burst or 0, namespace=namespace).acquire(count, wait=wait)
-
-
-COMMANDS = {"memberships": memberships, "limit": limit}

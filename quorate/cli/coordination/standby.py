@@ -1,6 +1,6 @@
 """The `quorate standby` command."""
 
-from __future__ import annotations  # the client is imported when a command connects, so that `--help` costs nothing
+from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
@@ -11,7 +11,9 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.coordination.lock import SupervisedGrant, grace_option, namespace_option, report_exit, warn
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE, NAMESPACE
+from quorate.cli.coordination.supervision import GRACE, SupervisedGrant, report_exit, warn
 from quorate.supervise import Interrupted, StandbySettings, StandbySettingsError, read_settings, run_standby
 from quorate.supervise.settings import parse_settings
 
@@ -36,25 +38,28 @@ class TrailingCommand(click.Command):
         return [*super().collect_usage_pieces(ctx), "-- COMMAND"]
 
 
-@click.command(cls=TrailingCommand)
+@click.command(
+    cls=TrailingCommand,
+    epilog=examples("standby billing invoices -- ./send-invoices", "standby billing invoices --status"),
+)
 @click.argument("group", required=False)
 @click.argument("task", required=False)
 @click.option(
     "--settings",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     metavar="FILE",
-    help="TOML or YAML with group_id, task_id, heartbeat_frequency, liveness_check_interval; what is said here wins.",
+    help="TOML or YAML file with defaults for group_id, task_id, heartbeat_frequency and liveness_check_interval.",
 )
-@click.option("--heartbeat-frequency", type=float, metavar="S", help="From one life sign to the next (default 1).")
+@click.option("--heartbeat-frequency", type=float, metavar="SECONDS", help="Time between heartbeats (default: 1).")
 @click.option(
     "--liveness-check-interval",
     type=float,
-    metavar="S",
-    help="Of whom nothing is heard for so long is replaced (default 30, at least 2).",
+    metavar="SECONDS",
+    help="Replace the active instance after this time without a heartbeat (default: 30, minimum: 2).",
 )
-@grace_option
-@namespace_option
-@click.option("--status", is_flag=True, help="Run nothing; show who bears the token and who waits.")
+@GRACE
+@NAMESPACE
+@click.option("--status", is_flag=True, help="List the active and waiting instances instead of running a command.")
 @with_connection
 def standby(
     connection: CliConnection,
@@ -87,7 +92,7 @@ def standby(
     if status:
         return _show_status(connection, resolved, namespace)
     if not command:
-        raise click.UsageError("What is to be run? Say it behind `--`: quorate standby GROUP TASK -- COMMAND")
+        raise click.UsageError("Missing COMMAND. Put it after `--`: quorate standby GROUP TASK -- COMMAND")
     return _stand_by(connection, resolved, command, grace, namespace)
 
 
@@ -135,13 +140,13 @@ def _show_status(connection: CliConnection, settings: StandbySettings, namespace
         info = client.election(settings.election, namespace=namespace).info()
     if not info.holders and not info.waiting:
         raise CommandError(
-            f"Nobody stands by for {settings.election}.",
-            "Names are as the candidates have them, `--namespace` too.",
+            f"No instances are running for {settings.election}.",
+            "Check GROUP, TASK and --namespace.",
             ExitCode.NOT_FOUND,
         )
     connection.output.rows(COLUMNS, _candidates(info))
     if len(info.line) < info.waiting:
-        warn(f"{info.waiting - len(info.line)} more wait")
+        warn(f"{info.waiting - len(info.line)} more standbys are not shown")
     return ExitCode.SUCCESS
 
 
@@ -151,6 +156,3 @@ def _candidates(info: PrimitiveInfo) -> Iterator[dict[str, Any]]:
         for party in parties:
             since = msgspec.to_builtins(party.since)
             yield {"candidate": party.value, "state": state, "fence": party.fence, "since": since}
-
-
-COMMANDS = {"standby": standby}

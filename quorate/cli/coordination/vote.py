@@ -5,29 +5,52 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from quorate.cli.common.arguments import parse_value as value_of
+from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import NAMESPACE
 
 if TYPE_CHECKING:
     from quorate.client.coordination.ballots import VoteInfo
 
 COLUMNS = ("name", "state", "detail", "value", "ends_in")
-NAMESPACE = click.option("--namespace", default="default", show_default=True)
 
 
 @click.group()
-def votes() -> None:
+def vote() -> None:
     """Let processes vote on a proposal."""
 
 
-@votes.command()
+@vote.command(epilog=examples("coord vote propose release v7 --voter ann --voter bob"))
 @click.argument("name")
 @click.argument("value")
-@click.option("--voter", "voters", multiple=True, required=True, metavar="NAME[=WEIGHT]", help="Each of them.")
-@click.option("--rule", type=click.Choice(["majority", "weighted", "unanimous"]), default="majority", show_default=True)
-@click.option("--quorum", type=click.IntRange(1), metavar="N", help="So many have to vote, or so much weight.")
-@click.option("--veto", multiple=True, metavar="NAME", help="A voter whose no is enough.")
-@click.option("--within", type=click.FloatRange(0.001), default=60.0, show_default=True, metavar="S")
+@click.option(
+    "--voter",
+    "voters",
+    multiple=True,
+    required=True,
+    metavar="NAME[=WEIGHT]",
+    help="A voter, with an optional weight. Repeatable.",
+)
+@click.option(
+    "--rule",
+    type=click.Choice(["majority", "weighted", "unanimous"]),
+    default="majority",
+    show_default=True,
+    help="How ballots are counted.",
+)
+@click.option(
+    "--quorum", type=click.IntRange(1), metavar="N", help="Number of voters, or total weight, that must take part."
+)
+@click.option("--veto", multiple=True, metavar="NAME", help="A voter who can reject the proposal alone. Repeatable.")
+@click.option(
+    "--duration",
+    type=click.FloatRange(0.001),
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Time until voting closes.",
+)
 @NAMESPACE
 @with_connection
 def propose(
@@ -35,9 +58,9 @@ def propose(
     name: str,
     value: str,
     voters: tuple[str, ...],
-    within: float,
+    duration: float,
     namespace: str,
-    **how: Any,
+    **options: Any,
 ) -> None:
     """Start a vote on VALUE.
 
@@ -45,8 +68,8 @@ def propose(
     """
     weights = {voter.partition("=")[0]: _weight(voter) for voter in voters}
     with connection.client() as client:
-        vote = client.vote(name, namespace=namespace)
-        info = vote.propose(value_of(value), weights, timeout=within, **how)
+        handle = client.vote(name, namespace=namespace)
+        info = handle.propose(parse_value(value), weights, timeout=duration, **options)
     _show(connection, info)
 
 
@@ -61,7 +84,7 @@ def _weight(voter: str) -> int:
     return int(weight)
 
 
-@votes.command()
+@vote.command(epilog=examples("coord vote cast release ann yes"))
 @click.argument("name")
 @click.argument("voter")
 @click.argument("choice", type=click.Choice(["yes", "no", "abstain"]))
@@ -73,7 +96,7 @@ def cast(connection: CliConnection, name: str, voter: str, choice: Any, namespac
         _show(connection, client.vote(name, namespace=namespace).cast(voter, choice))
 
 
-@votes.command()
+@vote.command(epilog=examples("coord vote wait release"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
@@ -83,7 +106,7 @@ def wait(connection: CliConnection, name: str, namespace: str) -> None:
         _show(connection, client.vote(name, namespace=namespace).result())
 
 
-@votes.command()
+@vote.command(epilog=examples("coord vote show release"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
@@ -93,7 +116,7 @@ def show(connection: CliConnection, name: str, namespace: str) -> None:
         _show(connection, client.vote(name, namespace=namespace).info())
 
 
-@votes.command()
+@vote.command(epilog=examples("coord vote close release"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
@@ -103,7 +126,7 @@ def close(connection: CliConnection, name: str, namespace: str) -> None:
         _show(connection, client.vote(name, namespace=namespace).close())
 
 
-@votes.command("list")
+@vote.command("list", epilog=examples("coord vote list rel"))
 @click.argument("prefix", default="")
 @NAMESPACE
 @with_connection
@@ -115,8 +138,5 @@ def list_votes(connection: CliConnection, prefix: str, namespace: str) -> None:
         )
 
 
-def _show(connection: CliConnection, vote: "VoteInfo") -> None:
-    connection.output.record(msgspec.to_builtins(vote))
-
-
-COMMANDS = {"votes": votes}
+def _show(connection: CliConnection, info: "VoteInfo") -> None:
+    connection.output.record(msgspec.to_builtins(info))

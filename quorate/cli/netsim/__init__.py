@@ -1,0 +1,1 @@
+"""Commands for the simulator and for fault injection into real processes."""

@@ -1,6 +1,6 @@
 """The `quorate netsim live` command. It prints progress to stderr and the verdict to stdout."""
 
-from __future__ import annotations  # the parts are imported when a run begins, so that `--help` costs nothing
+from __future__ import annotations
 
 import contextlib
 import os
@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import Output
-from quorate.cli.netsim.options import OUT, OUTPUT, resolve_output
+from quorate.cli.netsim.options import OUT
 
 if TYPE_CHECKING:
     from quorate.netsim.live.cluster.http_client import PeerCredentials
@@ -27,61 +29,61 @@ APPLICATION, ORDERS_APPLICATION = "quorate.cli.netsim.live_handlers", "quorate.c
 ALLOWED, RESTARTED = "drills.allowed", "drills.restarted"
 
 
-@click.command()
-@click.option("--peers", type=click.IntRange(3, 9), help=f"How many peers to start (default {PEERS}).")
+@click.command(epilog=examples("netsim live --seconds 30 --faults kill,partition"))
+@click.option("--peers", type=click.IntRange(3, 9), help=f"Number of peers to start (default: {PEERS}).")
 @click.option(
     "--seconds",
     type=click.FloatRange(5.0, 3_600.0),
     default=SECONDS,
     show_default=True,
-    help="How long faults strike; starting, healing and checking come on top.",
+    help="Duration of fault injection, excluding startup and the final checks.",
 )
 @click.option(
     "--faults",
     metavar="KIND,...",
-    help="Some of kill, freeze, partition, slow, drop, disk, as in kill,freeze (default: all that can be done).",
+    help="Faults to inject: kill, freeze, partition, slow, drop, disk (default: all that are available).",
 )
 @click.option(
-    "--work",
+    "--workload",
     type=click.Choice(["records", "orders"]),
-    help="What clients ask for: records of what ran (default), or orders, taken on both sides of long cuts.",
+    help="`records` (default) logs task executions. `orders` processes orders during long partitions.",
 )
 @click.option(
-    "--cut",
+    "--partition-seconds",
     type=click.FloatRange(1.0, 600.0),
-    help=f"With --work orders: how many seconds each cut lasts (default {PARTITION_S:g}).",
+    help=f"With --workload orders: duration of each partition (default: {PARTITION_S:g}).",
 )
 @click.option(
-    "--means",
+    "--network",
     type=click.Choice(["proxies", "namespaces"]),
-    help="What lies between the peers: TCP proxies (default), or, as root, a network namespace for each.",
+    help="Connect peers through TCP proxies (default) or network namespaces (requires root).",
 )
-@click.option("--seed", type=click.IntRange(0), help="Of the schedule of faults (default: a new one, which is told).")
+@click.option("--seed", type=click.IntRange(0), help="Seed of the fault schedule (default: random, and printed).")
 @click.option(
     "--rate",
     type=click.FloatRange(0.1, 1_000.0),
-    help=f"Requests a second (default {RATE:g}; {DRILL_RATE:g} in a drill).",
+    help=f"Requests per second (default: {RATE:g}, or {DRILL_RATE:g} in a drill).",
 )
-@click.option("--html", type=OUT, help="Draw the run as a page.")
+@click.option("--html", type=OUT, help="Write an HTML report to this file.")
 @click.option(
     "--keep",
-    metavar="FOLDER",
+    metavar="DIR",
     type=click.Path(path_type=Path),
-    help="Keep data, logs, effects and history in this folder, which is made and must not exist yet.",
+    help="Keep data, logs and history in this directory, which must not exist yet.",
 )
 @click.option(
     "--cluster",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Drill the running cluster of this file; start no peers.",
+    type=EXISTING_FILE,
+    help="Run a drill against the running cluster in this file instead of starting peers.",
 )
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.
     peers: int | None,
     seconds: float,
     faults: str | None,
-    work: str | None,
-    cut: float | None,
-    means: str | None,
+    workload: str | None,
+    partition_seconds: float | None,
+    network: str | None,
     seed: int | None,
     rate: float | None,
     html: Path | None,
@@ -105,24 +107,34 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     Exits with code 7 if a guarantee was violated.
     """
     if keep is not None and keep.exists():
-        raise click.BadParameter(f"{str(keep)!r} exists; name a folder that does not", param_hint="--keep")
+        raise click.BadParameter(f"{str(keep)!r} already exists; choose a new directory", param_hint="--keep")
     seed = secrets.randbelow(1_000_000) if seed is None else seed
     if cluster is not None:
-        for name, given in (("--peers", peers), ("--work", work), ("--cut", cut), ("--means", means), ("--keep", keep)):
+        for name, given in (
+            ("--peers", peers),
+            ("--workload", workload),
+            ("--partition-seconds", partition_seconds),
+            ("--network", network),
+            ("--keep", keep),
+        ):
             if given is not None:
-                raise click.UsageError(f"{name} speaks of peers that are started; a drill starts none")
+                raise click.UsageError(f"{name} cannot be used with --cluster, because a drill starts no peers")
         outcome = _run_drill(cluster, seconds, faults, seed, rate or DRILL_RATE)
     else:
         from quorate.netsim.live.harness import LiveRunSettings
 
-        settings = LiveRunSettings(peers or PEERS, means or "proxies", seconds, seed, rate or RATE, keep)
-        outcome = _run_orders(settings, faults, cut) if work == "orders" else _run_chaos(settings, faults, cut)
+        settings = LiveRunSettings(peers or PEERS, network or "proxies", seconds, seed, rate or RATE, keep)
+        outcome = (
+            _run_orders(settings, faults, partition_seconds)
+            if workload == "orders"
+            else _run_chaos(settings, faults, partition_seconds)
+        )
     _print_outcome(outcome, resolve_output(output))
     if keep is not None:
-        _log(f"Everything is in {keep}.")
+        _log(f"Data and logs are in {keep}.")
     if html is not None:
         _write_html(html, outcome)
-        _log(f"Drawn in {html}.")
+        _log(f"Wrote the HTML report to {html}.")
     return ExitCode.SUCCESS if outcome.passed else ExitCode.FAILED
 
 
@@ -137,34 +149,32 @@ def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str
     names = tuple(dict.fromkeys(name.strip() for name in requested.split(",") if name.strip()))
     for name in names:
         if name not in possible:
-            raise click.BadParameter(
-                f"{name!r}: {problem}; expected some of {','.join(possible)}", param_hint="--faults"
-            )
+            raise click.BadParameter(f"{name!r}: {problem}; choose from {','.join(possible)}", param_hint="--faults")
     if not names:
-        raise click.BadParameter(f"got none; expected some of {','.join(possible)}", param_hint="--faults")
+        raise click.BadParameter(f"no faults given; choose from {','.join(possible)}", param_hint="--faults")
     return names
 
 
-def _run_chaos(settings: LiveRunSettings, faults: str | None, cut: float | None) -> LiveRunResult:
+def _run_chaos(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
     from quorate.netsim.live.harness import NETWORKS
     from quorate.netsim.live.run import run
 
-    if cut is not None:
-        raise click.UsageError("--cut says how long peers are cut off with --work orders; say that too")
+    if partition_seconds is not None:
+        raise click.UsageError("--partition-seconds requires --workload orders")
     families = _parse_faults(
-        faults, NETWORKS[settings.network].families, f"there is no such fault with {settings.network}"
+        faults, NETWORKS[settings.network].families, f"this fault is not available with {settings.network}"
     )
     with _translate_errors(settings.seed):
         return run(settings, APPLICATION, families, _log)
 
 
-def _run_orders(settings: LiveRunSettings, faults: str | None, cut: float | None) -> LiveRunResult:
+def _run_orders(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
     from quorate.netsim.live.orders.run import run
 
     if faults is not None:
-        raise click.UsageError("--work orders strikes with cuts alone: leave out --faults, or say --cut SECONDS")
+        raise click.UsageError("--faults cannot be used with --workload orders, which injects only partitions")
     with _translate_errors(settings.seed):
-        return run(settings, ORDERS_APPLICATION, cut or PARTITION_S, _log)
+        return run(settings, ORDERS_APPLICATION, partition_seconds or PARTITION_S, _log)
 
 
 @contextlib.contextmanager
@@ -177,9 +187,13 @@ def _translate_errors(seed: int) -> Iterator[None]:
     try:
         yield
     except NamespacesUnavailableError as missing:
-        raise CommandError(f"{missing}.", "Without --means it works for everybody.", ExitCode.REJECTED) from missing
+        raise CommandError(
+            f"{missing}.", "Omit --network to use proxies, which need no privileges.", ExitCode.REJECTED
+        ) from missing
     except PeerExitedError as ended:
-        raise CommandError(str(ended), "Mend that and repeat; every process is gone.", ExitCode.REJECTED) from ended
+        raise CommandError(
+            str(ended), "All peers were stopped. Fix the problem and try again.", ExitCode.REJECTED
+        ) from ended
     except EvidenceUnavailableError as error:
         raise CommandError(str(error), _seed_hint(seed), ExitCode.FAILED) from error
 
@@ -204,22 +218,22 @@ def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: 
     try:
         return drill.drill(settings, _log)
     except drill.DrillPreconditionError as refused:
-        raise CommandError(f"{refused}.", "Nothing was done to the cluster.", ExitCode.REJECTED) from refused
+        raise CommandError(f"{refused}.", "The cluster was not changed.", ExitCode.REJECTED) from refused
     except EvidenceUnavailableError as error:
-        raise CommandError(str(error), "`quorate doctor` looks at the peers.", ExitCode.FAILED) from error
+        raise CommandError(str(error), "Check the peers with `quorate doctor`.", ExitCode.FAILED) from error
 
 
 def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tuple[str, ...]:
     if not config.drills.allowed:
-        message = f"The cluster {config.cluster} may not be drilled: {file} does not say `{ALLOWED}: true`."
-        hint = "If it may, add `drills: {allowed: true}` to that file; nothing was done to the cluster."
+        message = f"Cluster {config.cluster} does not allow drills: {file} does not set `{ALLOWED}: true`."
+        hint = "To allow them, add `drills: {allowed: true}` to the file. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     if faults is not None and "kill" in faults.split(",") and not config.drills.restarted:
-        message = f"Peers of {config.cluster} may not be killed: {file} does not say `{RESTARTED}: true`."
-        hint = "Say so if something starts peers again that ended; nothing was done to the cluster."
+        message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `{RESTARTED}: true`."
+        hint = "Set it only if a supervisor restarts killed peers. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     possible = ("freeze", "kill") if config.drills.restarted else ("freeze",)
-    return _parse_faults(faults, possible, "cannot be done to a running cluster from outside")
+    return _parse_faults(faults, possible, "this fault is not available in a drill")
 
 
 def _credentials(config: ClusterConfig) -> PeerCredentials:
@@ -243,7 +257,7 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
 def _write_html(file: Path, outcome: LiveRunResult) -> None:
     from quorate.netsim.report.page import render_page
 
-    facts = {"seed": str(outcome.seed), "means": outcome.mechanisms, "seconds": f"{outcome.seconds:.1f} of real time"}
+    facts = {"seed": str(outcome.seed), "mechanisms": outcome.mechanisms, "seconds": f"{outcome.seconds:.1f} of real time"}
     title = f"live chaos, seed {outcome.seed}"
     file.write_text(
         render_page(title, outcome.peers, outcome.events, facts, "\n".join(outcome.lines)), encoding="utf-8"
@@ -254,49 +268,49 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
 
     faults = [
-        {"fault": row.kind, "struck": row.injected, "left_out": row.skipped, "what": FAULT_DESCRIPTIONS[row.kind]}
+        {"fault": row.kind, "injected": row.injected, "skipped": row.skipped, "description": FAULT_DESCRIPTIONS[row.kind]}
         for row in outcome.faults
     ]
     checks: list[dict[str, Any]] = [
         {
             "check": verdict.check,
-            "promise": verdict.guarantee,
-            "looked_at": verdict.examined,
+            "guarantee": verdict.guarantee,
+            "checked": verdict.examined,
             "verdict": _format_verdict(verdict.examined, verdict.violations),
-            "breaches": verdict.violations,
+            "violations": verdict.violations,
         }
         for verdict in outcome.verdicts
     ]
     if output.is_json:
         output.document(
             {
-                "held": outcome.passed,
+                "passed": outcome.passed,
                 "seed": outcome.seed,
                 "seconds": round(outcome.seconds, 3),
-                "means": outcome.mechanisms,
+                "mechanisms": outcome.mechanisms,
                 "faults": faults,
                 "checks": checks,
                 "requests": outcome.requests,
                 "tasks": outcome.tasks,
                 "attempts": outcome.attempts,
-                "account": outcome.summary,
+                "summary": outcome.summary,
             }
         )
         return
-    output.rows(("fault", "struck", "left_out"), faults)
+    output.rows(("fault", "injected", "skipped"), faults)
     click.echo()
-    output.rows(("check", "looked_at", "verdict"), checks)
+    output.rows(("check", "checked", "verdict"), checks)
     for check in checks:
-        if check["breaches"]:
-            click.echo("\n  ".join([f"\n{check['check']} ({check['promise']}):", *check["breaches"]]))
+        if check["violations"]:
+            click.echo("\n  ".join([f"\n{check['check']} ({check['guarantee']}):", *check["violations"]]))
     if outcome.summary:
         click.echo()
         output.rows(("account", "count", "money"), [_format_account_row(row) for row in outcome.summary])
     requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
     attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
     click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
-    click.echo(f"Means: {outcome.mechanisms}.")
-    click.echo("Every promise was kept." if outcome.passed else "A PROMISE WAS BROKEN.")
+    click.echo(f"Fault mechanisms: {outcome.mechanisms}.")
+    click.echo("All guarantees held." if outcome.passed else "A GUARANTEE WAS VIOLATED.")
     click.echo(_seed_hint(outcome.seed))
 
 
@@ -307,9 +321,9 @@ def _format_account_row(row: SummaryRow) -> dict[str, str]:
 
 def _format_verdict(checked: int | None, violations: list[str]) -> str:
     if violations:
-        return "BROKEN"
-    return "kept" if checked else "nothing to look at"
+        return "FAILED"
+    return "passed" if checked else "not exercised"
 
 
 def _seed_hint(seed: int) -> str:
-    return f"--seed {seed} repeats this schedule of faults; time is real, so it is not the same run again."
+    return f"--seed {seed} repeats this fault schedule, although the timing will differ."

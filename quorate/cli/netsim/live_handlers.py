@@ -27,7 +27,7 @@ def _append(line: bytes) -> None:
         before = os.fstat(file).st_size
         if os.write(file, line) != len(line):
             os.ftruncate(file, before)
-            raise OSError(errno.ENOSPC, "the line about this attempt was written in part")
+            raise OSError(errno.ENOSPC, "the attempt record was only partially written")
 
 
 @cache
@@ -58,5 +58,5 @@ def record(seconds: float, failures: int) -> dict[str, str | int]:
     over = {"type": "over", "run": run, "how": "failed" if fails else "succeeded", "at_ns": time.monotonic_ns()}
     _append(msgspec.json.encode(over) + b"\n")
     if fails:
-        raise RuntimeError("asked to fail")
+        raise RuntimeError("injected handler failure")
     return {"run": run, "fence": context.raw_fence}

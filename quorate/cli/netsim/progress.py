@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from quorate.netsim.runner.campaign import JobResult
 
 LINE_INTERVAL_S = 10.0
-NO_VIOLATIONS = "no promise broken"
+NO_VIOLATIONS = "no violations"
 
 
 def with_progress(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
@@ -29,7 +29,7 @@ def _with_lines(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobRes
         now = time.monotonic()
         if now - printed_at >= LINE_INTERVAL_S:
             printed_at = now
-            so_far = f"{failed} bad" if failed else NO_VIOLATIONS
+            so_far = f"{failed} failed" if failed else NO_VIOLATIONS
             click.echo(f"{number:,} of {total:,} runs in {now - began:.0f} s, {so_far}", err=True)
         yield verdict
 
@@ -46,7 +46,7 @@ def _with_bar(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResul
             if verdict.failed:
                 failed += 1
                 bar.console.print(_describe_violation(verdict), markup=False, highlight=False)
-            so_far = f"[red]{failed} bad[/red]" if failed else NO_VIOLATIONS
+            so_far = f"[red]{failed} failed[/red]" if failed else NO_VIOLATIONS
             bar.update(task, advance=1, description=f"{so_far}, {verdict.profile}")
             yield verdict
 
@@ -54,4 +54,4 @@ def _with_bar(verdicts: "Iterable[JobResult]", total: int) -> "Iterator[JobResul
 def _describe_violation(verdict: "JobResult") -> str:
     from quorate.netsim.runner.campaign import last_line
 
-    return f"{verdict.profile}-{verdict.seed} broke {verdict.check}: {last_line(verdict.text)}"
+    return f"{verdict.profile}-{verdict.seed} violated {verdict.check}: {last_line(verdict.text)}"

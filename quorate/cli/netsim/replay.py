@@ -6,23 +6,27 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.netsim.options import OUT, OUTPUT, resolve_output, validate_profiles
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import OUTPUT, resolve_output
+from quorate.cli.netsim.options import OUT, validate_profiles
 
 if TYPE_CHECKING:
     from quorate.netsim.runner.failures import RecordedRun
     from quorate.netsim.scenario.scenario import Scenario
 
 
-@click.command()
-@click.argument("what", metavar="SEED|FILE")
-@click.option("--profile", metavar="NAME", help="The profile SEED belongs to, as `quorate netsim run` tells it.")
-@click.option("--trace", is_flag=True, help="Tell everything that happened, not only what a person needs.")
-@click.option("--messages", is_flag=True, help="Messages between peers too, in --trace and --html.")
-@click.option("--html", type=OUT, help="Draw the run as one page.")
-@click.option("--write-transcript", is_flag=True, help="Keep it beside FILE (ending .txt) as what is expected of it.")
+@click.command(
+    epilog=examples("netsim replay 7 --profile power", "netsim replay netsim-failures/power-7.yaml --html run.html")
+)
+@click.argument("source", metavar="SEED|FILE")
+@click.option("--profile", metavar="NAME", help="Profile to use with SEED.")
+@click.option("--trace", is_flag=True, help="Print every event instead of the condensed transcript.")
+@click.option("--messages", is_flag=True, help="Include messages between peers in --trace and --html.")
+@click.option("--html", type=OUT, help="Write an HTML report to this file.")
+@click.option("--write-transcript", is_flag=True, help="Save the transcript next to FILE, with the suffix .txt.")
 @OUTPUT
 def replay(
-    what: str,
+    source: str,
     profile: str | None,
     trace: bool,
     messages: bool,
@@ -37,7 +41,7 @@ def replay(
     """
     from quorate.netsim.runner.failures import record_run
 
-    scenario, file = _load_scenario(what, profile)
+    scenario, file = _load_scenario(source, profile)
     if write_transcript and file is None:
         raise click.BadParameter("got a seed, expected a scenario FILE", param_hint="--write-transcript")
     result = record_run(scenario, messages=messages)
@@ -69,7 +73,7 @@ def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | 
         return loader.load_scenario(Path(source)), Path(source)
     if profile is None:
         names = ", ".join(profile_names())
-        raise click.UsageError(f"Seed {source} of which profile? Add --profile and one of: {names}.")
+        raise click.UsageError(f"Seed {source} requires --profile, with one of: {names}.")
     (name,) = validate_profiles((profile,))
     return drawn(int(source), PROFILES[name]), None
 
@@ -104,11 +108,11 @@ def write_html(path: Path, result: "RecordedRun") -> None:
     path.write_text(
         render_page(title, peer_names(scenario.conditions.peers), result.events, facts, result.transcript), "utf-8"
     )
-    click.echo(f"Drawn in {path}", err=True)
+    click.echo(f"Wrote the HTML report to {path}", err=True)
 
 
 def summarize(result: "RecordedRun") -> str:
-    verdict = "no promise was broken" if not result.check or result.check == "ok" else f"{result.check} was broken"
+    verdict = "no violations" if not result.check or result.check == "ok" else f"{result.check} was violated"
     expected = (
         f", as expected ({result.scenario.expect})" if result.scenario.expect != "ok" and not result.failed else ""
     )
@@ -119,7 +123,7 @@ def _violation_error(result: "RecordedRun") -> CommandError:
     from quorate.netsim.runner.campaign import last_line
 
     if result.check == "ok":
-        message = f"Expected {result.scenario.expect} to be broken, and nothing was."
-        return CommandError(message, "Look whether the bug it shows is still there.", ExitCode.FAILED)
-    hint = "--trace tells everything that happened, --html draws it."
+        message = f"The scenario expects a violation of {result.scenario.expect}, but none occurred."
+        return CommandError(message, "If the bug was fixed, remove `expect` from the scenario.", ExitCode.FAILED)
+    hint = "Use --trace to print every event, or --html to write a report."
     return CommandError(f"{result.check}: {last_line(result.text)}", hint, ExitCode.FAILED)

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import TABLE, Output
-from quorate.cli.netsim.options import FILE, JOBS, OUT, OUTPUT, PROFILE, resolve_output, validate_profiles
+from quorate.cli.netsim.options import JOBS, OUT, PROFILE, validate_profiles
 from quorate.cli.netsim.progress import with_progress
 
 if TYPE_CHECKING:
@@ -22,19 +24,29 @@ MAX_SHRUNK_RUNS = 3
 """Only this many failing runs are shrunk. The others are listed by name."""
 
 
-@click.command()
+@click.command(
+    epilog=examples("netsim run --profile power --seeds 5", "netsim run --scenario scenario.yaml --seeds 50")
+)
 @click.option(
     "--seeds",
     type=click.IntRange(1, 10_000_000),
-    help=f"How many runs of each profile (default {SEEDS}), or of each scenario (default 1).",
+    help=f"Number of runs per profile (default: {SEEDS}) or per scenario (default: 1).",
 )
-@click.option("--from", "first", type=click.IntRange(0), help="The first seed (default 0, or that of the scenario).")
+@click.option("--from", "first", type=click.IntRange(0), help="First seed (default: 0, or the scenario's seed).")
 @PROFILE
-@click.option("--scenario", "scenarios", type=FILE, multiple=True, help="Play this file instead of profiles.")
+@click.option(
+    "--scenario",
+    "scenarios",
+    type=EXISTING_FILE,
+    multiple=True,
+    help="Run this scenario file instead of the profiles. Repeatable.",
+)
 @JOBS
-@click.option("--seconds", type=click.FloatRange(0.1), help="Stop beginning runs after so many real seconds.")
-@click.option("--all", "everything", is_flag=True, help="List also the faults and fault points that were not met.")
-@click.option("--html", type=OUT, help="Draw the first bad run, or the first of all, as a page.")
+@click.option("--seconds", type=click.FloatRange(0.1), help="Start no new runs after this many seconds of real time.")
+@click.option("--all", "everything", is_flag=True, help="Also list the faults and failpoints that never occurred.")
+@click.option(
+    "--html", type=OUT, help="Write an HTML report of the first failing run, or of the first run if none fails."
+)
 @OUTPUT
 def run(  # noqa: PLR0917  # Click passes options by name.
     seeds: int | None,
@@ -59,7 +71,7 @@ def run(  # noqa: PLR0917  # Click passes options by name.
 
     planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
     if not planned:
-        raise CommandError("There is nothing to play.", "Name a profile or a scenario.", ExitCode.REJECTED)
+        raise CommandError("No runs were selected.", "Specify --profile or --scenario.", ExitCode.REJECTED)
     tally, failed = campaign.empty_stats(), []
     deadline = None if seconds is None else time.monotonic() + seconds
     try:
@@ -122,7 +134,7 @@ def shrink_failures(jobs: "list[CampaignJob]", failed: "list[JobResult]") -> "li
     findings = []
     for verdict in failed[:MAX_SHRUNK_RUNS]:
         name = f"{verdict.profile}-{verdict.seed}"
-        click.echo(f"Making {name} smaller, which broke {verdict.check} ...", err=True)
+        click.echo(f"Shrinking {name}, which violated {verdict.check} ...", err=True)
         scenario = scenarios[verdict.profile, verdict.seed].build_scenario()
         finding = minimize_failure(scenario, name, Path(FAILURES_DIR))
         if finding is not None:
@@ -142,7 +154,7 @@ def print_covered(tally: "CampaignStats") -> None:
     never = len(tally.coverage_gaps())
     _print_tables(tally, lambda counts: {name: count for name, count in counts.items() if count})
     if never:
-        click.echo(f"\nNot met in these runs: {never} faults and fault points (--all lists them).")
+        click.echo(f"\n{never} faults and failpoints were not covered (--all lists them).")
 
 
 def print_tally(tally: "CampaignStats") -> None:
@@ -154,8 +166,8 @@ def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], 
     table = Output(TABLE)
     table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), _profile_rows(tally))
     for title, counts, columns in (
-        ("fault", chosen(tally.faults), ("struck", "times")),
-        ("point", chosen(tally.failpoints), ("fault point", "reached")),
+        ("fault", chosen(tally.faults), ("fault", "injected")),
+        ("failpoint", chosen(tally.failpoints), ("failpoint", "reached")),
     ):
         click.echo()
         rows = [{columns[0]: name, columns[1]: count or "never"} for name, count in sorted(counts.items())]
@@ -163,23 +175,23 @@ def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], 
     click.echo()
     names = sorted({*tally.checks, *tally.violations})
     checks = [
-        {"check": name, "made": tally.checks.get(name, 0), "violations": tally.violations.get(name, 0)}
+        {"check": name, "evaluated": tally.checks.get(name, 0), "violations": tally.violations.get(name, 0)}
         for name in names
     ]
-    table.rows(("check", "made", "violations"), checks)
+    table.rows(("check", "evaluated", "violations"), checks)
 
 
 def _summary(tally: "CampaignStats") -> str:
     """Summarize a set of runs without violations."""
     runs = sum(row.seeds for row in tally.profiles.values())
     virtual_s = sum(row.virtual_s for row in tally.profiles.values())
-    return f"No promise was broken: {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
+    return f"No violations in {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
 
 
 def _partial_summary(tally: "CampaignStats", failed: "list[JobResult]", planned: int) -> str:
     runs = sum(row.seeds for row in tally.profiles.values())
     names = ", ".join(f"{verdict.profile}-{verdict.seed} ({verdict.check})" for verdict in failed)
-    return f"After {runs:,} of {planned:,} runs: " + (f"broken in {names}." if failed else "no promise was broken.")
+    return f"After {runs:,} of {planned:,} runs: " + (f"violations in {names}." if failed else "no violations.")
 
 
 def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
@@ -198,9 +210,11 @@ def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
 
 def print_finding(finding: "MinimizedFailure") -> None:
     size = f"{len(finding.run.scenario.faults)} faults, {len(finding.run.scenario.operations)} operations"
-    tried = f"{finding.shrunk.runs} smaller ones tried" + ("" if finding.shrunk.finished else ", more were possible")
+    tried = f"{finding.shrunk.runs} smaller scenarios tried" + (
+        "" if finding.shrunk.finished else ", shrinking stopped early"
+    )
     click.echo(f"\n{finding.run.scenario.name}: {size} ({tried})\n\n{finding.run.transcript}")
-    click.echo(f"Written to {finding.file}; to see it again: quorate netsim replay {finding.file}")
+    click.echo(f"Saved as {finding.file}. To reproduce: quorate netsim replay {finding.file}")
 
 
 def _as_document(
@@ -223,10 +237,10 @@ def violation_error(
 
     runs = sum(row.seeds for row in tally.profiles.values())
     first = failed[0]
-    which = f"the first, {first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
+    which = f"{first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
     replay_args = findings[0].file if findings else f"{first.seed} --profile {first.profile}"
     return CommandError(
-        f"{len(failed)} of {runs} runs broke a promise; {which}",
-        f"To see it again: quorate netsim replay {replay_args}",
+        f"{len(failed)} of {runs} runs violated an invariant. The first was {which}",
+        f"To reproduce: quorate netsim replay {replay_args}",
         ExitCode.FAILED,
     )

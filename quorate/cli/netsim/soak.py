@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.netsim.options import JOBS, OUTPUT, PROFILE, resolve_output, validate_profiles
+from quorate.cli.common.options import OUTPUT, resolve_output
+from quorate.cli.netsim.options import JOBS, PROFILE, validate_profiles
 from quorate.cli.netsim.run import print_finding, print_tally, shrink_failures
 
 if TYPE_CHECKING:
@@ -23,24 +24,34 @@ COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
 
 
 @click.command()
-@click.option("--seconds", type=click.FloatRange(0.0), default=SECONDS, show_default=True, help="Real seconds, or inf.")
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0.0),
+    default=SECONDS,
+    show_default=True,
+    help="Time limit in real seconds, or `inf`.",
+)
 @click.option(
     "--seeds",
     type=click.IntRange(1),
     default=SEEDS,
     show_default=True,
-    help="The goal: so many of each profile on this commit, those of earlier soaks counted in.",
+    help="Target number of seeds per profile for this commit, including earlier soak tests.",
 )
-@click.option("--table", type=click.Path(dir_okay=False, path_type=Path), help="Where it adds up (.soak/table.json).")
 @click.option(
-    "--commit", help="What the seeds count for (default: the last commit to what is simulated, or the version)."
+    "--table",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="File that accumulates the results (default: .soak/table.json).",
+)
+@click.option(
+    "--commit", help="Revision to record results under (default: the last commit to simulated code, or the version)."
 )
 @click.option(
     "--crash-states",
     type=click.IntRange(0),
     default=CRASH_STATES,
     show_default=True,
-    help="Folders rebuilt as a crash leaves them, after the seeds (and as many damaged ones).",
+    help="Number of crashed data directories, and of corrupted ones, to test recovery on.",
 )
 @PROFILE
 @JOBS
@@ -75,7 +86,7 @@ def soak(
     for number, (verdict, tally) in enumerate(verdicts, 1):
         failed = verdict if verdict.failed else None
         if number % PROGRESS_INTERVAL == 0:
-            click.echo(f"{number:,} seeds played. {_describe_remaining(tally, names, seeds, jobs)}", err=True)
+            click.echo(f"{number:,} seeds simulated. {_describe_remaining(tally, names, seeds, jobs)}", err=True)
     if failed is None:
         _check_crash_states(path, commit_id, crash_states)
     results = runner_soak.load(path)
@@ -101,10 +112,10 @@ def _describe_remaining(tally: "CampaignStats", profiles: tuple[str, ...], goal:
 
     left = sum(remaining_seeds(tally, profiles, goal).values())
     if not left:
-        return f"Each profile has its {goal:,} seeds."
+        return f"Every profile has reached {goal:,} seeds."
     rows = tally.profiles.values()
     each_s = sum(row.real_s for row in rows) / sum(row.seeds for row in rows)
-    return f"{left:,} more make {goal:,} of each profile: about {left * each_s / jobs / 3600:,.1f} hours at this pace."
+    return f"{left:,} seeds remain to reach {goal:,} per profile (about {left * each_s / jobs / 3600:,.1f} hours)."
 
 
 def _check_crash_states(path: Path, commit: str, states: int) -> None:
@@ -115,8 +126,10 @@ def _check_crash_states(path: Path, commit: str, states: int) -> None:
         for done in soak_crash_states(path, commit, states):
             click.echo(f"{done} of {states} crash states", err=True)
     except Violation as violation:
-        message = f"A folder as a crash or damage left it broke a promise: {violation}"
-        raise CommandError(message, "The text names what repeats it.", ExitCode.FAILED) from violation
+        message = f"Recovery of a crashed or corrupted data directory violated an invariant: {violation}"
+        raise CommandError(
+            message, "The message identifies the case that reproduces it.", ExitCode.FAILED
+        ) from violation
 
 
 def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
@@ -140,8 +153,8 @@ def _violation_error(verdict: "JobResult") -> CommandError:
     for finding in findings:
         print_finding(finding)
     file = findings[0].file if findings else f"{verdict.seed} --profile {verdict.profile}"
-    message = f"{verdict.profile}-{verdict.seed} broke a promise: {verdict.check}: {last_line(verdict.text)}"
-    return CommandError(message, f"To see it again: quorate netsim replay {file}", ExitCode.FAILED)
+    message = f"{verdict.profile}-{verdict.seed} violated {verdict.check}: {last_line(verdict.text)}"
+    return CommandError(message, f"To reproduce: quorate netsim replay {file}", ExitCode.FAILED)
 
 
 def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
@@ -151,8 +164,8 @@ def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
     failed = [f"{profile}-{row.first_failed}" for profile, row in tally.profiles.items() if row.failed]
     if failed:
         raise CommandError(
-            f"In an earlier soak of {commit} a promise was broken: {', '.join(failed)}.",
-            f"It left what repeats that in {FAILURES_DIR}/. The commit that mends it begins a new count.",
+            f"An earlier soak test of {commit} found violations: {', '.join(failed)}.",
+            f"The scenarios are in {FAILURES_DIR}/. Results start afresh with the commit that fixes them.",
             ExitCode.FAILED,
         )
 
@@ -162,7 +175,7 @@ def _require_full_coverage(tally: "CampaignStats", commit: str) -> None:
     if never:
         seeds = sum(row.seeds for row in tally.profiles.values())
         raise CommandError(
-            f"In {seeds} seeds of {commit} these were never met: {', '.join(never)}.",
-            "Soak longer; what stays unmet needs a profile or a scenario that meets it.",
+            f"Not covered by {seeds} seeds of {commit}: {', '.join(never)}.",
+            "Run more seeds, or add a profile or scenario that covers them.",
             ExitCode.FAILED,
         )

@@ -1,0 +1,1 @@
+"""Commands for schedules, task configs, rollouts, circuit breakers, namespaces and the key-value store."""

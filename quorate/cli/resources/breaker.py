@@ -4,25 +4,26 @@ import click
 import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
 
 COLUMNS = ("kind", "name", "state", "since", "failed", "succeeded", "probes", "half_open_in")
 
 
 @click.group()
-def breakers() -> None:
+def breaker() -> None:
     """Inspect and reset circuit breakers."""
 
 
-@breakers.command("list")
+@breaker.command("list")
 @with_connection
 def list_breakers(connection: CliConnection) -> None:
     """List breakers that have tripped or have recent failures."""
     with connection.client() as client:
-        found = [msgspec.to_builtins(breaker) for breaker in client.breakers()]
+        found = [msgspec.to_builtins(info) for info in client.breakers()]
     connection.output.rows(COLUMNS, found)
 
 
-@breakers.command()
+@breaker.command(epilog=examples("breaker reset handler shop.charge"))
 @click.argument("kind", type=click.Choice(["handler", "peer"]))
 @click.argument("name")
 @with_connection
@@ -31,6 +32,3 @@ def reset(connection: CliConnection, kind: str, name: str) -> None:
     with connection.client() as client:
         client.reset_breaker(kind, name)
     connection.output.record({"kind": kind, "name": name, "state": "closed"})
-
-
-COMMANDS = {"breakers": breakers}

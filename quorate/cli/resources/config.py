@@ -3,10 +3,10 @@
 from typing import Any
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.client.resources.configs import ConfigInfo
+from quorate.cli.common.help import examples
+from quorate.cli.common.output import to_dict
 
 COLUMNS = (
     "name",
@@ -22,28 +22,25 @@ COLUMNS = (
 )
 
 
-def _told(config: ConfigInfo) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.to_builtins(config)
-    return fields
-
-
 @click.group()
-def configs() -> None:
+def config() -> None:
     """Manage task configs (named sets of task defaults)."""
 
 
-@configs.command()
+@config.command("set", epilog=examples("config set nightly --max-parallel 4 --retries 3"))
 @click.argument("name")
-@click.option("--strategy", help="How peers are ranked.")
-@click.option("--mode", help="Of groups: one of another mode is refused.")
-@click.option("--max-parallel", type=int, help="At most so many run at once, 1 to 100.")
-@click.option("--attempt-timeout", "timeout_", type=float, metavar="S", help="Per attempt, 60 or more.")
-@click.option("--retries", type=int, help="After a handler's error, 0 to 10.")
-@click.option("--failure-tolerance", type=int, metavar="PERCENT", help="Of a group's members, 0 to 100.")
-@click.option("--checkpoint-interval", type=float, metavar="S", help="How often handlers save how far they are.")
-@click.option("--inactive", is_flag=True, help="What names it is refused.")
+@click.option("--strategy", help="Placement strategy.")
+@click.option("--mode", help="Required group mode. Groups with another mode are rejected.")
+@click.option("--max-parallel", type=int, help="Maximum number of tasks that run at a time (1 to 100).")
+@click.option(
+    "--attempt-timeout", "timeout_", type=float, metavar="SECONDS", help="Time limit per attempt (at least 60)."
+)
+@click.option("--retries", type=int, help="Maximum number of retries after handler errors (0 to 10).")
+@click.option("--failure-tolerance", type=int, metavar="PERCENT", help="Percentage of a group's tasks that may fail.")
+@click.option("--checkpoint-interval", type=float, metavar="SECONDS", help="Time between checkpoints.")
+@click.option("--inactive", is_flag=True, help="Reject submissions that use this config.")
 @with_connection
-def put(connection: CliConnection, name: str, timeout_: float | None, inactive: bool, **fields: Any) -> None:
+def set_config(connection: CliConnection, name: str, timeout_: float | None, inactive: bool, **fields: Any) -> None:
     """Create or replace a task config.
 
     The change applies to tasks that are submitted afterwards.
@@ -51,27 +48,27 @@ def put(connection: CliConnection, name: str, timeout_: float | None, inactive: 
     fields |= {"timeout": timeout_, "active": False if inactive else None}
     given: Any = {field: value for field, value in fields.items() if value is not None}
     with connection.client() as client:
-        connection.output.record(_told(client.configs.put(name, **given)))
+        connection.output.record(to_dict(client.configs.put(name, **given)))
 
 
-@configs.command()
+@config.command(epilog=examples("config show nightly"))
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
     """Show a task config."""
     with connection.client() as client:
-        connection.output.record(_told(client.configs.get(name)))
+        connection.output.record(to_dict(client.configs.get(name)))
 
 
-@configs.command("list")
+@config.command("list")
 @with_connection
 def list_configs(connection: CliConnection) -> None:
     """List task configs."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [_told(config) for config in client.configs.list()])
+        connection.output.rows(COLUMNS, [to_dict(info) for info in client.configs.list()])
 
 
-@configs.command()
+@config.command(epilog=examples("config delete nightly"))
 @click.argument("name")
 @with_connection
 def delete(connection: CliConnection, name: str) -> None:
@@ -82,6 +79,3 @@ def delete(connection: CliConnection, name: str) -> None:
     with connection.client() as client:
         client.configs.delete(name)
     connection.output.record({"name": name, "deleted": True})
-
-
-COMMANDS = {"configs": configs}

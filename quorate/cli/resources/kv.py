@@ -1,70 +1,74 @@
 """The `quorate kv` commands."""
 
-from typing import Any
-
 import click
 import msgspec
 
-from quorate.cli.common.arguments import parse_value as value_of
+from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import LIMIT, NAMESPACE
+from quorate.cli.common.output import to_dict
 
 COLUMNS = ("key", "version", "value", "at", "task", "principal")
-NAMESPACE = click.option("--namespace", default="default", show_default=True)
 EXPECT = click.option(
     "--expect",
     type=click.IntRange(0),
     metavar="VERSION",
-    help="Only if it has this version; 0: only if it is not there.",
+    help="Fail unless the key has this version. 0 means that it must not exist.",
 )
 
 
 @click.group()
-def values() -> None:
+def kv() -> None:
     """Read and write the key-value store."""
 
 
-@values.command()
+@kv.command(epilog=examples("kv get tax-rate"))
 @click.argument("key")
 @NAMESPACE
 @with_connection
 def get(connection: CliConnection, key: str, namespace: str) -> None:
     """Show a key's value and version."""
     with connection.client() as client:
-        connection.output.record(_told(client.kv.get(key, namespace=namespace)))
+        connection.output.record(to_dict(client.kv.get(key, namespace=namespace)))
 
 
-@values.command()
+@kv.command(epilog=examples("kv put tax-rate 19", "kv put maintenance true --ttl 600 --expect 0"))
 @click.argument("key")
 @click.argument("value")
 @EXPECT
-@click.option("--ttl", type=click.FloatRange(0), default=0.0, metavar="SECONDS", help="Then it goes by itself.")
 @click.option(
-    "--older",
+    "--ttl", type=click.FloatRange(0), default=0.0, metavar="SECONDS", help="Delete the entry after this time."
+)
+@click.option(
+    "--keep-versions",
     type=click.IntRange(0, 100),
     default=0,
     metavar="N",
-    help="Keep the N contents before it, too; said with each put.",
+    help="Retain N previous versions. Pass this option with every put.",
 )
 @NAMESPACE
 @with_connection
 def put(
-    connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, older: int, namespace: str
+    connection: CliConnection, key: str, value: str, expect: int | None, ttl: float, keep_versions: int, namespace: str
 ) -> None:
     """Store VALUE under KEY.
 
     VALUE is parsed as JSON if possible and is otherwise a string.
     """
     with connection.client() as client:
-        version = client.kv.put(key, value_of(value), expect=expect, ttl=ttl, keep_versions=older, namespace=namespace)
+        version = client.kv.put(
+            key, parse_value(value), expect=expect, ttl=ttl, keep_versions=keep_versions, namespace=namespace
+        )
     connection.output.record({"namespace": namespace, "key": key, "version": version})
 
 
-@values.command()
+@kv.command(epilog=examples("kv increment visits 5"))
 @click.argument("key")
 @click.argument("delta", type=int, default=1)
 @NAMESPACE
 @with_connection
-def count(connection: CliConnection, key: str, delta: int, namespace: str) -> None:
+def increment(connection: CliConnection, key: str, delta: int, namespace: str) -> None:
     """Atomically add DELTA to a counter.
 
     DELTA defaults to 1. Put -- before a negative value.
@@ -74,21 +78,21 @@ def count(connection: CliConnection, key: str, delta: int, namespace: str) -> No
     connection.output.record({"namespace": namespace, "key": key, "value": number})
 
 
-@values.command()
+@kv.command(epilog=examples("kv history tax-rate"))
 @click.argument("key")
 @NAMESPACE
 @with_connection
-def older(connection: CliConnection, key: str, namespace: str) -> None:
+def history(connection: CliConnection, key: str, namespace: str) -> None:
     """List a key's previous versions, newest first.
 
     Previous versions exist only if the key was written with --keep-versions.
     """
     with connection.client() as client:
-        found = [_told(entry) for entry in client.kv.previous_versions(key, namespace=namespace)]
+        found = [to_dict(entry) for entry in client.kv.previous_versions(key, namespace=namespace)]
     connection.output.rows(("version", "value", "at"), found)
 
 
-@values.command()
+@kv.command(epilog=examples("kv watch tax-rate"))
 @click.argument("key")
 @NAMESPACE
 @with_connection
@@ -99,7 +103,7 @@ def watch(connection: CliConnection, key: str, namespace: str) -> None:
             click.echo(msgspec.json.encode(event.data).decode())
 
 
-@values.command()
+@kv.command(epilog=examples("kv delete tax-rate"))
 @click.argument("key")
 @EXPECT
 @NAMESPACE
@@ -111,9 +115,9 @@ def delete(connection: CliConnection, key: str, expect: int | None, namespace: s
     connection.output.record({"namespace": namespace, "key": key, "deleted": True})
 
 
-@values.command("list")
+@kv.command("list", epilog=examples("kv list tax-"))
 @click.argument("prefix", default="")
-@click.option("--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="At most so many.")
+@LIMIT
 @NAMESPACE
 @with_connection
 def list_values(connection: CliConnection, prefix: str, limit: int, namespace: str) -> None:
@@ -121,13 +125,5 @@ def list_values(connection: CliConnection, prefix: str, limit: int, namespace: s
     from itertools import islice
 
     with connection.client() as client:
-        found = [_told(entry) for entry in islice(client.kv.list(prefix, namespace=namespace), limit)]
+        found = [to_dict(entry) for entry in islice(client.kv.list(prefix, namespace=namespace), limit)]
     connection.output.rows(COLUMNS, found)
-
-
-def _told(value: Any) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.to_builtins(value)
-    return fields
-
-
-COMMANDS = {"values": values}

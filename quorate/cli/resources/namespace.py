@@ -1,24 +1,23 @@
 """The `quorate namespace` commands."""
 
-from typing import Any, get_args
+from typing import Any
 
 import click
 import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.client.resources.namespaces import NamespaceSettings, PauseKind
+from quorate.cli.common.help import examples
+from quorate.client.resources.namespaces import NamespaceSettings
 
 COLUMNS = ("name", "weight", "live_now", "live", "running_now", "running", "rate", "closed")
-PAUSE_COLUMNS = ("kind", "name", "since", "principal", "why")
-KINDS = get_args(PauseKind)
 
 
 @click.group()
-def namespaces() -> None:
+def namespace() -> None:
     """Manage the quotas and weights of namespaces (tenants)."""
 
 
-@namespaces.command("list")
+@namespace.command("list")
 @with_connection
 def list_namespaces(connection: CliConnection) -> None:
     """List namespaces that have settings or unfinished tasks."""
@@ -26,7 +25,7 @@ def list_namespaces(connection: CliConnection) -> None:
         connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in client.namespaces.list()])
 
 
-@namespaces.command()
+@namespace.command(epilog=examples("namespace show shop"))
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
@@ -45,18 +44,31 @@ def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[st
     return weights
 
 
-@namespaces.command("set")
+@namespace.command("set", epilog=examples("namespace set shop --weight 3 --running 100 --queue vip=10"))
 @click.argument("name")
-@click.option("--weight", type=click.IntRange(1), default=1, show_default=True, help="Of its share beside others.")
-@click.option("--live", type=click.IntRange(1), help="At most so many tasks that have not ended.")
-@click.option("--running", type=click.IntRange(1), help="At most so many attempts at once.")
-@click.option("--rate", type=click.IntRange(1), help="At most so many submissions per second.")
-@click.option("--burst", type=click.IntRange(1), help="Of them at once; default: as --rate.")
-@click.option("--closed", is_flag=True, help="Take no submissions; what is there goes on.")
 @click.option(
-    "--queue", "queues", multiple=True, metavar="NAME=WEIGHT", callback=_parse_weights, help="May be given again."
+    "--weight",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Share of task starts, relative to other namespaces.",
 )
-@click.option("--retries", type=click.IntRange(0, 1_000), help="For tasks whose handler declares no rule.")
+@click.option("--live", type=click.IntRange(1), help="Maximum number of unfinished tasks.")
+@click.option("--running", type=click.IntRange(1), help="Maximum number of running tasks.")
+@click.option("--rate", type=click.IntRange(1), help="Maximum submissions per second.")
+@click.option("--burst", type=click.IntRange(1), help="Maximum submissions in a burst (default: the rate).")
+@click.option("--closed", is_flag=True, help="Reject new submissions. Existing tasks continue.")
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    metavar="NAME=WEIGHT",
+    callback=_parse_weights,
+    help="Weight of a queue within the namespace. Repeatable.",
+)
+@click.option(
+    "--retries", type=click.IntRange(0, 1_000), help="Default number of retries for handlers without a retry policy."
+)
 @with_connection
 def set_namespace(connection: CliConnection, name: str, retries: int | None, **settings: Any) -> None:
     """Replace all settings of a namespace."""
@@ -65,7 +77,7 @@ def set_namespace(connection: CliConnection, name: str, retries: int | None, **s
         connection.output.record(msgspec.to_builtins(client.namespaces.set(name, **given)))
 
 
-@namespaces.command()
+@namespace.command(epilog=examples("namespace reset shop"))
 @click.argument("name")
 @with_connection
 def reset(connection: CliConnection, name: str) -> None:
@@ -76,39 +88,3 @@ def reset(connection: CliConnection, name: str) -> None:
     with connection.client() as client:
         client.namespaces.reset(name)
     connection.output.record({"name": name, "reset": True})
-
-
-@click.command()
-@click.argument("kind", type=click.Choice(KINDS))
-@click.argument("name", default="")
-@click.option("--why", default="", help="Shown with the pause.")
-@with_connection
-def pause(connection: CliConnection, kind: PauseKind, name: str, why: str) -> None:
-    """Stop starting tasks in all or part of the cluster.
-
-    Running tasks continue. Name a queue as NAMESPACE/QUEUE, and omit NAME to pause the whole cluster.
-    """
-    with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.pause(kind, name, reason=why)))
-
-
-@click.command()
-@click.argument("kind", type=click.Choice(KINDS))
-@click.argument("name", default="")
-@with_connection
-def resume(connection: CliConnection, kind: PauseKind, name: str) -> None:
-    """Remove a pause, if it exists."""
-    with connection.client() as client:
-        client.resume(kind, name)
-    connection.output.record({"kind": kind, "name": name, "paused": False})
-
-
-@click.command()
-@with_connection
-def pauses(connection: CliConnection) -> None:
-    """List active pauses and their reasons."""
-    with connection.client() as client:
-        connection.output.rows(PAUSE_COLUMNS, [msgspec.to_builtins(info) for info in client.pauses()])
-
-
-COMMANDS = {"namespaces": namespaces, "pause": pause, "resume": resume, "pauses": pauses}

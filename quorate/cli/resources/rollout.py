@@ -6,47 +6,62 @@ import click
 import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import REASON
 from quorate.client.resources.rollouts import RollBackRule, RolloutFields, RolloutInfo
 
 COLUMNS = ("name", "kind", "state", "percent", "value", "succeeded", "failed", "lost", "failed_percent", "mean_run")
 
 
-def _variant_rows(rollout: RolloutInfo) -> list[dict[str, Any]]:
+def _variant_rows(info: RolloutInfo) -> list[dict[str, Any]]:
     """Return one table row for the old variant and one for the new."""
-    common = {"name": rollout.name, "kind": rollout.kind, "state": rollout.state, "percent": rollout.percent}
-    return [common | msgspec.to_builtins(variant) for variant in rollout.compared]
+    common = {"name": info.name, "kind": info.kind, "state": info.state, "percent": info.percent}
+    return [common | msgspec.to_builtins(variant) for variant in info.compared]
 
 
-def _show(connection: CliConnection, rollout: RolloutInfo) -> None:
+def _show(connection: CliConnection, info: RolloutInfo) -> None:
     """Print a rollout. A missing version is only a warning, because a rollout can start before the deployment."""
-    connection.output.rows(COLUMNS, _variant_rows(rollout))
-    for version in rollout.lacking:
+    connection.output.rows(COLUMNS, _variant_rows(info))
+    for version in info.lacking:
         click.echo(
-            f"No peer that is to run it has version {version} of {rollout.name} yet: tasks that get it wait.", err=True
+            (f"No peer in the rollout has version {version} of {info.name} yet. Tasks assigned to it will wait."),
+            err=True,
         )
 
 
 @click.group()
-def rollouts() -> None:
+def rollout() -> None:
     """Manage canary rollouts of handlers, plugins and flags."""
 
 
-@rollouts.command()
+@rollout.command(
+    epilog=examples(
+        "rollout start shop.price 2 --percent 10 --roll-back-at 20",
+        "rollout start new-checkout --kind flag --percent 50",
+    )
+)
 @click.argument("name")
 @click.argument("new", required=False)
 @click.option(
     "--kind",
     type=click.Choice(["handler", "strategy", "policy", "flag"]),
     default="handler",
-    help="What is rolled out.",
+    help="What to roll out (default: handler).",
 )
-@click.option("--percent", type=float, default=5.0, show_default=True, help="Of the tasks.")
-@click.option("--old", help="What the others get; else what all have now.")
-@click.option("--namespace", "namespaces", multiple=True, help="Only tasks of this one; may be repeated.")
-@click.option("--peer", "peers", multiple=True, help="Only on this peer; may be repeated.")
-@click.option("--roll-back-at", type=int, metavar="PERCENT", help="Of its attempts failed: taken back by itself.")
-@click.option("--failures", type=int, help="At least so many of them, 5 if not said.")
-@click.option("--window", type=float, metavar="S", help="In which they are counted, 600 if not said.")
+@click.option(
+    "--percent", type=float, default=5.0, show_default=True, help="Percentage of tasks that get the new version."
+)
+@click.option("--old", help="Version for the remaining tasks (default: the current one).")
+@click.option("--namespace", "namespaces", multiple=True, help="Limit the rollout to this namespace. Repeatable.")
+@click.option("--peer", "peers", multiple=True, help="Limit the rollout to this peer. Repeatable.")
+@click.option(
+    "--roll-back-at",
+    type=int,
+    metavar="PERCENT",
+    help="Roll back automatically when the new version reaches this failure rate.",
+)
+@click.option("--failures", type=int, help="Minimum number of failures for an automatic rollback (default: 5).")
+@click.option("--window", type=float, metavar="SECONDS", help="Period over which failures are counted (default: 600).")
 @with_connection
 def start(
     connection: CliConnection,
@@ -76,32 +91,32 @@ def start(
         if window is not None:
             rule["window"] = window
     elif failures is not None or window is not None:
-        raise click.UsageError("--failures and --window say when --roll-back-at counts: name that as well")
+        raise click.UsageError("--failures and --window require --roll-back-at")
     with connection.client() as client:
         _show(connection, client.rollouts.start(name, new, **fields))
 
 
-@rollouts.command()
+@rollout.command(epilog=examples("rollout promote shop.price"))
 @click.argument("name")
-@click.option("--why", default="", help="Kept with the rollout.")
+@REASON
 @with_connection
-def promote(connection: CliConnection, name: str, why: str) -> None:
+def promote(connection: CliConnection, name: str, reason: str) -> None:
     """Use the new version for all tasks."""
     with connection.client() as client:
-        _show(connection, client.rollouts.promote(name, why))
+        _show(connection, client.rollouts.promote(name, reason))
 
 
-@rollouts.command()
+@rollout.command(epilog=examples("rollout rollback shop.price --reason 'wrong totals'"))
 @click.argument("name")
-@click.option("--why", default="", help="Kept with the rollout.")
+@REASON
 @with_connection
-def rollback(connection: CliConnection, name: str, why: str) -> None:
+def rollback(connection: CliConnection, name: str, reason: str) -> None:
     """Return all tasks to the old version immediately."""
     with connection.client() as client:
-        _show(connection, client.rollouts.roll_back(name, why))
+        _show(connection, client.rollouts.roll_back(name, reason))
 
 
-@rollouts.command()
+@rollout.command(epilog=examples("rollout show shop.price"))
 @click.argument("name")
 @with_connection
 def show(connection: CliConnection, name: str) -> None:
@@ -110,7 +125,7 @@ def show(connection: CliConnection, name: str) -> None:
         connection.output.record(msgspec.to_builtins(client.rollouts.get(name)))
 
 
-@rollouts.command("list")
+@rollout.command("list")
 @with_connection
 def list_rollouts(connection: CliConnection) -> None:
     """List rollouts and compare their old and new versions."""
@@ -118,7 +133,7 @@ def list_rollouts(connection: CliConnection) -> None:
         connection.output.rows(COLUMNS, [row for info in client.rollouts.list() for row in _variant_rows(info)])
 
 
-@rollouts.command()
+@rollout.command(epilog=examples("rollout delete shop.price"))
 @click.argument("name")
 @with_connection
 def delete(connection: CliConnection, name: str) -> None:
@@ -126,6 +141,3 @@ def delete(connection: CliConnection, name: str) -> None:
     with connection.client() as client:
         client.rollouts.delete(name)
     connection.output.record({"name": name, "deleted": True})
-
-
-COMMANDS = {"rollouts": rollouts}

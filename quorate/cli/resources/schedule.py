@@ -3,13 +3,15 @@
 from typing import Any
 
 import click
-import msgspec
 
 from quorate.cli.common import arguments
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import NAMESPACE, with_options
+from quorate.cli.common.output import to_dict
+from quorate.cli.common.task_options import TASK_OPTIONS
 
 COLUMNS = ("namespace", "name", "rule", "zone", "next", "paused", "fired", "missed", "problem")
-NAMESPACE = click.option("--namespace", default="default", show_default=True)
 
 
 @click.group()
@@ -17,34 +19,36 @@ def schedule() -> None:
     """Manage cron and interval schedules."""
 
 
-@schedule.command("set")
+@schedule.command("set", epilog=examples("schedule set nightly '30 2 * * *' shop.report --zone Europe/Berlin"))
 @click.argument("name")
 @click.argument("rule")
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
-@click.option("--zone", help="IANA time zone of the rule, e.g. Europe/Berlin; UTC if not given.")
-@click.option("--jitter", type=click.FloatRange(min=0), metavar="S", help="Start each up to so many seconds late.")
+@click.option("--zone", help="IANA time zone, such as Europe/Berlin (default: UTC).")
+@click.option("--jitter", type=click.FloatRange(min=0), metavar="SECONDS", help="Maximum random delay for each task.")
 @click.option(
     "--overlap",
     type=click.Choice(["allow", "skip", "queue", "replace"]),
-    help="When a task of an earlier occasion is still live; skip if not given.",
+    help="What to do if the previous run has not finished (default: skip).",
 )
 @click.option(
     "--catch-up",
     type=click.Choice(["none", "last", "all"]),
-    help="Of occasions missed by more than a minute; last if not given.",
+    help="Which occurrences to run if they were missed by over a minute (default: last).",
 )
-@click.option("--catch-up-window", type=click.FloatRange(min=0), metavar="S", help="Older ones are never caught up.")
 @click.option(
-    "--deadline-after", type=click.FloatRange(min=0), metavar="S", help="Deadline of each, from its occasion."
+    "--catch-up-window",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Never run missed occurrences that are older than this.",
 )
-@click.option("--at-deadline", type=click.Choice(["nothing", "cancel", "raise"]), help="What that deadline does.")
-@click.option("--total-timeout", type=click.FloatRange(min=0), metavar="S", help="Of each task, attempts and pauses.")
-@click.option("--attempt-timeout", "timeout_", type=click.FloatRange(min=0), metavar="S", help="Per attempt; 0: none.")
-@click.option("--retries", type=click.IntRange(0, 1_000), help="How often each is tried again.")
-@click.option("--priority", type=click.IntRange(-100, 100), help="Higher goes first.")
-@click.option("--queue")
-@click.option("--allow-unknown-handler", is_flag=True, default=None, help="Also for a handler no peer ever had.")
+@click.option(
+    "--deadline-after",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Deadline of each task, relative to its scheduled time.",
+)
+@with_options(TASK_OPTIONS)
 @NAMESPACE
 @with_connection
 def set_schedule(
@@ -68,7 +72,7 @@ def set_schedule(
     settings: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
     task = {"handler": handler, "args": arguments.parse_args(args), **given}
     with connection.client() as client:
-        connection.output.record(_told(client.schedules.set(name, rule, task, namespace=namespace, **settings)))
+        connection.output.record(to_dict(client.schedules.set(name, rule, task, namespace=namespace, **settings)))
 
 
 SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after")
@@ -76,27 +80,29 @@ SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "
 
 
 @schedule.command("list")
-@click.option("--namespace", help="Of one namespace; of all if not given.")
+@click.option("--namespace", help="Only schedules in this namespace.")
 @with_connection
 def list_schedules(connection: CliConnection, namespace: str | None) -> None:
     """List schedules."""
     with connection.client() as client:
-        connection.output.rows(COLUMNS, [_told(info) for info in client.schedules.list(namespace)])
+        connection.output.rows(COLUMNS, [to_dict(info) for info in client.schedules.list(namespace)])
 
 
-@schedule.command()
+@schedule.command(epilog=examples("schedule show nightly"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
     """Show a schedule and its counters."""
     with connection.client() as client:
-        connection.output.record(_told(client.schedules.get(name, namespace=namespace)))
+        connection.output.record(to_dict(client.schedules.get(name, namespace=namespace)))
 
 
-@schedule.command("next")
+@schedule.command("next", epilog=examples("schedule next nightly -n 5"))
 @click.argument("name")
-@click.option("-n", "count", type=click.IntRange(1, 1_000), default=10, show_default=True, help="So many.")
+@click.option(
+    "-n", "count", type=click.IntRange(1, 1_000), default=10, show_default=True, help="Number of occurrences to show."
+)
 @NAMESPACE
 @with_connection
 def next_occurrences(connection: CliConnection, name: str, count: int, namespace: str) -> None:
@@ -106,20 +112,20 @@ def next_occurrences(connection: CliConnection, name: str, count: int, namespace
     """
     with connection.client() as client:
         found = client.schedules.next(name, count, namespace=namespace)
-    connection.output.rows(("local", "at", "note"), [_told(info) for info in found])
+    connection.output.rows(("local", "at", "note"), [to_dict(info) for info in found])
 
 
-@schedule.command()
+@schedule.command(epilog=examples("schedule pause nightly"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
 def pause(connection: CliConnection, name: str, namespace: str) -> None:
     """Pause a schedule."""
     with connection.client() as client:
-        connection.output.record(_told(client.schedules.pause(name, namespace=namespace)))
+        connection.output.record(to_dict(client.schedules.pause(name, namespace=namespace)))
 
 
-@schedule.command()
+@schedule.command(epilog=examples("schedule resume nightly"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
@@ -129,13 +135,13 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
     Occurrences during the pause are skipped.
     """
     with connection.client() as client:
-        connection.output.record(_told(client.schedules.resume(name, namespace=namespace)))
+        connection.output.record(to_dict(client.schedules.resume(name, namespace=namespace)))
 
 
-@schedule.command()
+@schedule.command(epilog=examples("schedule trigger nightly"))
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Whatever the overlap rule says.")
-@click.option("--key", default="", help="Repeated under the same key, it is the same task.")
+@click.option("--force", is_flag=True, help="Ignore the schedule's overlap policy.")
+@click.option("--key", default="", help="Idempotency key. Repeating it returns the same task.")
 @NAMESPACE
 @with_connection
 def trigger(connection: CliConnection, name: str, force: bool, key: str, namespace: str) -> None:
@@ -151,23 +157,15 @@ def trigger(connection: CliConnection, name: str, force: bool, key: str, namespa
         click.echo(handle.id)
 
 
-@schedule.command()
+@schedule.command(epilog=examples("schedule delete nightly"))
 @click.argument("name")
 @NAMESPACE
 @with_connection
-def remove(connection: CliConnection, name: str, namespace: str) -> None:
+def delete(connection: CliConnection, name: str, namespace: str) -> None:
     """Delete a schedule, if it exists.
 
     Tasks that it has already created are not affected.
     """
     with connection.client() as client:
         client.schedules.remove(name, namespace=namespace)
-    connection.output.record({"namespace": namespace, "name": name, "removed": True})
-
-
-def _told(info: Any) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.to_builtins(info)
-    return fields
-
-
-COMMANDS = {"schedule": schedule}
+    connection.output.record({"namespace": namespace, "name": name, "deleted": True})

@@ -8,19 +8,27 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.filters import FILTERS, with_options
+from quorate.cli.common.filters import FILTERS
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import REASON, with_options
 from quorate.client.protocol.bulk import LIMIT, BulkAction, BulkPreview, BulkReport
 
 _SELECTION = (
     *FILTERS,
-    click.option("--id", "ids", multiple=True, metavar="ID", help="This task; again for more."),
-    click.option("--all", "everything", is_flag=True, help="Mean every task: without it, some filter must be named."),
+    click.option("--id", "ids", multiple=True, metavar="ID", help="Select this task. Repeatable."),
+    click.option("--all", "everything", is_flag=True, help="Select all tasks. Required if there is no other filter."),
     click.option(
-        "--limit", type=click.IntRange(1, 1_000_000), default=LIMIT, show_default=True, help="At most so many."
+        "--limit",
+        type=click.IntRange(1, 1_000_000),
+        default=LIMIT,
+        show_default=True,
+        help="Maximum number of tasks to change.",
     ),
-    click.option("--cursor", help="Go on where an earlier one stopped."),
-    click.option("--dry-run", is_flag=True, help="Only count, and show some of them."),
-    click.option("--yes", type=click.IntRange(0), metavar="COUNT", help="Confirm up to so many without being asked."),
+    click.option("--cursor", help="Continue from the cursor that an earlier run printed."),
+    click.option("--dry-run", is_flag=True, help="Print the number of matches and a sample, without changing them."),
+    click.option(
+        "--yes", type=click.IntRange(0), metavar="COUNT", help="Skip the confirmation if at most COUNT tasks match."
+    ),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
 
@@ -37,6 +45,8 @@ def bulk() -> None:
 def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
     """Convert command-line options to the client's filter arguments."""
     selection = {name: value for name, value in options.items() if value}
+    if "state_reason" in selection:
+        selection["reason"] = selection.pop("state_reason")
     if "ids" in selection:
         selection["ids"] = list(selection["ids"])
     if selection.pop("everything", False):
@@ -75,42 +85,46 @@ def _confirm(action: BulkAction, matches: BulkPreview, yes: int | None) -> None:
     if yes is not None:
         if matches.matched > yes:
             raise CommandError(
-                f"{matches.matched} tasks match, and {yes} were confirmed.", "Nothing was done.", ExitCode.REJECTED
+                f"{matches.matched} tasks match, but --yes allows only {yes}.", "Nothing was changed.", ExitCode.REJECTED
             )
         return
-    if matches.matched and click.prompt(f"{action} {matches.matched} tasks? Type the number to go on", err=True) != str(
-        matches.matched
-    ):
-        raise CommandError("Not confirmed.", "Nothing was done.", ExitCode.REJECTED)
+    if matches.matched and click.prompt(
+        f"Apply `{action}` to {matches.matched} tasks? Type the number to confirm", err=True
+    ) != str(matches.matched):
+        raise CommandError("Not confirmed.", "Nothing was changed.", ExitCode.REJECTED)
 
 
 def _print_report(connection: CliConnection, report: BulkReport) -> None:
     if connection.output.is_json:
         connection.output.document(msgspec.to_builtins(report))
     else:
-        click.echo(f"{report.matched} matched: {report.done} done, {report.refused} refused, {report.unknown} unknown")
+        click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
         for line in report.problems:
             click.echo(f"{line.id}  {line.outcome}  {line.detail}")
         if report.cursor is not None:
-            click.echo(f"stopped ({report.stopped}); go on with --cursor {report.cursor}")
+            click.echo(f"Stopped early ({report.stopped}). Continue with --cursor {report.cursor}")
     if report.unknown:
-        raise CommandError(f"{report.unknown} outcomes are unknown.", "Repeating it is safe.", ExitCode.UNKNOWN)
+        raise CommandError(
+            f"{report.unknown} outcomes are unknown.", "It is safe to repeat the command.", ExitCode.UNKNOWN
+        )
     if report.refused:
-        raise CommandError(f"{report.refused} were refused.", "They are as they were.", ExitCode.CONFLICT)
+        raise CommandError(
+            f"The change was rejected for {report.refused} tasks.", "Those tasks are unchanged.", ExitCode.CONFLICT
+        )
 
 
-@bulk.command()
-@click.option("--why", default="", help="Shown with each task.")
+@bulk.command(epilog=examples("task bulk cancel --queue imports --dry-run"))
+@REASON
 @with_options(_SELECTION)
 @with_connection
-def cancel(connection: CliConnection, why: str, **options: Any) -> None:
+def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
     """Cancel matching tasks that have not finished."""
     with connection.client() as client:
         act = client.bulk
-        _execute(connection, "cancel", lambda **selection: act.cancel(why, **selection), act.preview, options)
+        _execute(connection, "cancel", lambda **selection: act.cancel(reason, **selection), act.preview, options)
 
 
-@bulk.command()
+@bulk.command(epilog=examples("task bulk retry --error GatewayDown --yes 500"))
 @with_options(_SELECTION)
 @with_connection
 def retry(connection: CliConnection, **options: Any) -> None:
@@ -120,11 +134,11 @@ def retry(connection: CliConnection, **options: Any) -> None:
         _execute(connection, "retry", act.retry, act.preview, options)
 
 
-@bulk.command()
+@bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))
 @click.argument("priority", type=click.IntRange(-100, 100))
 @with_options(_SELECTION)
 @with_connection
-def priority(connection: CliConnection, priority: int, **options: Any) -> None:
+def set_priority(connection: CliConnection, priority: int, **options: Any) -> None:
     """Set the priority of matching unfinished tasks.
 
     PRIORITY ranges from -100 to 100. Put -- before a negative value.
@@ -134,10 +148,10 @@ def priority(connection: CliConnection, priority: int, **options: Any) -> None:
         _execute(connection, "priority", lambda **selection: act.priority(priority, **selection), act.preview, options)
 
 
-@bulk.command()
+@bulk.command(epilog=examples("task bulk purge --ended-before 3d"))
 @with_options(_SELECTION)
 @with_connection
-def forget(connection: CliConnection, **options: Any) -> None:
+def purge(connection: CliConnection, **options: Any) -> None:
     """Delete matching finished tasks from history.
 
     The tasks are deleted on every peer, and their idempotency keys can be used again.
@@ -145,6 +159,3 @@ def forget(connection: CliConnection, **options: Any) -> None:
     with connection.client() as client:
         act = client.bulk
         _execute(connection, "forget", act.purge, act.preview, options)
-
-
-COMMANDS = {"bulk": bulk}

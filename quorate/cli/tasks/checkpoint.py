@@ -6,6 +6,7 @@ import click
 import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
 
 if TYPE_CHECKING:
     from quorate.client.resources.kv import CheckpointInfo
@@ -13,31 +14,33 @@ if TYPE_CHECKING:
 COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "chosen")
 
 
-@click.command()
+@click.group()
+def checkpoint() -> None:
+    """List and restore a task's checkpoints."""
+
+
+@checkpoint.command("list", epilog=examples("task checkpoint list 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task", metavar="ID")
 @with_connection
-def checkpoints(connection: CliConnection, task: str) -> None:
+def list_checkpoints(connection: CliConnection, task: str) -> None:
     """List a task's checkpoints, newest first."""
     with connection.client() as client:
         _print(connection, client.checkpoints(task))
 
 
-@click.command()
+@checkpoint.command(epilog=examples("task checkpoint restore 01JD2X5Q8ZK4M7N9P3R6T1V0WB 3"))
 @click.argument("task", metavar="ID")
-@click.argument("checkpoint", type=click.IntRange(1), metavar="N")
+@click.argument("number", type=click.IntRange(1), metavar="N")
 @with_connection
-def restore(connection: CliConnection, task: str, checkpoint: int) -> None:
+def restore(connection: CliConnection, task: str, number: int) -> None:
     """Make a task's next attempt resume from checkpoint N.
 
     If the task has failed, run `quorate task retry ID` afterwards.
     """
     with connection.client() as client:
-        _print(connection, client.restore(task, checkpoint))
+        _print(connection, client.restore(task, number))
 
 
 def _print(connection: CliConnection, saved: "list[CheckpointInfo]") -> None:
     rows: list[dict[str, Any]] = msgspec.to_builtins(saved)
     connection.output.rows(COLUMNS, rows)
-
-
-COMMANDS = {"checkpoints": checkpoints, "restore": restore}

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.filters import STREAM_FILTERS, with_options
+from quorate.cli.common.filters import STREAM_FILTERS
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import with_options
 from quorate.cli.common.output import format_value
 from quorate.scheduling.model.task import TERMINAL_STATES
 
@@ -17,20 +19,18 @@ MAX_EVENT_NUMBER = 999_999_999
 """An event number that sorts after every event of a log entry."""
 
 
-@click.command()
+@click.command(epilog=examples("events 01JD2X5Q8ZK4M7N9P3R6T1V0WB", "events --follow --state failed"))
 @click.argument("task", metavar="[ID]", required=False)
-@click.option(
-    "-f", "--follow", is_flag=True, help="Go on as things happen: for a task until it has ended, else for ever."
-)
-@click.option("--after", default="", metavar="INDEX.N", help="Go on behind this event of the stream.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events. With ID, stop when the task finishes.")
+@click.option("--after", default="", metavar="INDEX.N", help="Resume the stream after this event ID.")
 @with_options(STREAM_FILTERS)
 @with_connection
 def events(connection: CliConnection, task: str | None, follow: bool, after: str, **filters: Any) -> None:
     """Show a task's timeline, or stream all cluster events."""
     if task is None and not follow:
-        raise click.UsageError("Name a task for its timeline, or say -f to follow everything.")
+        raise click.UsageError("Specify a task ID, or use --follow to stream all events.")
     if task is not None and (after or any(filters.values())):
-        raise click.UsageError("--after and filters are for the stream of all events, not for one task.")
+        raise click.UsageError("--after and filters cannot be used with a task ID.")
     with connection.client() as client:
         if task is None:
             for event in client.events(after, **filters):
@@ -68,6 +68,3 @@ def _print(connection: CliConnection, event: dict[str, Any]) -> None:
         if name not in ("at", "kind") and format_value(value)
     )
     click.echo("  ".join([f"{format_value(first[0]):<24}", f"{format_value(first[1]):<12}", *rest]).rstrip())
-
-
-COMMANDS = {"events": events}

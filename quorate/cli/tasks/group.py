@@ -8,32 +8,30 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import KEY, LIMIT, REASON
+from quorate.cli.common.output import to_dict
 from quorate.cli.tasks.wait import WAIT_TIMEOUT
-from quorate.client.protocol.groups import GroupInfo
 
 COLUMNS = ("id", "mode", "name", "verdict", "progress", "members", "submitted_at", "ended_at")
 MEMBER_COLUMNS = ("number", "ref", "stage", "state", "handler", "attempt", "peer", "undo", "error", "id")
-GROUP = click.argument("group", metavar="ID")
-
-
-def told(group: GroupInfo) -> dict[str, Any]:
-    """A group as it is printed."""
-    fields: dict[str, Any] = msgspec.to_builtins(group)
-    return fields
+GROUP = click.argument("group_id", metavar="ID")
 
 
 @click.group()
-def groups() -> None:
+def group() -> None:
     """Run and manage task groups, pipelines and sagas."""
 
 
-@groups.command()
+@group.command(epilog=examples("group submit pipeline.json --wait"))
 @click.argument("source", type=click.File("rb"), metavar="FILE")
-@click.option("--key", help="Idempotency key: repeated with the same key, it is the same group.")
-@click.option("--wait", is_flag=True, help="Wait for the end; exit code 7 if it was not done.")
+@KEY
+@click.option("--wait", is_flag=True, help="Wait for the result. Exit with code 7 unless the group succeeds.")
 @WAIT_TIMEOUT
 @with_connection
-def submit(connection: CliConnection, source: BinaryIO, key: str | None, wait: bool, within: float | None) -> None:
+def submit(
+    connection: CliConnection, source: BinaryIO, key: str | None, wait: bool, wait_timeout: float | None
+) -> None:
     """Submit a group from a JSON file.
 
     FILE has the format of the `POST /v1/groups` request body. Use - for standard input.
@@ -47,97 +45,94 @@ def submit(connection: CliConnection, source: BinaryIO, key: str | None, wait: b
     with connection.client() as client:
         handle = client.groups.submit(request)
         if not wait:
-            connection.output.record(told(handle.info()))
+            connection.output.record(to_dict(handle.info()))
             return
         try:
-            ended = handle.wait(within)
+            ended = handle.wait(wait_timeout)
         except TimeoutError as timeout:
-            hint = f"It goes on; `quorate groups show {handle.id}` says how far it is."
+            hint = f"The group is still running. Check its progress with `quorate group show {handle.id}`."
             raise CommandError(f"{timeout}.", hint, ExitCode.FAILED) from None
-    connection.output.record(told(ended))
+    connection.output.record(to_dict(ended))
     if ended.verdict != "done":
-        hint = f"`quorate groups show {ended.id} --tasks` shows its members."
-        raise CommandError(f"Group {ended.id} was not done: {ended.cause or ended.phase}.", hint, ExitCode.FAILED)
+        hint = f"Run `quorate group show {ended.id} --tasks` for details."
+        raise CommandError(f"Group {ended.id} did not succeed: {ended.cause or ended.phase}.", hint, ExitCode.FAILED)
 
 
-@groups.command("list")
-@click.option("--namespace", default="", help="Only of this one.")
-@click.option("--limit", type=click.IntRange(1, 100_000), default=100, show_default=True, help="At most so many.")
+@group.command("list")
+@click.option("--namespace", default="", help="Only groups in this namespace.")
+@LIMIT
 @with_connection
 def list_groups(connection: CliConnection, namespace: str, limit: int) -> None:
     """List groups, newest first."""
     with connection.client() as client:
-        found = [told(group) for group in islice(client.groups.list(namespace), limit)]
+        found = [to_dict(info) for info in islice(client.groups.list(namespace), limit)]
     connection.output.rows(COLUMNS, found)
 
 
-@groups.command()
+@group.command(epilog=examples("group show 01JD2X5Q8ZK4M7N9P3R6T1V0WB --tasks"))
 @GROUP
-@click.option("--tasks", "with_members", is_flag=True, help="Its members instead, one a line.")
+@click.option("--tasks", "with_members", is_flag=True, help="List the group's tasks instead.")
 @with_connection
-def show(connection: CliConnection, group: str, with_members: bool) -> None:
+def show(connection: CliConnection, group_id: str, with_members: bool) -> None:
     """Show a group's progress and health."""
     with connection.client() as client:
         if with_members:
-            members: list[dict[str, Any]] = msgspec.to_builtins(client.groups.handle(group).members())
+            members: list[dict[str, Any]] = msgspec.to_builtins(client.groups.handle(group_id).members())
             connection.output.rows(MEMBER_COLUMNS, members)
         else:
-            connection.output.record(told(client.groups.get(group)))
+            connection.output.record(to_dict(client.groups.get(group_id)))
 
 
-@groups.command()
+@group.command(epilog=examples("group graph 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @GROUP
 @with_connection
-def graph(connection: CliConnection, group: str) -> None:
+def graph(connection: CliConnection, group_id: str) -> None:
     """Print a group's dependency graph as a Mermaid diagram."""
     with connection.client() as client:
-        click.echo(client.groups.handle(group).graph(), nl=False)
+        click.echo(client.groups.handle(group_id).graph(), nl=False)
 
 
-@groups.command()
+@group.command(epilog=examples("group cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @GROUP
-@click.option("--reason", default="", help="Shown with the group.")
+@REASON
 @with_connection
-def cancel(connection: CliConnection, group: str, reason: str) -> None:
+def cancel(connection: CliConnection, group_id: str, reason: str) -> None:
     """Cancel a group's unfinished tasks.
 
     A saga also compensates its completed steps.
     """
     with connection.client() as client:
-        connection.output.record(told(client.groups.handle(group).cancel(reason)))
+        connection.output.record(to_dict(client.groups.handle(group_id).cancel(reason)))
 
 
-@groups.command()
+@group.command(epilog=examples("group close 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @GROUP
 @with_connection
-def close(connection: CliConnection, group: str) -> None:
+def close(connection: CliConnection, group_id: str) -> None:
     """Stop accepting new tasks, so that an open group can finish."""
     with connection.client() as client:
-        connection.output.record(told(client.groups.handle(group).close()))
+        connection.output.record(to_dict(client.groups.handle(group_id).close()))
 
 
-@groups.command()
+@group.command(epilog=examples("group retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @GROUP
 @with_connection
-def retry(connection: CliConnection, group: str) -> None:
+def retry(connection: CliConnection, group_id: str) -> None:
     """Retry a group's failed and cancelled tasks.
 
     If a saga has stopped at a failed compensation, this retries the compensation.
     """
     with connection.client() as client:
-        connection.output.record(told(client.groups.handle(group).retry()))
+        connection.output.record(to_dict(client.groups.handle(group_id).retry()))
 
 
-@groups.command()
+@group.command(epilog=examples("group resolve 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @GROUP
 @with_connection
-def resolve(connection: CliConnection, group: str) -> None:
+def resolve(connection: CliConnection, group_id: str) -> None:
     """Mark a saga's failed compensation as done manually.
 
     The saga continues with the next compensation.
     """
     with connection.client() as client:
-        connection.output.record(told(client.groups.handle(group).resolve()))
-
-
-COMMANDS = {"groups": groups}
+        connection.output.record(to_dict(client.groups.handle(group_id).resolve()))

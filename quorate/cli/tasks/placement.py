@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.help import examples
 from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints, parse_expressions
 
 COLUMNS = ("peer", "score", "capability", "performance", "availability", "free_places", "region", "obstacle", "missing")
@@ -18,7 +19,7 @@ def parse_amounts(_ctx: click.Context, _param: click.Parameter, given: tuple[str
         if not equals or not amount:
             raise click.BadParameter(f"got {word!r}, expected NAME=AMOUNT, e.g. cpu=2")
         if name in amounts:
-            raise click.BadParameter(f"{name} stands twice")
+            raise click.BadParameter(f"resource {name!r} is given more than once")
         amounts[name] = amount
     return amounts
 
@@ -32,7 +33,7 @@ def parse_constraint_options(_ctx: click.Context, _param: click.Parameter, given
     return document
 
 
-@click.command()
+@click.command(epilog=examples("task placement 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task", metavar="ID")
 @with_connection
 def placement(connection: CliConnection, task: str) -> None:
@@ -52,6 +53,3 @@ def placement(connection: CliConnection, task: str) -> None:
     connection.output.rows(
         COLUMNS, [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
     )
-
-
-COMMANDS = {"placement": placement}

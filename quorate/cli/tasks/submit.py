@@ -8,22 +8,15 @@ import msgspec
 from quorate.cli.common import arguments
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.task_options import parse_handler_call, partition_options
+from quorate.cli.common.filters import parse_labels
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import KEY, with_options
+from quorate.cli.common.output import to_dict
+from quorate.cli.common.task_options import PARTITION_OPTIONS, TASK_OPTIONS, parse_handler_call
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
-from quorate.cli.tasks.task import told
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import KeyGenerator
 from quorate.errors import OutcomeUnknownError
-
-
-def _parse_labels(_ctx: click.Context, _param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    labels = {}
-    for word in given:
-        name, equals, text = word.partition("=")
-        if not equals:
-            raise click.BadParameter(f"got {word!r}, expected name=value")
-        labels[name] = text
-    return labels
 
 
 def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
@@ -35,65 +28,91 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     return {"key": key, "running": int(running)}
 
 
-@click.command()
+@click.command(
+    epilog=examples(
+        "submit builtin.echo hello=world --wait",
+        "submit shop.charge order=o-1 cents=999 --key o-1 --retries 3",
+        "submit --file tasks.ndjson",
+    )
+)
 @click.argument("handler", required=False)
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
-@click.option("--wait", is_flag=True, help="Wait for the end; exit code 7 if it did not succeed.")
+@click.option("--wait", is_flag=True, help="Wait for the result. Exit with code 7 unless the task succeeds.")
 @WAIT_TIMEOUT
-@click.option("--key", help="Idempotency key: repeated with the same key, it is the same task.")
-@click.option("--priority", type=click.IntRange(-100, 100), help="Higher goes first.")
-@click.option("--after", multiple=True, metavar="ID", help="Only after this task has ended; may be given again.")
-@click.option("--on-dependency-failure", type=click.Choice(["fail", "run"]), help="What a failed --after does to it.")
-@click.option("--not-before", metavar="TIME", help="Earliest time, e.g. 2026-11-20T18:00:00Z.")
-@click.option("--deadline", metavar="TIME", help="When it must have ended.")
+@KEY
+@with_options(TASK_OPTIONS)
+@click.option("--after", multiple=True, metavar="ID", help="Start only after this task has finished. Repeatable.")
 @click.option(
-    "--at-deadline",
-    type=click.Choice(["nothing", "cancel", "raise"]),
-    help="What the deadline does; raise: the highest priority.",
+    "--on-dependency-failure",
+    type=click.Choice(["fail", "run"]),
+    help="Whether the task fails or runs if a dependency fails.",
 )
-@click.option(
-    "--total-timeout", type=click.FloatRange(min=0), metavar="S", help="From acceptance to the end; then it fails."
-)
-@click.option("--attempt-timeout", "timeout_", type=click.FloatRange(min=0), metavar="S", help="Per attempt; 0: none.")
-@click.option("--retries", type=click.IntRange(0, 1_000), help="How often it is tried again after a handler's error.")
-@click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="A ready-made table of retries.")
-@click.option("--retry-on", metavar="ERRORS", help="Only these are retried: 'GatewayDown:503;Timeout'.")
+@click.option("--not-before", metavar="TIME", help="Earliest start time, such as 2026-11-20T18:00:00Z.")
+@click.option("--deadline", metavar="TIME", help="Time by which the task should finish.")
+@click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="Use a predefined retry schedule.")
+@click.option("--retry-on", metavar="ERRORS", help="Retry only these errors, such as 'GatewayDown:503;Timeout'.")
 @click.option(
     "--on-failure",
     metavar="HANDLER[=JSON]",
     callback=parse_handler_call,
-    help="Runs when the task has failed for good, with these arguments.",
+    help="Handler and arguments to run after the last attempt has failed.",
 )
-@click.option("--held", is_flag=True, default=None, help="Only when `quorate ready ID` lets it go.")
-@click.option("--config", metavar="NAME", help="A named configuration; what is given here goes before it.")
-@click.option("--namespace")
-@click.option("--queue")
+@click.option("--held", is_flag=True, default=None, help="Hold the task until `quorate task ready ID` releases it.")
+@click.option("--config", metavar="NAME", help="Task config that provides defaults for omitted options.")
+@click.option("--namespace", help="Namespace to submit to.")
 @click.option(
-    "--label", "labels", multiple=True, metavar="NAME=VALUE", callback=_parse_labels, help="May be given again."
-)
-@click.option(
-    "--requires", multiple=True, metavar="NAME=AMOUNT", callback=parse_amounts, help="E.g. cpu=2, memory=4GiB."
-)
-@click.option(
-    "--where", multiple=True, metavar="NAME=VALUE", callback=parse_constraint_options, help="Only on such peers."
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=parse_labels,
+    help="Label to attach to the task. Repeatable.",
 )
 @click.option(
-    "--prefer", multiple=True, metavar="NAME=VALUE", callback=parse_constraint_options, help="Rather on such peers."
+    "--requires",
+    multiple=True,
+    metavar="NAME=AMOUNT",
+    callback=parse_amounts,
+    help="Resource to reserve, such as cpu=2 or memory=4GiB. Repeatable.",
 )
 @click.option(
-    "--throttle", metavar="KEY=N", callback=_parse_throttle, help="Of all tasks with this key at most N at once."
+    "--where",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=parse_constraint_options,
+    help="Run only on matching peers, such as region=eu-west or 'zone!=c'. Repeatable.",
 )
-@click.option("--strategy", help="How peers are ranked: spread, round-robin, load, capability, geographic, cost ...")
-@click.option("--allow-unknown-handler", is_flag=True, default=None, help="Also for a handler no peer ever had.")
-@partition_options
-@click.option("--file", "source", type=click.File("rb"), metavar="NDJSON", help="One task object a line; `-`: stdin.")
+@click.option(
+    "--prefer",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=parse_constraint_options,
+    help="Prefer matching peers. Uses the syntax of --where.",
+)
+@click.option(
+    "--throttle",
+    metavar="KEY=N",
+    callback=_parse_throttle,
+    help="Run at most N tasks with this throttle key at a time.",
+)
+@click.option(
+    "--strategy", help="Placement strategy: spread, round-robin, load, capability, geographic, cost or a plugin."
+)
+@with_options(PARTITION_OPTIONS)
+@click.option(
+    "--file",
+    "source",
+    type=click.File("rb"),
+    metavar="NDJSON",
+    help="Submit one JSON task request per line. Use - for standard input.",
+)
 @with_connection
 def submit(
     connection: CliConnection,
     handler: str | None,
     args: tuple[str, ...],
     wait: bool,
-    within: float | None,
+    wait_timeout: float | None,
     source: BinaryIO | None,
     timeout_: float | None,
     **fields: Any,
@@ -111,23 +130,23 @@ def submit(
     given = {name: value for name, value in fields.items() if value is not None and value not in ((), {})}
     if source is not None:
         if handler or given:
-            raise click.UsageError("With --file the lines say everything; leave out HANDLER and options of the task.")
-        _submit_file(connection, source, wait=wait, timeout_s=within)
+            raise click.UsageError("--file cannot be combined with HANDLER or task options.")
+        _submit_file(connection, source, wait=wait, timeout_s=wait_timeout)
         return
     if not handler:
-        raise click.UsageError("Name a HANDLER, or give tasks with --file.")
+        raise click.UsageError("Specify HANDLER or --file.")
     given["key"] = given.get("key") or KeyGenerator()()
     task = {"handler": handler, "args": arguments.parse_args(args), **given}
     with connection.client() as client:
         try:
             handle = client.submit_task(task)
         except OutcomeUnknownError as error:
-            hint = f"Repeat the command with --key {given['key']}: it is done at most once."
+            hint = f"Retry the command with --key {given['key']}: the task will be created at most once."
             raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
         if wait:
-            print_results(connection, wait_for_tasks([handle], within))
+            print_results(connection, wait_for_tasks([handle], wait_timeout))
         elif connection.output.is_json:
-            connection.output.record(told(handle.info()))
+            connection.output.record(to_dict(handle.info()))
         else:
             click.echo(handle.id)
 
@@ -156,6 +175,3 @@ def _parse_task(number: int, line: bytes) -> dict[str, Any]:
     if not isinstance(task, dict):
         raise click.BadParameter(f"line {number} is not a task object", param_hint="--file")
     return task
-
-
-COMMANDS = {"submit": submit}

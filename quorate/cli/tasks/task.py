@@ -1,94 +1,90 @@
 """The `quorate task` commands."""
 
+from itertools import islice
 from typing import Any
 
 import click
-import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.filters import FILTERS, with_options
-from quorate.cli.common.output import format_value
-from quorate.client.protocol.responses import TaskInfo
+from quorate.cli.common.filters import FILTERS
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import CONSISTENCY, LIMIT, REASON, with_options
+from quorate.cli.common.output import format_value, to_dict
+from quorate.cli.tasks.bulk import bulk
+from quorate.cli.tasks.checkpoint import checkpoint
+from quorate.cli.tasks.placement import placement
+from quorate.cli.tasks.wait import wait
 
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
-CONSISTENCY = click.option(
-    "--consistency",
-    type=click.Choice(["linearizable", "stale"]),
-    default="linearizable",
-    show_default=True,
-    help="stale: what the peer that answers has, also without a quorum.",
-)
 
 
-def told(task: TaskInfo) -> dict[str, Any]:
-    """A task as it is printed."""
-    fields: dict[str, Any] = msgspec.to_builtins(task)
-    return fields
+@click.group(commands=[wait, placement, checkpoint, bulk])
+def task() -> None:
+    """Inspect and control tasks."""
 
 
-@click.command()
-@click.argument("task", metavar="ID")
+@task.command(epilog=examples("task show 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task_id", metavar="ID")
 @CONSISTENCY
 @with_connection
-def get(connection: CliConnection, task: str, consistency: Any) -> None:
+def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task."""
     with connection.client() as client:
-        connection.output.record(told(client.task(task, consistency)))
+        connection.output.record(to_dict(client.task(task_id, consistency)))
 
 
-@click.command("list")
+@task.command("list", epilog=examples("task list --state failed --ended-after 1h"))
 @with_options(FILTERS)
-@click.option("--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="At most so many.")
+@LIMIT
 @CONSISTENCY
 @with_connection
-def list_tasks(connection: CliConnection, limit: int, **filters: Any) -> None:
+def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, **filters: Any) -> None:
     """List unfinished and finished tasks, newest first."""
-    from itertools import islice
-
+    filters["reason"] = state_reason
     with connection.client() as client:
-        found = [told(task) for task in islice(client.tasks(**filters), limit)]
+        found = [to_dict(task_id) for task_id in islice(client.tasks(**filters), limit)]
     connection.output.rows(COLUMNS, found)
 
 
-@click.command()
-@click.argument("task", metavar="ID")
-@click.option("--reason", default="", help="Shown with the task.")
+@task.command(epilog=examples("task cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB --reason duplicate"))
+@click.argument("task_id", metavar="ID")
+@REASON
 @with_connection
-def cancel(connection: CliConnection, task: str, reason: str) -> None:
+def cancel(connection: CliConnection, task_id: str, reason: str) -> None:
     """Cancel a task.
 
     If the task is running, its handler receives a cancellation signal.
     """
     with connection.client() as client:
-        connection.output.record(told(client.cancel(task, reason)))
+        connection.output.record(to_dict(client.cancel(task_id, reason)))
 
 
-@click.command()
-@click.argument("task", metavar="ID")
-@click.option("--not-before", metavar="TIME", help="Another earliest time, e.g. 2026-11-20T18:00:00Z.")
+@task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task_id", metavar="ID")
+@click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
 @with_connection
-def ready(connection: CliConnection, task: str, not_before: str | None) -> None:
+def ready(connection: CliConnection, task_id: str, not_before: str | None) -> None:
     """Release a held task so that it can run."""
     with connection.client() as client:
-        connection.output.record(told(client.ready(task, not_before)))
+        connection.output.record(to_dict(client.ready(task_id, not_before)))
 
 
-@click.command()
-@click.argument("task", metavar="ID")
+@task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task_id", metavar="ID")
 @with_connection
-def retry(connection: CliConnection, task: str) -> None:
+def retry(connection: CliConnection, task_id: str) -> None:
     """Retry a failed task, and reset its retry count."""
     with connection.client() as client:
-        connection.output.record(told(client.retry(task)))
+        connection.output.record(to_dict(client.retry(task_id)))
 
 
-@click.command()
-@click.argument("task", metavar="ID")
+@task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task_id", metavar="ID")
 @with_connection
-def why(connection: CliConnection, task: str) -> None:
+def why(connection: CliConnection, task_id: str) -> None:
     """Explain why a task is in its current state."""
     with connection.client() as client:
-        explanation = client.why(task)
+        explanation = client.why(task_id)
     if connection.output.is_json:
         connection.output.document(explanation)
         return
@@ -101,6 +97,3 @@ def why(connection: CliConnection, task: str) -> None:
         connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"])
     if explanation.get("peers"):
         connection.output.rows(("peer", "obstacle", "missing"), explanation["peers"])
-
-
-COMMANDS = {"get": get, "list": list_tasks, "cancel": cancel, "ready": ready, "retry": retry, "why": why}

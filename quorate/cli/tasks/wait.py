@@ -10,7 +10,8 @@ import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.tasks.task import told
+from quorate.cli.common.help import examples
+from quorate.cli.common.output import to_dict
 from quorate.client.handle import as_completed
 from quorate.client.protocol.responses import TaskInfo
 from quorate.scheduling.model.task import State
@@ -21,18 +22,15 @@ if TYPE_CHECKING:
 COLUMNS = ("id", "state", "attempt", "result", "error", "reason")
 
 WAIT_TIMEOUT = click.option(
-    "--within",
-    type=click.FloatRange(min=0),
-    metavar="S",
-    help="Wait for so many seconds at most (default: until the end).",
+    "--wait-timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Maximum time to wait (default: no limit)."
 )
 
 
-@click.command()
+@click.command(epilog=examples("task wait 01JD2X5Q8ZK4M7N9P3R6T1V0WB --wait-timeout 60"))
 @click.argument("tasks", metavar="ID...", nargs=-1, required=True)
 @WAIT_TIMEOUT
 @with_connection
-def wait(connection: CliConnection, tasks: tuple[str, ...], within: float | None) -> None:
+def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float | None) -> None:
     """Wait for tasks to finish.
 
     Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
@@ -41,7 +39,7 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], within: float | None
 
     ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
     with connection.client() as client:
-        ended = wait_for_tasks([Handle[Any](client, task, "") for task in ids], within)
+        ended = wait_for_tasks([Handle[Any](client, task, "") for task in ids], wait_timeout)
     print_results(connection, ended)
 
 
@@ -60,14 +58,14 @@ def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) ->
                 if len(pending) == 1
                 else f"{len(pending)} of {len(handles)} tasks have"
             )
-            hint = "They go on; `quorate why ID` says what one waits for."
-            raise CommandError(f"{message} not ended within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
+            hint = "No tasks were cancelled. Run `quorate task why ID` to see what a task is waiting for."
+            raise CommandError(f"{message} not finished within {timeout_s:g} s.", hint, ExitCode.FAILED) from None
     return [handle.info() for handle in handles]
 
 
 def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
     """Print finished tasks, then raise an error if any of them did not succeed."""
-    shown = [told(task) for task in ended]
+    shown = [to_dict(task) for task in ended]
     if len(shown) == 1:
         connection.output.record(shown[0])
     else:
@@ -77,7 +75,7 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
         raise failures[0]
     if failures:
         message = f"{len(failures)} of {len(ended)} tasks did not succeed."
-        raise CommandError(message, "`quorate get ID` shows what became of one.", ExitCode.FAILED)
+        raise CommandError(message, "Run `quorate task show ID` for details.", ExitCode.FAILED)
 
 
 class _Progress(Protocol):
@@ -123,6 +121,3 @@ def _progress(count: int) -> Iterator[_Progress]:
                 shown.update(bar, advance=1, failed=f"[red]{self.failed} did not succeed" if self.failed else "")
 
         yield Bar()
-
-
-COMMANDS = {"wait": wait}

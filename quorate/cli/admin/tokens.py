@@ -1,0 +1,32 @@
+"""The `quorate tokens` commands."""
+
+from pathlib import Path
+
+import click
+
+from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.cli.common.options import CLUSTER_FILE
+
+
+@click.group()
+def tokens() -> None:
+    """Create bearer tokens for HTTP clients."""
+
+
+@tokens.command("create", epilog=examples("tokens create cluster.yaml ci"))
+@CLUSTER_FILE
+@click.argument("name")
+def create_token(file: Path, name: str) -> None:
+    """Create and print a token for the principal NAME.
+
+    The token is shown only once. Its hash is stored in the token file that the cluster file FILE names.
+    """
+    from quorate.node.config import load
+    from quorate.node.security import tokens as security_tokens
+
+    config = load(file)
+    if config.tokens is None:
+        hint = f"Add this section and try again:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
+        raise CommandError(f"{file} does not configure a token file.", hint, ExitCode.REJECTED)
+    click.echo(security_tokens.create(config.tokens.file, name))
