@@ -19,7 +19,7 @@ peers:
     http: 127.0.0.1:8101      # where clients reach it
     data: data/a              # log, snapshots and history; of this peer alone
     #bind: ''                 # the host it listens on, where its machine has neither address above: 0.0.0.0 in a container
-    region: eu-west           # where it stands; tasks may ask for it, shown by `quorate members list`
+    region: eu-west           # where it stands; tasks may ask for it, shown by `quorate member list`
     capabilities: [disk]      # what it has that others may lack; free words that tasks may ask for
     # What tasks may require of it: anything that can be counted. cpu and memory are the machine's unless they stand
     # here; peers that share a machine say how much of it each may give.
@@ -185,7 +185,7 @@ principals:
 http_allow: []
 
 # When what a new version of Quorate brings may be used: `automatic`, as soon as all voters have that version, or
-# `by-hand`, after `quorate level raise`. Until then every peer can go back (docs/operations/upgrades.md).
+# `by-hand`, after `quorate cluster level raise`. Until then every peer can go back (docs/operations/upgrades.md).
 #feature_level: automatic
 
 # What `quorate netsim live --cluster FILE` may do to this cluster while it runs: load it, freeze peers and, where

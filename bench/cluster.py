@@ -87,7 +87,7 @@ class BenchCluster:
         """Start an additional peer with `quorate peer --join`."""
         raft, http = free_ports(2)
         self.ports[name] = http
-        identity = ["--folder", str(self.directory / name), "--id", name]
+        identity = ["--dir", str(self.directory / name), "--id", name]
         addresses = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
         command = [sys.executable, "-m", "quorate.cli", "peer", "--join", join_token.join, "--token", join_token.token]
         with (self.directory / f"{name}.log").open("ab") as log:

@@ -27,7 +27,7 @@ def test_barrier_waiter_survives_kill_of_its_peer(cluster: LiveCluster) -> None:
 
 def test_barrier_breaks_when_waiting_process_is_killed(shared: LiveCluster) -> None:
     endpoints = ",".join(shared.url(peer) for peer in shared.ids)
-    command = [sys.executable, "-m", "quorate.cli", "barriers", "wait", "gate", "3", "--party", "p"]
+    command = [sys.executable, "-m", "quorate.cli", "coord", "barrier", "wait", "gate", "3", "--party", "p"]
     with (
         subprocess.Popen([*command, "--endpoints", endpoints], cwd=ROOT) as program,
         quorate.Client(endpoints) as client,

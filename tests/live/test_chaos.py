@@ -51,18 +51,18 @@ def test_guarantees_hold_under_kills_freezes_partitions_and_disk_loss(tmp_path: 
     result = run_live(tmp_path, *options, "--keep", str(artifacts), "--html", str(html))
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
     report = json.loads(result.stdout)
-    assert report["held"]
+    assert report["passed"]
     assert report["seed"] == int(SEED)
-    assert sum(row["struck"] for row in report["faults"]) >= 6
+    assert sum(row["injected"] for row in report["faults"]) >= 6
     assert report["requests"]["submit done"] > 50
     checks = {row["check"]: row for row in report["checks"]}
-    unexercised = {name for name, row in checks.items() if not row["looked_at"]}
+    unexercised = {name for name, row in checks.items() if not row["checked"]}
     assert unexercised <= {
         "corruption_prevents_startup",
         "rejected_submissions_have_no_effect",
         "cancelled_stays_cancelled",
     }, unexercised
-    assert checks["client_history_is_linearizable"]["verdict"] == "kept"
+    assert checks["client_history_is_linearizable"]["verdict"] == "passed"
     assert "No promise was broken" in html.read_text("utf-8")
     assert not peer_pids(tmp_path)
     check_command = [sys.executable, "-m", "quorate.cli", "netsim", "check", str(artifacts / "history.jsonl")]
@@ -97,10 +97,10 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
 @pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
 @pytest.mark.parametrize("peers", ["3", "5"])
 def test_orders_ledger_balances_after_partitions(tmp_path: Path, peers: str) -> None:
-    result = run_live(tmp_path, "--work", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
+    result = run_live(tmp_path, "--workload", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
     report = json.loads(result.stdout)
-    checks = {row["check"]: row["looked_at"] for row in report["checks"]}
+    checks = {row["check"]: row["checked"] for row in report["checks"]}
     assert checks["ledger_matches_order_amounts"] > 100
     assert checks["offline_runs_are_reported"] > 10
     assert not peer_pids(tmp_path)
@@ -109,12 +109,12 @@ def test_orders_ledger_balances_after_partitions(tmp_path: Path, peers: str) -> 
 def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> None:
     for options, expected in (
         (["--faults", "kill,flood"], "'flood'"),
-        (["--faults", ","], "got none"),
+        (["--faults", ","], "no faults given"),
         (["--peers", "2"], "--peers"),
         (["--keep", str(tmp_path)], "exists"),
-        (["--means", "namespaces", "--faults", "drop"], "with namespaces"),
-        (["--work", "orders", "--faults", "kill"], "cuts alone"),
-        (["--cut", "5"], "--work orders"),
+        (["--network", "namespaces", "--faults", "drop"], "with namespaces"),
+        (["--workload", "orders", "--faults", "kill"], "only partitions"),
+        (["--partition-seconds", "5"], "--workload orders"),
     ):
         result = run_live(tmp_path, *options)
         assert result.returncode == 1, options
@@ -126,17 +126,17 @@ def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> N
 @pytest.mark.timeout(200)
 def test_network_namespace_mode_injects_partitions_and_cleans_up(tmp_path: Path) -> None:
     if os.geteuid() != 0 or shutil.which("ip") is None:
-        refused = run_live(tmp_path, "--means", "namespaces", "--seconds", "6")
+        refused = run_live(tmp_path, "--network", "namespaces", "--seconds", "6")
         assert refused.returncode == 1
         assert "network namespaces need" in refused.stderr
         return
     before = links_and_namespaces()
-    options = ["--means", "namespaces", "--faults", "partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
+    options = ["--network", "namespaces", "--faults", "partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
     result = run_live(tmp_path, *options)
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
     report = json.loads(result.stdout)
-    assert "namespace" in report["means"]
-    assert sum(row["struck"] for row in report["faults"]) >= 1
+    assert "namespace" in report["mechanisms"]
+    assert sum(row["injected"] for row in report["faults"]) >= 1
     assert report["requests"]["submit done"] > 10
     assert links_and_namespaces() == before
 
@@ -177,7 +177,7 @@ def test_drill_requires_opt_in(cluster: LiveCluster) -> None:
     result = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
     assert result.returncode == 1
     assert "`drills.allowed: true`" in result.stderr
-    assert "nothing was done" in result.stderr
+    assert "was not changed" in result.stderr
     assert list_tasks(cluster) == []
 
 
@@ -191,9 +191,9 @@ def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) 
     report = json.loads(result.stdout)
     (row,) = report["faults"]
     assert row["fault"] == "freeze"
-    assert row["struck"] >= 1
-    assert report["means"] == "signals to a, b, c"
-    assert {check["verdict"] for check in report["checks"]} <= {"kept", "nothing to look at"}
+    assert row["injected"] >= 1
+    assert report["mechanisms"] == "signals to a, b, c"
+    assert {check["verdict"] for check in report["checks"]} <= {"passed", "not exercised"}
     assert {peer: process.pid for peer, process in drillable.processes.items()} == before
     assert all(process.poll() is None for process in drillable.processes.values())
     eventually(lambda: all(map(drillable.is_ready, drillable.ids)), 10.0, "all are ready")
@@ -205,8 +205,8 @@ def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveClu
     file = str(drillable.file)
     for options, expected in (
         (["--faults", "kill"], "`drills.restarted: true`"),
-        (["--faults", "partition"], "cannot be done to a running cluster from outside"),
-        (["--keep", "somewhere"], "a drill starts none"),
+        (["--faults", "partition"], "not available in a drill"),
+        (["--keep", "somewhere"], "a drill starts no peers"),
     ):
         result = run_live(drillable.directory, "--cluster", file, *options)
         assert result.returncode == 1
@@ -215,5 +215,5 @@ def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveClu
     result = run_live(drillable.directory, "--cluster", file, "--seconds", "5")
     assert result.returncode == 1
     assert "peer c" in result.stderr
-    assert "Nothing was done to the cluster" in result.stderr
+    assert "The cluster was not changed" in result.stderr
     assert list_tasks(drillable) == []

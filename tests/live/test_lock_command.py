@@ -1,4 +1,4 @@
-"""`quorate lock` and `quorate elect` against three real peers."""
+"""`quorate lock` and `quorate coord election run` against three real peers."""
 
 import subprocess
 import sys
@@ -22,7 +22,17 @@ class Holders:
         self._started: list[subprocess.Popen[str]] = []
 
     def start(self, verb: str, *command: str) -> subprocess.Popen[str]:
-        arguments = [sys.executable, "-m", "quorate.cli", verb, "door", "--ttl", "3", "--endpoints", self._endpoints]
+        arguments = [
+            sys.executable,
+            "-m",
+            "quorate.cli",
+            *verb.split(),
+            "door",
+            "--ttl",
+            "3",
+            "--endpoints",
+            self._endpoints,
+        ]
         holder = subprocess.Popen([*arguments, "--", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True)
         self._started.append(holder)
         return holder
@@ -44,7 +54,7 @@ def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
     assert holders.start("lock", "sh", "-c", "exit 9").wait(TIMEOUT_S) == 9
 
 
-@pytest.mark.parametrize("verb", ["lock", "elect"])
+@pytest.mark.parametrize("verb", ["lock", "coord election run"])
 def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Holders, tmp_path: Path, verb: str) -> None:
     first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "deaf", "stray")
     eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder's deeds")

@@ -52,7 +52,7 @@ def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveClust
     assert re.search("'d' is not a member of this cluster", cluster.log("d")), "it was told why"
 
     follower = next(peer for peer in "abc" if peer != cluster.leader())
-    assert "learner" in run_cli(cluster, follower, "members", "add", "d")
+    assert "learner" in run_cli(cluster, follower, "member", "add", "d")
     eventually(lambda: roles(cluster, "a").get("d") == "voter", START_TIMEOUT_S, "it has learned and votes")
     cluster.wait_until_ready("d")
     assert cluster.wait_for_task("d", first)["result"] == {"n": 1}
@@ -60,7 +60,7 @@ def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveClust
     old = cluster.leader()
     assert old is not None
     remaining = [peer for peer in cluster.ids if peer != old]
-    run_cli(cluster, remaining[0], "members", "remove", old)
+    run_cli(cluster, remaining[0], "member", "remove", old)
     eventually(
         lambda: b"removed from this cluster" in (cluster.request(old, "GET", "/readyz")[1] or b""), 30.0, "it knows"
     )

@@ -194,23 +194,23 @@ def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsC
 
 
 def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsCluster) -> None:
-    result = quorate(secured, "--cluster", str(secured.file), "members", "invite")
+    result = quorate(secured, "--cluster", str(secured.file), "member", "join-token", "create")
     assert result.returncode == 0, result.stderr
     arguments = result.stdout.split()[1:]
     wrong_fingerprint = [
         *arguments[:-1],
         arguments[-1][:-43] + "x" * 43,
-        "--folder",
+        "--dir",
         str(secured.directory / "elsewhere"),
     ]
     rejected = quorate(secured, *wrong_fingerprint)
     assert (rejected.returncode, "The token was not sent" in rejected.stderr) == (1, True), rejected.stderr
 
     join_directory = secured.directory / "newcomer"
-    joined = quorate(secured, *arguments, "--folder", str(join_directory), "--no-start")
+    joined = quorate(secured, *arguments, "--dir", str(join_directory), "--no-start")
     assert joined.returncode == 0, joined.stderr
     peer = joined.stderr.split()[3].rstrip(",")
-    command = [sys.executable, "-m", "quorate.cli", *arguments, "--folder", str(join_directory)]
+    command = [sys.executable, "-m", "quorate.cli", *arguments, "--dir", str(join_directory)]
     with (join_directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log, cwd="/", env=secured.environment({}))
     try:
@@ -223,7 +223,7 @@ def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsClust
     for file in (join_directory / "certs").glob(f"{peer}.*"):
         shutil.copy(file, secured.directory / "certs")
     assert secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 200
-    assert quorate(secured, "--cluster", str(secured.file), "members", "remove", peer).returncode == 0
+    assert quorate(secured, "--cluster", str(secured.file), "member", "remove", peer).returncode == 0
     eventually(
         lambda: secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 401, 10.0, "its certificate opens nothing"
     )

@@ -70,7 +70,9 @@ def restart(
             )
             hint = "To continue, repeat this command with --only and the remaining peers."
             raise CommandError(
-                f"The rolling restart stopped: {halted}.", (resume_hint if halted.drained else "") + hint, ExitCode.REJECTED
+                f"The rolling restart stopped: {halted}.",
+                (resume_hint if halted.drained else "") + hint,
+                ExitCode.REJECTED,
             ) from halted
 
 

@@ -257,7 +257,11 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
 def _write_html(file: Path, outcome: LiveRunResult) -> None:
     from quorate.netsim.report.page import render_page
 
-    facts = {"seed": str(outcome.seed), "mechanisms": outcome.mechanisms, "seconds": f"{outcome.seconds:.1f} of real time"}
+    facts = {
+        "seed": str(outcome.seed),
+        "mechanisms": outcome.mechanisms,
+        "seconds": f"{outcome.seconds:.1f} of real time",
+    }
     title = f"live chaos, seed {outcome.seed}"
     file.write_text(
         render_page(title, outcome.peers, outcome.events, facts, "\n".join(outcome.lines)), encoding="utf-8"
@@ -268,7 +272,12 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     from quorate.netsim.live.plan import FAULT_DESCRIPTIONS
 
     faults = [
-        {"fault": row.kind, "injected": row.injected, "skipped": row.skipped, "description": FAULT_DESCRIPTIONS[row.kind]}
+        {
+            "fault": row.kind,
+            "injected": row.injected,
+            "skipped": row.skipped,
+            "description": FAULT_DESCRIPTIONS[row.kind],
+        }
         for row in outcome.faults
     ]
     checks: list[dict[str, Any]] = [

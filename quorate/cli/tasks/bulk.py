@@ -85,7 +85,9 @@ def _confirm(action: BulkAction, matches: BulkPreview, yes: int | None) -> None:
     if yes is not None:
         if matches.matched > yes:
             raise CommandError(
-                f"{matches.matched} tasks match, but --yes allows only {yes}.", "Nothing was changed.", ExitCode.REJECTED
+                f"{matches.matched} tasks match, but --yes allows only {yes}.",
+                "Nothing was changed.",
+                ExitCode.REJECTED,
             )
         return
     if matches.matched and click.prompt(

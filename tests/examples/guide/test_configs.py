@@ -32,10 +32,10 @@ def test_config_commands(
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
     options = ("--max-parallel", "4", "--attempt-timeout", "600", "--retries", "3", "--failure-tolerance", "20")
-    assert main(["configs", "put", "nightly", *options]) == 0
+    assert main(["config", "set", "nightly", *options]) == 0
     capsys.readouterr()
     assert main(["submit", "guide.total", "day=monday", "--config", "nightly", "--wait"]) == 0
     assert "nightly@" in capsys.readouterr().out
-    assert main(["configs", "delete", "nightly"]) == 0
+    assert main(["config", "delete", "nightly"]) == 0
     assert main(["submit", "guide.total", "day=monday", "--config", "nightly"]) == 1
     assert "there is no configuration 'nightly'" in capsys.readouterr().err

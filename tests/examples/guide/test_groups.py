@@ -61,7 +61,7 @@ def test_group_commands(client: quorate.Client, tmp_path: Path, capsys: pytest.C
     request = {"mode": "sequential", "name": "cli", "steps": [{"handler": "builtin.noop"}, {"handler": "builtin.fail"}]}
     file = tmp_path / "group.json"
     file.write_text(json.dumps(request))
-    prefix = ["--endpoints", client.endpoints[0], "-o", "json", "groups"]
+    prefix = ["--endpoints", client.endpoints[0], "-o", "json", "group"]
     assert main([*prefix, "submit", str(file), "--wait"]) == 7
     group = json.loads(capsys.readouterr().out)
     assert (group["verdict"], group["counts"]) == ("failed", {"succeeded": 1, "failed": 1})
@@ -81,6 +81,6 @@ def test_documented_group_file_is_valid(
     page = (Path(__file__).resolve().parents[3] / "docs" / "guide" / "groups.md").read_text("utf-8")
     file = tmp_path / "group.json"
     file.write_text(page.partition("```json\n")[2].partition("```")[0])
-    prefix = ["--endpoints", client.endpoints[0], "-o", "json", "groups"]
+    prefix = ["--endpoints", client.endpoints[0], "-o", "json", "group"]
     assert main([*prefix, "submit", str(file), "--wait"]) == 0
     assert client.groups.handle(json.loads(capsys.readouterr().out)["id"]).result() == 6

@@ -15,10 +15,10 @@ def test_membership_example_and_commands(tmp_path: Path) -> None:
     with quorate.Peer(cluster.file, "a", []) as peer, quorate.Client([peer.url]) as client:
         results = membership.run(client)
         shell = [sys.executable, "-m", "quorate.cli", "--endpoints", peer.url]
-        show = shlex.join([*shell, "-o", "json", "memberships", "show", "workers"])
-        join = [*shell, "memberships", "join", "workers", "--member", "w9", "--", "sh", "-c", f"{show}; exit 3"]
+        show = shlex.join([*shell, "-o", "json", "coord", "presence", "show", "workers"])
+        join = [*shell, "coord", "presence", "join", "workers", "--member", "w9", "--", "sh", "-c", f"{show}; exit 3"]
         joined = subprocess.run(join, capture_output=True, text=True, timeout=60, check=False)
-        acquire = [*shell, "limit", "door", "1", "--per", "60", "--wait", "0"]
+        acquire = [*shell, "coord", "limiter", "acquire", "door", "1", "--per", "60", "--wait-timeout", "0"]
         codes = [subprocess.run(acquire, capture_output=True, timeout=60, check=False).returncode for _ in range(2)]
     assert (joined.returncode, '"w9"' in joined.stdout) == (3, True), joined
     assert codes == [0, 4], "the second would have to wait a minute"

@@ -57,7 +57,7 @@ def test_placement_example(client: quorate.Client) -> None:
 
 
 def run(cluster: LiveCluster, *words: str) -> int:
-    return main([words[0], "--endpoints", f"127.0.0.1:{cluster.http_port['b']}", *words[1:]])
+    return main(["--endpoints", f"127.0.0.1:{cluster.http_port['b']}", *words])
 
 
 def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> None:
@@ -65,14 +65,14 @@ def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.Capt
     assert run(cluster, *args, "--wait", "-o", "json") == 0
     task = json.loads(capsys.readouterr().out)
     assert (task["peer"], task["requires"], task["where"]) == ("a", {"cpu": 2, "licences": 1}, {"region": "eu-west"})
-    assert run(cluster, "placement", task["id"], "-o", "json") == 0
+    assert run(cluster, "task", "placement", task["id"], "-o", "json") == 0
     placement = json.loads(capsys.readouterr().out)
     assert [peer["peer"] for peer in placement["recommended"]] == ["a"]
     assert {peer["peer"]: peer["missing"] for peer in placement["unsuitable"]} == {
         "b": ["licences 1: it has 0"],
         "c": ["region = eu-west", "licences 1: it has 0"],
     }
-    assert run(cluster, "placement", task["id"]) == 0
+    assert run(cluster, "task", "placement", task["id"]) == 0
     assert "licences 1: it has 0" in capsys.readouterr().out
 
 

@@ -29,18 +29,18 @@ def test_namespace_and_pause_commands(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
-    assert main(["namespaces", "set", "shop", "--weight", "3", "--running", "100", "--queue", "vip=10"]) == 0
-    assert main(["namespaces", "show", "shop"]) == 0
+    assert main(["namespace", "set", "shop", "--weight", "3", "--running", "100", "--queue", "vip=10"]) == 0
+    assert main(["namespace", "show", "shop"]) == 0
     assert "vip" in capsys.readouterr().out
-    assert main(["namespaces", "reset", "shop"]) == 0
+    assert main(["namespace", "reset", "shop"]) == 0
     assert client.namespaces.get("shop") == quorate.client.resources.namespaces.NamespaceInfo("shop")
     client.namespaces.set("shop", closed=True)
     client.namespaces.reset("shop")
     assert not client.namespaces.get("shop").closed
-    assert main(["pause", "namespace", "shop", "--why", "stocktaking"]) == 0
-    assert main(["pauses"]) == 0
+    assert main(["cluster", "pause", "namespace", "shop", "--reason", "stocktaking"]) == 0
+    assert main(["cluster", "list-pauses"]) == 0
     assert "stocktaking" in capsys.readouterr().out
-    assert main(["resume", "namespace", "shop"]) == 0
+    assert main(["cluster", "resume", "namespace", "shop"]) == 0
     assert client.pauses() == []
-    assert main(["pause", "queue", "shop"]) == 1
+    assert main(["cluster", "pause", "queue", "shop"]) == 1
     assert "namespace/queue" in capsys.readouterr().err

@@ -35,17 +35,17 @@ def test_rollout_commands(
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
     monkeypatch.setenv("QUORATE_OUTPUT", "json")
-    assert main(["rollouts", "start", "guide.price", "4", "--percent", "100", "--roll-back-at", "20"]) == 0
-    assert "No peer that is to run it has version 4 of guide.price yet" in capsys.readouterr().err
+    assert main(["rollout", "start", "guide.price", "4", "--percent", "100", "--roll-back-at", "20"]) == 0
+    assert "No peer in the rollout has version 4 of guide.price yet" in capsys.readouterr().err
     waiting = client.submit(rollouts.price, "a pear")
-    assert main(["why", waiting.id]) == 0
+    assert main(["task", "why", waiting.id]) == 0
     assert "version 4 of guide.price: it has 1, 2, 3" in capsys.readouterr().out
-    assert main(["rollouts", "rollback", "guide.price", "--why", "nobody has it"]) == 0
+    assert main(["rollout", "rollback", "guide.price", "--reason", "nobody has it"]) == 0
     assert "No peer" not in capsys.readouterr().err
     assert waiting.result(timeout=30) == "a pear: exact"
-    assert main(["rollouts", "list"]) == 0
-    assert main(["rollouts", "show", "guide.price"]) == 0
+    assert main(["rollout", "list"]) == 0
+    assert main(["rollout", "show", "guide.price"]) == 0
     assert "nobody has it" in capsys.readouterr().out
-    assert main(["rollouts", "promote", "nobody"]) == 3
-    assert main(["rollouts", "delete", "guide.price"]) == 0
-    assert main(["rollouts", "start", "guide.price", "4", "--window", "5"]) == 1
+    assert main(["rollout", "promote", "nobody"]) == 3
+    assert main(["rollout", "delete", "guide.price"]) == 0
+    assert main(["rollout", "start", "guide.price", "4", "--window", "5"]) == 1

@@ -74,7 +74,7 @@ def test_schedule_commands(run: Callable[..., Any]) -> None:
     assert run("schedule", "trigger", "weekly", "--force")["task"]
     assert "weekly" in [item["name"] for item in run("schedule", "list")]
     assert run("schedule", "show", "weekly")["triggered"] == 1
-    assert run("schedule", "remove", "weekly")["removed"] is True
+    assert run("schedule", "delete", "weekly")["deleted"] is True
 
 
 def test_documented_island_commands_run(run: Callable[..., Any]) -> None:

@@ -38,7 +38,7 @@ def test_printed_tls_section_is_valid_configuration(tmp_path: Path, capsys: pyte
 def test_token_is_printed_but_not_stored(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = write_cluster(tmp_path)
     assert main(["tokens", "create", str(file), "ci"]) == 1
-    assert "names no file for tokens" in capsys.readouterr().err
+    assert "does not configure a token file" in capsys.readouterr().err
     file.write_text(file.read_text() + "tokens:\n  file: tokens.yaml\n")
     assert main(["tokens", "create", str(file), "ci"]) == 0
     token = capsys.readouterr().out.strip()

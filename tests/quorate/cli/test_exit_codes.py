@@ -7,10 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import click
 import pytest
 
 from quorate.cli import main
-from quorate.cli.app import COMMANDS
+from quorate.cli.app import quorate
 from quorate.node.admin.join import RETRY_INTERVAL_S, JoinError, JoinOptions, join
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
@@ -44,32 +45,32 @@ def test_success_exits_0(run: Run, cluster: FakeCluster) -> None:
     assert submitted.code == 0
     task = submitted.out.strip()
     assert cluster.tasks[task]["args"] == {"cents": 999, "order": "o-1", "zip": "01067", "list": [1, 2]}
-    shown = run("get", task, "-o", "json")
+    shown = run("task", "show", task, "-o", "json")
     assert (shown.code, json.loads(shown.out)["result"]["cents"], shown.error) == (0, 999, "")
 
 
 def test_response_from_minority_partition_warns_on_stderr(run: Run, cluster: FakeCluster) -> None:
     cluster.peers[0].script.append((200, {"Quorate-Island": "a,c"}, {"leader": None}))
-    shown = run("leader", "show", "-o", "json")
+    shown = run("cluster", "leader", "show", "-o", "json")
     assert (shown.code, json.loads(shown.out)["leader"]) == (0, None)
-    assert "Cut off from the majority: a, c." in shown.error
+    assert "minority partition (a, c)" in shown.error
 
 
 def test_command_line_options_override_environment(run: Run, cluster: FakeCluster, tmp_path: Path) -> None:
     unreachable, reachable = "127.0.0.1:1", ",".join(cluster.endpoints)
     file = tmp_path / "cluster.yaml"
     file.write_text(f"cluster: c\npeers: [{{id: a, raft: '127.0.0.1:2', http: '{unreachable}', data: a}}]\n")
-    assert run("get", ABSENT).code == 3
-    assert run("--endpoints", unreachable, "get", ABSENT).code == 2
-    assert run("--endpoints", unreachable, "get", ABSENT, "--endpoints", reachable).code == 3
-    assert run("--cluster", str(file), "get", ABSENT).code == 2
-    assert run("--cluster", str(file), "--endpoints", reachable, "get", ABSENT).code == 3
+    assert run("task", "show", ABSENT).code == 3
+    assert run("--endpoints", unreachable, "task", "show", ABSENT).code == 2
+    assert run("--endpoints", unreachable, "task", "show", ABSENT, "--endpoints", reachable).code == 3
+    assert run("--cluster", str(file), "task", "show", ABSENT).code == 2
+    assert run("--cluster", str(file), "--endpoints", reachable, "task", "show", ABSENT).code == 3
 
 
 def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeCluster) -> None:
     members = [{"id": "a", "duty": "serving"}, {"id": "d", "duty": "away"}]
     cluster.peers[0].script.append((200, {}, {"leader": "a", "peers": members}))
-    assert run("members", "list").error.count("quorate members remove") == 1
+    assert run("member", "list").error.count("quorate member remove") == 1
 
 
 @pytest.mark.parametrize(
@@ -86,13 +87,13 @@ def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeClu
         ["submit", "builtin.echo", "--no-such-option"],
         ["submit", "builtin.echo", "--file", "/no/such/file"],
         ["submit", "builtin.echo", "--endpoints", "ftp://a"],
-        ["get"],
-        ["wait"],
-        ["list", "--state", "sleeping"],
-        ["list", "-o", "xml"],
+        ["task", "show"],
+        ["task", "wait"],
+        ["task", "list", "--state", "sleeping"],
+        ["task", "list", "-o", "xml"],
         ["events"],
         ["events", ABSENT, "--after", "1.0"],
-        ["--timeout", "0", "list"],
+        ["--timeout", "0", "task", "list"],
         ["peer", "/no/such/file", "a"],
         ["doctor", "/no/such/file"],
         ["completion", "tcsh"],
@@ -102,7 +103,7 @@ def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeClu
 def test_usage_error_exits_1(run: Run, cluster: FakeCluster, args: list[str]) -> None:
     result = run(*args)
     assert (result.code, result.out) == (1, "")
-    assert "--help" in result.error or "Nothing was done" in result.error
+    assert "--help" in result.error or "Nothing was changed" in result.error
     assert not any(peer.requests for peer in cluster.peers)
 
 
@@ -112,29 +113,29 @@ def test_rejected_request_exits_1(run: Run, cluster: FakeCluster) -> None:
     assert result.error.startswith("Error: handler: no peer has ever registered it\n")
     assert not cluster.tasks
     cluster.peers[0].script.append((401, {}, {"detail": "who are you?"}))
-    assert "QUORATE_TOKEN" in run("list").error
+    assert "QUORATE_TOKEN" in run("task", "list").error
     for peer in cluster.peers:
         peer.script.append(slow_down(60))
     assert run("submit", "builtin.noop").code == 1
 
 
 def test_connection_failure_exits_2(run: Run) -> None:
-    result = run("list", "--endpoints", "127.0.0.1:9", "--timeout", "0.3")
+    result = run("task", "list", "--endpoints", "127.0.0.1:9", "--timeout", "0.3")
     assert result.code == 2
     assert "quorate up FILE" in result.error
 
 
 def test_not_found_exits_3(run: Run) -> None:
-    assert run("get", ABSENT).code == 3
-    assert run("wait", ABSENT).code == 3
+    assert run("task", "show", ABSENT).code == 3
+    assert run("task", "wait", ABSENT).code == 3
     assert run("events", ABSENT).code == 3
 
 
 def test_conflict_exits_4(run: Run) -> None:
     task = run("submit", "builtin.noop").out.strip()
-    assert run("cancel", task).code == 4
-    assert run("ready", task).code == 4
-    assert run("retry", task).code == 4
+    assert run("task", "cancel", task).code == 4
+    assert run("task", "ready", task).code == 4
+    assert run("task", "retry", task).code == 4
 
 
 def test_no_quorum_exits_5(run: Run, cluster: FakeCluster) -> None:
@@ -163,23 +164,23 @@ def test_failed_awaited_task_exits_7(run: Run) -> None:
     assert result.code == 7
     assert "Boom: it broke" in result.error
     good, bad = run("submit", "builtin.noop").out.strip(), run("submit", "builtin.fail").out.strip()
-    assert run("wait", good).code == 0
-    assert run("wait", bad).code == 7
-    result = run("wait", good, bad, bad)
+    assert run("task", "wait", good).code == 0
+    assert run("task", "wait", bad).code == 7
+    result = run("task", "wait", good, bad, bad)
     assert (result.code, "it broke" in result.out) == (7, True)
 
 
 def test_wait_timeout_exits_7(run: Run, cluster: FakeCluster) -> None:
-    result = run("submit", "builtin.sleep", "--wait", "--within", "0.1")
+    result = run("submit", "builtin.sleep", "--wait", "--wait-timeout", "0.1")
     assert result.code == 7
-    assert "not ended within 0.1 s" in result.error
+    assert "not finished within 0.1 s" in result.error
     (task,) = cluster.tasks
     assert cluster.tasks[task]["state"] == "running"
 
 
 def test_join_requires_token_and_valid_address(run: Run, tmp_path: Path) -> None:
-    assert "members invite" in run("peer", "--join", "10.0.0.1:8101").error
-    result = run("peer", "--join", "nowhere", "--token", "t", "--folder", str(tmp_path / "new"))
+    assert "member join-token create" in run("peer", "--join", "10.0.0.1:8101").error
+    result = run("peer", "--join", "nowhere", "--token", "t", "--dir", str(tmp_path / "new"))
     assert (result.code, "got 'nowhere', expected the HTTP address" in result.error) == (1, True)
     assert not (tmp_path / "new").exists()
 
@@ -214,8 +215,8 @@ def _hang_up_on(listener: socket.socket, callers: int, read_bytes: int) -> None:
 
 def test_promote_and_demote_reject_unknown_member(run: Run) -> None:
     for verb in ("promote", "demote"):
-        result = run("members", verb, "zz")
-        assert (result.code, "members add zz" in result.error) == (3, True)
+        result = run("member", verb, "zz")
+        assert (result.code, "member add zz" in result.error) == (3, True)
 
 
 def test_failed_rolling_restart_names_the_drained_peer(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -224,11 +225,13 @@ def test_failed_rolling_restart_names_the_drained_peer(run: Run, monkeypatch: py
         return []
 
     monkeypatch.setattr("quorate.client.rolling_restart.rolling_restart", roll)
-    result = run("rolling", "--", "no-such-command")
-    assert (result.code, "quorate resume peer b" in result.error) == (1, True)
+    result = run("cluster", "restart", "--", "no-such-command")
+    assert (result.code, "quorate cluster resume peer b" in result.error) == (1, True)
 
 
-@pytest.mark.parametrize("command", [[], *([name] for name in COMMANDS)], ids=" ".join)
+@pytest.mark.parametrize(
+    "command", [[], *([name] for name in quorate.list_commands(click.Context(quorate)))], ids=" ".join
+)
 def test_every_command_has_help(run: Run, command: list[str]) -> None:
     result = run(*command, "--help")
     assert (result.code, result.error) == (0, "")
@@ -240,7 +243,7 @@ def test_unexpected_error_prints_no_traceback(run: Run, monkeypatch: pytest.Monk
         raise ZeroDivisionError("by zero")
 
     monkeypatch.setattr("quorate.client.sync.Client.cluster", broken)
-    result = run("leader", "show")
+    result = run("cluster", "leader", "show")
     assert result.code == 1
     assert "ZeroDivisionError: by zero" in result.error
     assert "QUORATE_DEBUG" in result.error
@@ -250,7 +253,7 @@ def test_debug_prints_traceback(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", cluster.endpoints[0])
-    assert main(["get", ABSENT, "--debug"]) == 3
+    assert main(["task", "show", ABSENT, "--debug"]) == 3
     assert "Traceback (most" in capsys.readouterr().err
 
 
@@ -263,8 +266,8 @@ def test_options_can_be_set_in_environment(run: Run, cluster: FakeCluster, monke
 
 
 def test_shared_options_work_before_and_after_command(run: Run) -> None:
-    assert json.loads(run("-o", "json", "list").out) == []
-    assert json.loads(run("-o", "table", "list", "-o", "json").out) == []
+    assert json.loads(run("-o", "json", "task", "list").out) == []
+    assert json.loads(run("-o", "table", "task", "list", "-o", "json").out) == []
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
@@ -286,15 +289,15 @@ def test_submit_file_submits_one_task_per_line(run: Run, cluster: FakeCluster, t
 def test_inspection_commands_print_task_and_cluster_details(run: Run) -> None:
     task = run("submit", "builtin.sleep").out.strip()
     assert "submitted" in run("events", task).out
-    assert "it is running" in run("why", task).out
-    assert json.loads(run("cancel", task, "--reason", "no", "-o", "json").out)["reason"] == "no"
-    assert "cancelled" in run("list").out
-    assert "a" in run("leader", "show").out
-    assert len(run("members", "list").out.splitlines()) == 4
+    assert "it is running" in run("task", "why", task).out
+    assert json.loads(run("task", "cancel", task, "--reason", "no", "-o", "json").out)["reason"] == "no"
+    assert "cancelled" in run("task", "list").out
+    assert "a" in run("cluster", "leader", "show").out
+    assert len(run("member", "list").out.splitlines()) == 4
 
 
 def test_output_strips_terminal_escapes(run: Run) -> None:
     task = run("submit", "builtin.echo", "--label", "x=\x1b[2Jboo").out.strip()
-    shown = run("get", task).out
+    shown = run("task", "show", task).out
     assert "boo" in shown
     assert "\x1b" not in shown

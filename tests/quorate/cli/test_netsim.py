@@ -58,9 +58,9 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
 def test_passing_run_exits_0_and_prints_all_tables(here: Workspace) -> None:
     result = here.run("run", "--scenario", here.scenario(GOOD), "--seeds", "2", "--jobs", "1")
     assert (result.code, result.error) == (0, "")
-    for word in ("PROFILE", "mine", "FAULT POINT", "flush.done", "CHECK", "kept", "VIOLATIONS"):
+    for word in ("PROFILE", "mine", "FAILPOINT", "flush.done", "CHECK", "kept", "VIOLATIONS"):
         assert word in result.out
-    assert result.out.splitlines()[-1].startswith("No promise was broken: 2 runs, ")
+    assert result.out.splitlines()[-1].startswith("No violations in 2 runs, ")
     assert not Path("netsim-failures").exists()
 
 
@@ -69,7 +69,7 @@ def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
     full = here.run("run", "--scenario", here.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
     assert len(rows) > 50
-    assert f"Not met in these runs: {len(rows)} faults and fault points (--all lists them)." in short
+    assert f"{len(rows)} faults and failpoints were not covered (--all lists them)." in short
     assert "never" not in short
     assert len(short.splitlines()) < 20
 
@@ -77,7 +77,7 @@ def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
 def test_violation_exits_7_and_saves_reproducing_scenario(here: Workspace) -> None:
     result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1")
     assert result.code == 7
-    assert "1 of 1 runs broke a promise; the first, mine-3: kept: somebody was killed" in result.error
+    assert "1 of 1 runs violated an invariant. The first was mine-3: kept: somebody was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
     assert "VIOLATION of kept" in result.out
@@ -104,7 +104,7 @@ def test_progress_lines_are_printed_without_terminal(here: Workspace, monkeypatc
     quiet = here.run(*args)
     monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0.0)
     output = here.run(*args)
-    assert output.error.splitlines() == [f"{n} of 3 runs in 0 s, no promise broken" for n in (1, 2, 3)]
+    assert output.error.splitlines() == [f"{n} of 3 runs in 0 s, no violations" for n in (1, 2, 3)]
     assert output.out.splitlines()[3:] == quiet.out.splitlines()[3:]
 
 
@@ -115,10 +115,10 @@ def test_violation_is_printed_immediately(here: Workspace, monkeypatch: pytest.M
 
     monkeypatch.setattr(campaign, "run", slow)
     result = here.run("run", "--scenario", here.scenario(BAD), "--seeds", "9", "--jobs", "1")
-    assert result.error.splitlines()[0] == "mine-3 broke kept: somebody was killed"
+    assert result.error.splitlines()[0] == "mine-3 violated kept: somebody was killed"
 
 
-@pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no promise was broken"), (BAD, "broken in mine-3 (kept)")])
+@pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no violations"), (BAD, "violations in mine-3 (kept)")])
 def test_interrupted_run_prints_partial_summary(
     here: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
@@ -142,7 +142,7 @@ def test_no_run_starts_after_time_limit(here: Workspace) -> None:
 def test_replay_prints_only_transcript_on_stdout(here: Workspace) -> None:
     result = here.run("replay", here.scenario(GOOD))
     assert (result.code, result.out) == (0, "    0.000  a starts\n")
-    assert "no promise was broken; 20.000 virtual seconds, digest " in result.error
+    assert "no violations; 20.000 virtual seconds, digest " in result.error
 
 
 def test_write_transcript_saves_file_next_to_scenario(here: Workspace) -> None:
@@ -157,7 +157,7 @@ def test_missing_expected_violation_exits_7(here: Workspace) -> None:
     assert "as expected" in result.error
     result = here.run("replay", here.scenario(Scenario(name="x", expect="kept")))
     assert result.code == 7
-    assert "nothing was" in result.error
+    assert "none occurred" in result.error
 
 
 def test_html_option_writes_report(here: Workspace) -> None:
@@ -182,10 +182,10 @@ def test_html_option_writes_report(here: Workspace) -> None:
         (["replay", "wrong.yaml"], "rite one of partition"),
         (["replay", "wrong.yaml", "--profile", "plain"], "no profile"),
         (["replay", "7", "--profile", "plain", "--write-transcript"], "FILE"),
-        (["run", "--html", "absent/run.html"], "no folder 'absent'"),
-        (["replay", "7", "--profile", "plain", "--html", "absent/run.html"], "no folder 'absent'"),
-        (["live", "--html", "absent/run.html"], "no folder 'absent'"),
-        (["live", "--keep", "."], "name a folder that does not"),
+        (["run", "--html", "absent/run.html"], "'absent' does not exist"),
+        (["replay", "7", "--profile", "plain", "--html", "absent/run.html"], "'absent' does not exist"),
+        (["live", "--html", "absent/run.html"], "'absent' does not exist"),
+        (["live", "--keep", "."], "choose a new directory"),
         (["soak", "--profile", "nothing"], "plain"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
@@ -212,7 +212,7 @@ def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch:
     assert here.run(*SOAK).code == 7
     result = here.run(*SOAK, "-o", "json")
     assert result.code == 7
-    assert "In 2 seeds of abc these were never met: fault " in result.error
+    assert "Not covered by 2 seeds of abc: fault " in result.error
     table = json.loads(result.out)
     assert table == json.loads(Path(".soak/table.json").read_text())
     assert table["next_seed"] == {"single": 2}
@@ -222,22 +222,22 @@ def test_soak_stops_at_first_violation_and_saves_scenario(here: Workspace, monke
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
     result = here.run(*SOAK, "--seconds", "1000")
     assert result.code == 7
-    assert "alone-0 broke a promise: kept: somebody was killed" in result.error
-    assert "quorate netsim replay netsim-failures/alone-0.yaml" in result.error
-    assert Path("netsim-failures/alone-0.yaml").exists()
+    assert "single-0 violated kept: somebody was killed" in result.error
+    assert "quorate netsim replay netsim-failures/single-0.yaml" in result.error
+    assert Path("netsim-failures/single-0.yaml").exists()
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     again = here.run(*SOAK)
     assert again.code == 7
-    assert "In an earlier soak of abc a promise was broken: alone-0." in again.error
+    assert "An earlier soak test of abc found violations: single-0." in again.error
 
 
 def test_soak_reports_remaining_seeds(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    assert "9,999 more make 10,000 of each profile" in here.run(*SOAK).out
-    assert "Each profile has its 3 seeds." in here.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
+    assert "9,999 seeds remain to reach 10,000 per profile" in here.run(*SOAK).out
+    assert "Every profile has reached 3 seeds." in here.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
-@pytest.mark.parametrize("name", list(netsim.PARTS))
+@pytest.mark.parametrize("name", netsim.netsim.list_commands(click.Context(netsim.netsim)))
 def test_every_subcommand_loads_and_has_summary(here: Workspace, name: str) -> None:
     command = netsim.netsim.get_command(click.Context(netsim.netsim), name)
     assert command is not None

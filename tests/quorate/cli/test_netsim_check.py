@@ -64,7 +64,7 @@ def test_counterexample_describes_operations_without_key() -> None:
 def test_empty_history_is_rejected() -> None:
     result = run("-", "--model", "register", text="\n")
     assert result.code == 1
-    assert "there is no operation in it" in result.out
+    assert "contains no operations" in result.out
 
 
 def test_history_in_help_text_is_valid() -> None:

@@ -42,11 +42,11 @@ def running(number: int, ran_s: float = 0.0, attempt: int = 1) -> TaskInfo:
 
 def test_piped_output_prints_one_sample(top: Run) -> None:
     code, out = top()
-    assert (code, out.count("a leads")) == (0, 1)
+    assert (code, out.count("leader a")) == (0, 1)
 
 
 def test_json_output_prints_one_line_with_rates_per_sample(top: Run) -> None:
-    code, out = top("-o", "json", "--looks", "2", "--every", "0.1")
+    code, out = top("-o", "json", "--iterations", "2", "--interval", "0.1")
     first, second = map(json.loads, out.splitlines())
     assert (code, first["accepted_per_s"], second["accepted_per_s"]) == (0, None, 0)
 
@@ -57,9 +57,9 @@ def test_terminal_view_survives_cluster_outage(top: Run, cluster: FakeCluster, m
     cluster.peers[0].script.extend([*responses, *[NO_QUORUM] * 200])
     for peer in cluster.peers[1:]:
         peer.script.extend([NO_QUORUM] * 200)
-    code, out = top("--looks", "2", "--every", "0.1", "--timeout", "0.3")
+    code, out = top("--iterations", "2", "--interval", "0.1", "--timeout", "0.3")
     assert code == 0
-    assert "seen before this" in out
+    assert "refresh failed" in out
 
 
 def test_view_fits_screen_and_counts_hidden_tasks() -> None:
@@ -78,5 +78,5 @@ def test_view_fits_screen_and_counts_hidden_tasks() -> None:
 def test_view_highlights_problems() -> None:
     partitioned = ClusterSummary(peers=[MemberSummary("a"), MemberSummary("b", connected=False)], partitions=["b"])
     screen = render_text(ClusterSample(partitioned, [running(1, ran_s=3700, attempt=2)]))
-    for expected in ("nobody leads", "cannot reach b", "not reached", "1:01:40", "2 (again)"):
+    for expected in ("no leader", "cannot reach b", "unreachable", "1:01:40", "2 (retry)"):
         assert expected in screen

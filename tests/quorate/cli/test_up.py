@@ -65,7 +65,11 @@ def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
         assert result.returncode == 0, result.stderr
         assert '"result":{"hello":"world"}' in result.stdout
         os.kill(min(peers), signal.SIGKILL)
-        eventually(lambda: "was killed by signal 9; 2 go on" in log.read_text(), within_s=10, what="one death is told")
+        eventually(
+            lambda: "was killed by signal 9; 2 still running" in log.read_text(),
+            within_s=10,
+            what="the killed peer is reported",
+        )
         assert quorate("--cluster", file, "submit", "builtin.noop", "--wait").returncode == 0
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0

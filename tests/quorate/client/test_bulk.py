@@ -115,12 +115,12 @@ async def test_cli_requires_confirmation_of_task_count(site: Site) -> None:  # n
     for _ in range(3):
         site.peer.put(queue="slow")
     for args, typed in (([], "2\n"), (["--yes", "2"], "")):
-        refused = await run(site, "bulk", "cancel", "--queue", "slow", *args, typed=typed)
+        refused = await run(site, "task", "bulk", "cancel", "--queue", "slow", *args, typed=typed)
         assert refused.exit_code == 1, refused.output
         assert len(site.peer.machine.tasks) == 3
-    counted = await run(site, "bulk", "cancel", "--queue", "slow", "--submitted-before", "1s", "--dry-run")
+    counted = await run(site, "task", "bulk", "cancel", "--queue", "slow", "--submitted-before", "1s", "--dry-run")
     assert "0 tasks match" in counted.output or "3 tasks match" in counted.output, counted.output
-    done = await run(site, "bulk", "cancel", "--queue", "slow", typed="3\n")
+    done = await run(site, "task", "bulk", "cancel", "--queue", "slow", typed="3\n")
     assert (done.exit_code, "3 matched: 3 done" in done.output) == (0, True), done.output
 
 
@@ -131,7 +131,7 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     needed = site.peer.put()
     site.peer.put(after=(needed,), held=True)
     site.peer.succeed(needed)
-    args = ("--endpoints", ADDRESS.format(site.port), "bulk", "forget", "--all", "--yes", "1")
+    args = ("--endpoints", ADDRESS.format(site.port), "task", "bulk", "purge", "--all", "--yes", "1")
     assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
     assert needed in capsys.readouterr().out
 
@@ -139,15 +139,15 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
 async def test_cli_list_accepts_same_filters(site: Site) -> None:  # noqa: F811
     red = site.peer.put(labels={"team": "red"})
     site.peer.put(labels={"team": "blue"})
-    result = await run(site, "-o", "json", "list", "--label", "team=red")
+    result = await run(site, "-o", "json", "task", "list", "--label", "team=red")
     assert [task["id"] for task in msgspec.json.decode(result.output)] == [red]
-    bad = await run(site, "list", "--ended-after", "tomorrow")
+    bad = await run(site, "task", "list", "--ended-after", "tomorrow")
     assert bad.exit_code != 0
 
 
 async def test_cli_explains_why_no_peer_can_run_task(site: Site) -> None:  # noqa: F811
     task = site.peer.put(handler="shop.gone")
-    result = await run(site, "why", task)
+    result = await run(site, "task", "why", task)
     assert result.exit_code == 0, result.output
     head, sentences, *table = result.output.splitlines()
     assert head == f"{task}  ready (no_suitable_peer)"

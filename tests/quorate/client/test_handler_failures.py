@@ -150,7 +150,7 @@ def test_cli_sets_failure_options_and_resets_breakers(
     client.reset_breaker("handler", "f.breaks")
     for _ in range(2):
         run_to_end(client, failing_handlers.breaks)
-    listed = run_cli("breakers", "list")
+    listed = run_cli("breaker", "list")
     assert ("f.breaks", "open") in [(item["name"], item["state"]) for item in listed]
-    assert run_cli("breakers", "reset", "handler", "f.breaks")["state"] == "closed"
-    assert main(["--endpoints", client.endpoints[0], "breakers", "reset", "handler", "f.raises"]) == 3
+    assert run_cli("breaker", "reset", "handler", "f.breaks")["state"] == "closed"
+    assert main(["--endpoints", client.endpoints[0], "breaker", "reset", "handler", "f.raises"]) == 3

@@ -23,6 +23,6 @@ async def test_peer_failure_has_assessment_plan_and_result(site: Site) -> None:
 
 async def test_peer_failures_support_stale_reads_without_quorum(site: Site) -> None:
     site.peer.quorum = False
-    argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "failures"]
+    argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "member", "failures"]
     assert await asyncio.to_thread(main, argv) == 5
     assert await asyncio.to_thread(main, [*argv, "--consistency", "stale"]) == 0

@@ -123,18 +123,18 @@ async def test_cli_waits_for_shows_and_releases_barriers_and_latches(
         code = await asyncio.to_thread(main, [*args, "-o", "json"])
         return code, capsys.readouterr().out
 
-    waiter = asyncio.create_task(asyncio.to_thread(main, ["barriers", "wait", "gate", "2", "--party", "a"]))
+    waiter = asyncio.create_task(asyncio.to_thread(main, ["coord", "barrier", "wait", "gate", "2", "--party", "a"]))
     await wait_for_arrivals(site, 1)
-    assert '"present":1' in (await run("barriers", "list"))[1]
-    assert '"party":"a"' in (await run("barriers", "show", "gate"))[1]
-    assert (await run("barriers", "release", "gate", "--broken", "--why", "enough"))[0] == 0
+    assert '"present":1' in (await run("coord", "barrier", "list"))[1]
+    assert '"party":"a"' in (await run("coord", "barrier", "show", "gate"))[1]
+    assert (await run("coord", "barrier", "release", "gate", "--broken", "--reason", "enough"))[0] == 0
     assert await waiter == 4
-    assert (await run("barriers", "release", "gate"))[0] == 3
-    assert (await run("barriers", "wait", "gate", "1"))[0] == 0
-    assert (await run("latches", "wait", "ready", "1", "--within", "0.01"))[0] == 4
-    assert (await run("latches", "count-down", "ready", "1"))[0] == 0
-    assert (await run("latches", "wait", "ready", "1"))[0] == 0
-    assert '"state":"passed"' in (await run("latches", "list"))[1]
-    assert '"state":"passed"' in (await run("latches", "show", "ready"))[1]
-    assert (await run("latches", "release", "ready"))[0] == 0
-    assert '"state":"idle"' in (await run("latches", "show", "ready"))[1]
+    assert (await run("coord", "barrier", "release", "gate"))[0] == 3
+    assert (await run("coord", "barrier", "wait", "gate", "1"))[0] == 0
+    assert (await run("coord", "latch", "wait", "ready", "1", "--wait-timeout", "0.01"))[0] == 4
+    assert (await run("coord", "latch", "count-down", "ready", "1"))[0] == 0
+    assert (await run("coord", "latch", "wait", "ready", "1"))[0] == 0
+    assert '"state":"passed"' in (await run("coord", "latch", "list"))[1]
+    assert '"state":"passed"' in (await run("coord", "latch", "show", "ready"))[1]
+    assert (await run("coord", "latch", "release", "ready"))[0] == 0
+    assert '"state":"idle"' in (await run("coord", "latch", "show", "ready"))[1]

@@ -331,10 +331,12 @@ async def test_cli_lists_and_force_releases_locks(
         return code, capsys.readouterr().out
 
     async with client.election("head"):
-        assert "head" in (await run_cli("elections", "list"))[1]
+        assert "head" in (await run_cli("coord", "election", "list"))[1]
     grant = await client.lock("door").acquire()
-    assert str(grant.fence) in (await run_cli("locks", "list"))[1]
-    assert "holders" in (await run_cli("locks", "show", "door"))[1]
-    assert (await run_cli("locks", "break", "door", "--fence", str(grant.fence), "--why", "stuck"))[0] == 0
-    assert (await run_cli("locks", "break", "door"))[0] == 4
+    assert str(grant.fence) in (await run_cli("coord", "lock", "list"))[1]
+    assert "holders" in (await run_cli("coord", "lock", "show", "door"))[1]
+    assert (await run_cli("coord", "lock", "force-release", "door", "--fence", str(grant.fence), "--reason", "stuck"))[
+        0
+    ] == 0
+    assert (await run_cli("coord", "lock", "force-release", "door"))[0] == 4
     assert holder_count(site) == 0

@@ -96,7 +96,7 @@ async def test_cli_proposes_casts_and_closes_vote(
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")
 
     async def run(*args: str) -> tuple[int, str]:
-        code = await asyncio.to_thread(main, ["votes", *args, "-o", "json"])
+        code = await asyncio.to_thread(main, ["coord", "vote", *args, "-o", "json"])
         return code, capsys.readouterr().out
 
     assert (await run("propose", "plan", "go", "--voter", "a=2", "--voter", "b", "--rule", "unanimous"))[0] == 0

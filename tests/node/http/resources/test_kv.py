@@ -192,18 +192,18 @@ async def test_cli_supports_kv_and_checkpoint_commands(
         out, error = capsys.readouterr()
         return code, out + error
 
-    assert (await run("values", "put", "rate", "5"))[0] == 0
-    assert (await run("values", "put", "rate", "6", "--expect", "9"))[0] == 4
-    code, out = await run("values", "get", "rate", "-o", "json")
+    assert (await run("kv", "put", "rate", "5"))[0] == 0
+    assert (await run("kv", "put", "rate", "6", "--expect", "9"))[0] == 4
+    code, out = await run("kv", "get", "rate", "-o", "json")
     assert (code, '"value":5' in out) == (0, True)
-    assert (await run("values", "get", "nothing"))[0] == 3
-    code, out = await run("values", "list", "ra", "-o", "json")
+    assert (await run("kv", "get", "nothing"))[0] == 3
+    code, out = await run("kv", "list", "ra", "-o", "json")
     assert (code, out.count('"key"')) == (0, 1)
-    assert (await run("values", "delete", "rate"))[0] == 0
-    code, out = await run("checkpoints", task)
+    assert (await run("kv", "delete", "rate"))[0] == 0
+    code, out = await run("task", "checkpoint", "list", task)
     assert (code, "CHECKPOINT" in out) == (0, True)
-    assert (await run("restore", task, "1"))[0] == 0
-    code, out = await run("restore", task, "8")
+    assert (await run("task", "checkpoint", "restore", task, "1"))[0] == 0
+    code, out = await run("task", "checkpoint", "restore", task, "8")
     assert (code, "there are 1" in out) == (3, True)
 
 

@@ -115,11 +115,11 @@ async def test_unknown_conflict_returns_404_without_proposal(site: Site) -> None
 async def test_cli_list_warns_about_blocked_upload(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     site.peer.http = f"http://127.0.0.1:{site.port}"
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
-    argv = ["--endpoints", site.peer.http, "reconcile", "list", "--consistency", "stale"]
+    argv = ["--endpoints", site.peer.http, "island", "reconciliation", "list", "--consistency", "stale"]
     assert await asyncio.to_thread(main, argv) == 0
     captured = capsys.readouterr()
     assert "PHASE" in captured.out
-    assert "more that the cluster has not heard of; held up by too_many_conflicts: settle some." in captured.err
+    assert "left to upload (blocked by too_many_conflicts: settle some)." in captured.err
 
 
 async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -127,7 +127,7 @@ async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pyt
     endpoint = f"127.0.0.1:{site.port}"
 
     async def run_cli(*argv: str) -> Any:
-        assert await asyncio.to_thread(main, ["--endpoints", endpoint, "-o", "json", "reconcile", *argv]) == 0
+        assert await asyncio.to_thread(main, ["--endpoints", endpoint, "-o", "json", "island", *argv]) == 0
         return msgspec.json.decode(capsys.readouterr().out.splitlines()[-1])  # Log output may precede the JSON.
 
     async with quorate.AsyncClient([endpoint]) as client:
@@ -135,11 +135,13 @@ async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pyt
         (conflict,) = await client.reconciliations.conflicts(phase="open", namespace="default")
         assert (conflict.task, conflict.island.result) == (task, "island")
         assert (await client.reconciliations.get(reconciliation.id)).peer == "b"
-        listed = await run_cli("list", "--peer", "b")
+        listed = await run_cli("reconciliation", "list", "--peer", "b")
         assert [item["id"] for item in listed] == [reconciliation.id]
-        assert [item["id"] for item in await run_cli("conflicts", "--open", "--of", reconciliation.id)] == [conflict.id]
-        assert (await run_cli("show", reconciliation.id))["deeds"] == 2
-        assert (await run_cli("show", conflict.id))["phase"] == "asked"
-        assert (await run_cli("resolve", conflict.id, "island"))["outcome"] == "island"
+        assert [
+            item["id"] for item in await run_cli("conflict", "list", "--open", "--reconciliation", reconciliation.id)
+        ] == [conflict.id]
+        assert (await run_cli("reconciliation", "show", reconciliation.id))["deeds"] == 2
+        assert (await run_cli("conflict", "show", conflict.id))["phase"] == "asked"
+        assert (await run_cli("conflict", "resolve", conflict.id, "island"))["outcome"] == "island"
         with pytest.raises(quorate.ConflictError):
             await client.reconciliations.resolve(conflict.id, "cluster")
