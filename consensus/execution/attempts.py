@@ -93,11 +93,11 @@ def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
         config="" if options is None else options.config.partition("@")[0],
         checkpoint_interval_ms=0 if options is None else options.checkpoint_interval_ms,
         schedule="" if options is None else options.schedule,
-        occasion_ms=0 if options is None else options.occasion_ms,
-        saved=machine.kv.resume_candidates(task.id),
+        occurrence_ms=0 if options is None else options.occurrence_ms,
+        checkpoints=machine.kv.resume_candidates(task.id),
         on_partition=on_partition(task),
         version="" if task.runtime is None else task.runtime.version,
-        trials=() if task.runtime is None else task.runtime.trials,
+        rollouts=() if task.runtime is None else task.runtime.rollouts,
     )
 
 
@@ -117,7 +117,7 @@ ProposeFunction = Callable[[Command, float, Reply], None]
 
 def requested_priority_offset(task: NewTask) -> int:
     """Return the priority offset of a submitted task, in milliseconds."""
-    offset_ms = task.options.head_start_ms if task.options is not None else None
+    offset_ms = task.options.priority_offset_ms if task.options is not None else None
     return task.priority * PRIORITY_STEP_MS if offset_ms is None else offset_ms
 
 
@@ -379,9 +379,9 @@ class AttemptManager:
         if isinstance(result, Succeeded):
             return (*result.effects, SetResult(result.result))
         if isinstance(result, Returned):
-            return (Requeue(result.why),)
+            return (Requeue(result.reason),)
         if isinstance(result, Snoozed):
-            return (SnoozeAttempt(result.delay_ms, result.why),)
+            return (SnoozeAttempt(result.delay_ms, result.reason),)
         record = self._replica.machine.tasks.get(task)
         plan = None if record is None else self._recovery_planner.plan(self._replica.machine, record, result)
         return (SetError(result.error, None, plan),)

@@ -62,7 +62,7 @@ class RecoveryPlanner:
             failures=task.failures + 1,
             error=outcome.error,
             kinds=outcome.kinds,
-            retry_override=outcome.said,
+            retry_override=outcome.retry_override,
             delay_ms=outcome.delay_ms,
             retry=task.retry,
             has_failure_handler=task.options is not None and task.options.on_failure is not None,
@@ -142,7 +142,7 @@ class RecoveryPrecomputer:
             for failure, strategy in self._strategies.items()
             if _can_occur(task, failure)
         ]
-        return replace(task, options=replace(options, foreseen=tuple(decisions)))
+        return replace(task, options=replace(options, precomputed_recovery=tuple(decisions)))
 
 
 def _can_occur(task: NewTask, failure: StateMachineFailure) -> bool:
@@ -221,7 +221,7 @@ class PriorityOffsets:
             schedule = machine.schedules.get(command.namespace, command.name)
             if schedule is None:
                 return command
-            return replace(command, head_start_ms=self.for_occurrence(schedule, command.task, machine, now_ms))
+            return replace(command, priority_offset_ms=self.for_occurrence(schedule, command.task, machine, now_ms))
         if not isinstance(command, SetPriority):
             return command
         task = machine.tasks.get(command.task)
@@ -244,7 +244,7 @@ class PriorityOffsets:
         offset_ms = self._offset_for(task, machine, now_ms)
         if offset_ms is None:
             return task
-        return replace(task, options=replace(task.options or PLAIN, head_start_ms=offset_ms))
+        return replace(task, options=replace(task.options or PLAIN, priority_offset_ms=offset_ms))
 
     def _offset_for(self, task: NewTask, machine: StateMachine, now_ms: int) -> int | None:
         policy = self._policy_for(task, machine)

@@ -79,7 +79,7 @@ class ContinuedAttempts:
         """Schedule an unfenced retry if the task's retry policy allows one."""
         failures = record.failures + 1
         delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error, failed.kinds)
-        if delay_ms is None or failed.said == "fail" or record.current_handler != record.handler:
+        if delay_ms is None or failed.retry_override == "fail" or record.current_handler != record.handler:
             return False
         attempt = Attempt(
             task=record.id,
@@ -95,7 +95,7 @@ class ContinuedAttempts:
             principal=record.principal,
             labels=record.labels or {},
             trace=record.trace,
-            saved=self._island.machine.kv.resume_candidates(record.id),
+            checkpoints=self._island.machine.kv.resume_candidates(record.id),
             on_partition="continue",
         )
         not_before = self._island.now() + delay_ms / 1000

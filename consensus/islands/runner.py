@@ -151,7 +151,7 @@ class OfflineRunner:
         elif isinstance(outcome, Failed):
             job.failures += 1
             delay_ms = None
-            if outcome.said != "fail":
+            if outcome.retry_override != "fail":
                 delay_ms = next_retry_ms(job.retry, task, job.failures, outcome.error, outcome.kinds)
             if delay_ms is None:
                 self._complete(job, (SetError(outcome.error, None),))

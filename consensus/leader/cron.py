@@ -168,5 +168,5 @@ class CronScheduler:
             task,
             not_before_ms=decision.fires_ms + delay_ms if delay_ms else 0,
             missed=decision.missed,
-            head_start_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, wall_ms),
+            priority_offset_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, wall_ms),
         )

@@ -99,7 +99,7 @@ class OccurrenceEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: str
     namespace: str
     schedule: str
-    occasion_ms: int
+    occurrence_ms: int
     count: int
     stamp: int
 

@@ -60,8 +60,8 @@ LEVELS: Mapping[int, FeatureLevel] = {
         fields={ScheduleSpec: ("config", "own")},
         hints={
             Declaration: ("idempotent", "islands"), commands.PeerDescriptor: ("versions",),
-            commands.FireSchedule: ("head_start_ms",), commands.TriggerSchedule: ("head_start_ms",), TaskOptions: ("foreseen",),
-            QueuedOccurrence: ("head_start_ms",),
+            commands.FireSchedule: ("priority_offset_ms",), commands.TriggerSchedule: ("priority_offset_ms",), TaskOptions: ("foreseen",),
+            QueuedOccurrence: ("priority_offset_ms",),
         },
     ),
 }  # fmt: skip

@@ -29,13 +29,13 @@ HANDLERS = (patient, attentive)
 def run(client: quorate.Client) -> dict[str, Any]:
     soon = datetime.now(UTC) + timedelta(seconds=1)
     late = client.options(deadline=soon, at_deadline="cancel").submit(attentive)
-    urgent = client.options(deadline=soon, at_deadline="raise", held=True).submit("builtin.noop")
+    urgent = client.options(deadline=soon, at_deadline="escalate", held=True).submit("builtin.noop")
     given_up = client.options(total_timeout=2).submit(patient)
     cancelled, failed = late.exception(timeout=30), given_up.exception(timeout=30)
     return {
         "at its deadline": (type(cancelled).__name__, late.info().reason),
         "in total": (type(failed).__name__, (given_up.info().error or {})["type"]),
-        "raised": urgent.info().priority,
+        "escalated": urgent.info().priority,
     }
 
 

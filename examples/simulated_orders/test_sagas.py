@@ -46,7 +46,7 @@ def test_order_ends_completed_or_compensated(cluster: Cluster, books: Books, man
     cluster.run(10)  # Give stale attempts time to resume.
     for order, number in ORDERS.items():
         done = sagas.can_be_done(number)
-        assert outcomes[order] == ("done" if done else "undone"), order
+        assert outcomes[order] == ("done" if done else "compensated"), order
         assert books(order) == ((CENTS, -1, 1) if done else (0, 0, 0)), order
 
 
@@ -60,5 +60,5 @@ def test_a_peer_that_stops_within_a_refund_does_not_pay_twice(cluster: Cluster, 
     cluster.when("bank.add", stop_at_the_refund)
     saga = cluster.groups.saga(sagas.steps("o-3", 3, CENTS, manner), key="o-3")
     cluster.run(40)
-    assert saga.wait().outcome == "undone"
+    assert saga.wait().outcome == "compensated"
     assert books("o-3") == (0, 0, 0)

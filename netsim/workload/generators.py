@@ -38,7 +38,7 @@ PAUSED = ("cluster ", "namespace tenant-1", "queue default/urgent", "handler sim
 MODES: tuple[Mode, ...] = ("sequential", "parallel", "pipelined", "map_reduce", "worker_pool")
 OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
 CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
-AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "raise", "nothing")
+AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 READ_AFTER_PURGE_S = 0.5

@@ -189,7 +189,7 @@ class Context:
         Returns:
             True if the rollout includes this task. An unknown flag is disabled.
         """
-        return name in self._attempt.trials
+        return name in self._attempt.rollouts
 
     @property
     def schedule(self) -> str:
@@ -202,7 +202,7 @@ class Context:
 
         The value excludes jitter and queueing delay and is the same for every attempt.
         """
-        at_ms = self._attempt.occasion_ms
+        at_ms = self._attempt.occurrence_ms
         return datetime.fromtimestamp(at_ms / 1000, UTC) if at_ms else None
 
     @property
@@ -347,7 +347,7 @@ class Context:
         party: str = "",
         timeout: float = 60.0,
         on_death: OnDeath = "break",
-        style: BarrierStyle = "again",
+        style: BarrierStyle = "cyclic",
         namespace: str | None = None,
     ) -> None:
         """Stage an arrival at a barrier. The handler does not wait for the other parties.
@@ -508,7 +508,7 @@ class Context:
         """
         if check is None and self.definition is not None:
             check = self.definition.checkpoint_check
-        latest = latest_valid_checkpoint(self._attempt.saved, check, self._reject_checkpoint)
+        latest = latest_valid_checkpoint(self._attempt.checkpoints, check, self._reject_checkpoint)
         self._restore_done, self._restored = True, None if latest is None else latest.state
         return self._restored
 

@@ -54,7 +54,7 @@ POLICIES: Final = PluginKind(
     description="a policy of order",
     parameters=("the facts of a task",),
     reserved_names=frozenset({"built-in"}),
-    method="head_start_ms",
+    method="priority_offset_ms",
 )
 
 

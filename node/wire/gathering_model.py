@@ -37,7 +37,7 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     timeout: Timeout = A_MINUTE_S
     session: SessionId | None = None
     on_death: OnDeath = "break"
-    style: BarrierStyle = "again"
+    style: BarrierStyle = "cyclic"
     keep: Keep = TEN_MINUTES_S
 
 

@@ -81,7 +81,7 @@ class RollbackRuleInfo(msgspec.Struct):
 
 
 class RolloutInfo(msgspec.Struct):
-    """`state`: `under_way`, `promoted` (everybody gets the new) or `rolled_back` (the old). `trail`: the last steps,
+    """`state`: `in_progress`, `promoted` (everybody gets the new) or `rolled_back` (the old). `trail`: the last steps,
     the oldest first."""
 
     name: str

@@ -48,7 +48,7 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     timeout: Timeout = MINUTE_S
     session: SessionId | None = None
     on_death: OnDeath = "break"
-    style: BarrierStyle = "again"
+    style: BarrierStyle = "cyclic"
     retention: Retention = 10 * MINUTE_S
 
 

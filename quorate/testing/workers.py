@@ -177,4 +177,4 @@ def _describe_outcome(outcome: AttemptOutcome) -> str:
     """Summarize an outcome for the transcript."""
     if isinstance(outcome, Failed):
         return f"failed: {outcome.error.type}: {outcome.error.message}"
-    return f"requeued: {outcome.why}" if isinstance(outcome, Returned) else "succeeded"
+    return f"requeued: {outcome.reason}" if isinstance(outcome, Returned) else "succeeded"

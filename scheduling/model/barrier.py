@@ -13,7 +13,7 @@ MAX_RETENTION_MS = 30 * 24 * 3600 * 1000
 BarrierKind = Literal["barrier", "latch"]
 OnDeath = Literal["break", "shrink"]
 """What happens when a party fails: `break` fails all waiters, and `shrink` lets them pass without that party."""
-BarrierStyle = Literal["again", "once", "double"]
+BarrierStyle = Literal["cyclic", "once", "double"]
 """A `cyclic` barrier resets after each generation, and a `once` barrier stays open.
 
 At a `double` barrier, the parties that entered together also leave together.

@@ -13,14 +13,14 @@ from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, TaskId
 
 Mode = Literal["sequential", "parallel", "pipelined", "map_reduce", "worker_pool", "saga"]
-GroupPhase = Literal["running", "cancelling", "undoing", "parked", "ended"]
+GroupPhase = Literal["running", "cancelling", "compensating", "parked", "ended"]
 """A group is `cancelling` while it cancels unfinished members.
 
 A saga is `compensating` while it runs compensations, and `parked` when one has failed permanently and an operator must
 intervene.
 """
-GroupOutcome = Literal["", "done", "failed", "cancelled", "undone"]
-GroupVerdict = Literal["healthy", "degraded", "failing", "done", "failed", "needs_person"]
+GroupOutcome = Literal["", "done", "failed", "cancelled", "compensated"]
+GroupVerdict = Literal["healthy", "degraded", "failing", "done", "failed", "needs_intervention"]
 MemberOutcome = Literal["", "succeeded", "failed", "cancelled"]
 """The terminal state of a member, or "" if it has not finished."""
 
@@ -78,9 +78,9 @@ def exceeds_tolerance(failed: Count, members: Count, tolerance_percent: int) -> 
 def verdict_of(phase: GroupPhase, outcome: GroupOutcome, problems: int) -> GroupVerdict:
     """Summarize a group's health. `problems` counts tolerated failures, failovers and members needing intervention."""
     if phase == "parked":
-        return "needs_person"
+        return "needs_intervention"
     if phase == "ended":
         return "done" if outcome == "done" else "failed"
-    if phase in ("cancelling", "undoing"):
+    if phase in ("cancelling", "compensating"):
         return "failing"
     return "degraded" if problems else "healthy"

@@ -74,7 +74,7 @@ def resolve_island_options(
         run=may_run_twice and _first_set([rule.island for rule in rules]) == "run",
         on_conflict=on_conflict,
         merge=merge or "" if on_conflict == "merge" else "",
-        undo=compensation,
+        compensation=compensation,
     )
     return None if options == _DEFAULT_OPTIONS else options
 

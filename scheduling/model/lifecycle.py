@@ -19,8 +19,8 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "released": (SCHEDULED, BLOCKED, READY),
         "parked": (HELD,),
         "failing": (READY,),
-        "absolved": (READY,),
-        "raised": (HELD,),
+        "unquarantined": (READY,),
+        "escalated": (HELD,),
         "prioritized": (HELD,),
         "restoring": (HELD,),
         "failed": (FAILED,),
@@ -31,7 +31,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "parked": (HELD,),
         "failing": (READY,),
         "ready": (READY,),
-        "raised": (SCHEDULED,),
+        "escalated": (SCHEDULED,),
         "prioritized": (SCHEDULED,),
         "restoring": (SCHEDULED,),
         "failed": (FAILED,),
@@ -43,7 +43,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "failing": (READY,),
         "ready": (READY,),
         "scheduled": (SCHEDULED,),
-        "raised": (BLOCKED,),
+        "escalated": (BLOCKED,),
         "prioritized": (BLOCKED,),
         "restoring": (BLOCKED,),
         "failed": (FAILED,),
@@ -54,7 +54,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "parked": (HELD,),
         "failing": (READY,),
         "running": (RUNNING,),
-        "raised": (READY,),
+        "escalated": (READY,),
         "prioritized": (READY,),
         "restoring": (READY,),
         "failed": (FAILED,),
@@ -63,7 +63,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     RUNNING: {
         "reconciled": (RUNNING,),
         "succeeded": (SUCCEEDED,),
-        "raised": (RUNNING,),
+        "escalated": (RUNNING,),
         "prioritized": (RUNNING,),
         "restoring": (RUNNING,),
         "event": (RUNNING,),
@@ -83,11 +83,11 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
     },
     FAILED: {
         "reconciled": (RUNNING,),
-        "again": (SCHEDULED, BLOCKED, READY),
+        "retried": (SCHEDULED, BLOCKED, READY),
     },
     CANCELLED: {
         "reconciled": (RUNNING,),
-        "again": (SCHEDULED, BLOCKED, READY),  # A cancelled task can be retried only with its group.
+        "retried": (SCHEDULED, BLOCKED, READY),  # A cancelled task can be retried only with its group.
     },
 }
 """Maps the current state (None for a new task) and a timeline event to the possible next states."""
@@ -95,7 +95,7 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
 EVENT_DESCRIPTIONS: dict[str, str] = {
     "submitted": "accepted",
     "released": "set ready by a person or program",
-    "absolved": "the death it was quarantined for was not one of a single peer after all",
+    "unquarantined": "the death it was quarantined for was not one of a single peer after all",
     "scheduled": "its dependencies have ended, its earliest time is ahead",
     "ready": "nothing stands in its way any more",
     "running": "granted to a peer",
@@ -105,7 +105,7 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "snoozed": "the handler asked to be run again later",
     "failing": "it has failed, and its failure handler is next",
     "parked": "a recovery strategy left it to a person",
-    "raised": "its deadline has come and given it the highest priority",
+    "escalated": "its deadline has come and given it the highest priority",
     "prioritized": "somebody gave it another priority",
     "restoring": "somebody chose the checkpoint that the next attempt begins from",
     "checkpoint_rejected": "the attempt could not begin from this checkpoint, and takes the one before",
@@ -115,7 +115,7 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "handed_back": "its peer gave it back",
     "quarantined": "too many peers died while they ran it",
     "cancelled": "cancelled",
-    "again": "a fresh round of attempts was asked for: of a failed task, or of its group",
+    "retried": "a fresh round of attempts was asked for: of a failed task, or of its group",
 }
 
 

@@ -16,7 +16,7 @@ Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 PriorityOffset = Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)]
 """Milliseconds by which a task moves ahead in its queue. A negative value moves it back."""
 
-DeadlineAction = Literal["nothing", "cancel", "raise"]
+DeadlineAction = Literal["nothing", "cancel", "escalate"]
 Operator = Literal["=", "!=", "in", "not in", "<", "<=", ">", ">="]
 
 
@@ -89,7 +89,7 @@ class IslandOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     on_conflict: OnConflict = "keep_majority"
     merge: str = ""
     """The handler that merges two conflicting results."""
-    undo: Compensation | None = None
+    compensation: Compensation | None = None
     """The task that undoes the island's execution."""
 
 
@@ -99,7 +99,7 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     total_timeout_ms: Ms = 0
     """Time limit for all attempts and delays since the submission or the last manual retry. 0 means no limit."""
     at_deadline: DeadlineAction = "nothing"
-    head_start_ms: PriorityOffset | None = None
+    priority_offset_ms: PriorityOffset | None = None
     """The offset computed by a custom priority policy, or None to use the built-in policy."""
     requires: dict[str, Amount] = {}
     """Resources that an attempt holds while it runs."""
@@ -130,9 +130,9 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """Time between checkpoints, or 0 to use the handler's default."""
     schedule: str = ""
     """The schedule that created the task, as `namespace/name`."""
-    occasion_ms: Ms = 0
+    occurrence_ms: Ms = 0
     island: IslandOptions | None = None
-    foreseen: tuple[PrecomputedRecovery, ...] = ()
+    precomputed_recovery: tuple[PrecomputedRecovery, ...] = ()
     """The accepting peer's decisions for failures that the state machine detects."""
 
 
@@ -165,7 +165,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     handled: bytes | None = None
     """The JSON result of the failure handler."""
     handling_error: TaskError | None = None
-    lift: Priority | None = None
+    inherited_priority: Priority | None = None
     """The highest priority among the task's direct and indirect dependents."""
     tail_ms: Ms = 0
     """The expected run time of the longest chain of dependents."""
@@ -177,7 +177,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     total_due: Instant = 0
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""
     snoozes: Count = 0
-    raised: bool = False
+    escalated: bool = False
     """Whether the deadline has passed and escalated the task to the highest priority."""
     plans: list[RecoveryPlan] = []
     """The most recent recovery decisions, oldest first."""
@@ -185,5 +185,5 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The end time of the attempt if the result came from a minority partition, and otherwise 0."""
     version: str = ""
     """The handler version assigned to the last attempt. If empty, the peer chose the version."""
-    trials: tuple[str, ...] = ()
+    rollouts: tuple[str, ...] = ()
     """The rollouts whose new variant the task received."""

@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal, Protocol
 import msgspec
 
 RolloutKind = Literal["handler", "strategy", "policy", "flag"]
-RolloutState = Literal["under_way", "promoted", "rolled_back"]
+RolloutState = Literal["in_progress", "promoted", "rolled_back"]
 
 FIRST_VERSION: Final = "1"
 """The version of a handler that does not declare one."""
@@ -74,7 +74,7 @@ def in_scope(rollout: RolloutView, task: TaskIdentity, peer: str) -> bool:
 
 def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
     """Return the variant that the task gets on this peer."""
-    if rollout.state != "under_way":
+    if rollout.state != "in_progress":
         return rollout.new if rollout.state == "promoted" else rollout.old
     if not rollout.share or not in_scope(rollout, task, peer):
         return rollout.old
@@ -83,7 +83,7 @@ def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
 
 def active_variants(rollout: RolloutView) -> tuple[str, ...]:
     """Return the variants that tasks can currently get."""
-    if rollout.state != "under_way":
+    if rollout.state != "in_progress":
         return (rollout.new if rollout.state == "promoted" else rollout.old,)
     if not rollout.share:
         return (rollout.old,)

@@ -217,7 +217,7 @@ class Attempt(msgspec.Struct, frozen=True):
     labels: dict[str, str]
     trace: str
     seq: Count = 0
-    saved: tuple[SavedCheckpoint, ...] = ()
+    checkpoints: tuple[SavedCheckpoint, ...] = ()
     """Checkpoints from which the attempt can resume, in order of preference."""
     failure: TaskError | None = None
     """The task's error if this attempt runs its failure handler, and otherwise None."""
@@ -231,7 +231,7 @@ class Attempt(msgspec.Struct, frozen=True):
     """Time between checkpoints, or 0 to use the handler's default."""
     schedule: str = ""
     """The schedule that created the task, as `namespace/name`, if any."""
-    occasion_ms: Ms = 0
+    occurrence_ms: Ms = 0
     """The scheduled time, or 0 if the task was submitted or triggered manually."""
     priority: int = 0
     """Orders the attempts that wait for a worker thread on this peer."""
@@ -239,7 +239,7 @@ class Attempt(msgspec.Struct, frozen=True):
     """Whether the attempt stops when its peer loses contact with the majority."""
     version: str = ""
     """The handler version. If empty, the peer uses its oldest version."""
-    trials: tuple[str, ...] = ()
+    rollouts: tuple[str, ...] = ()
     """The rollouts whose new variant this attempt gets. For a feature flag, this means that it is on."""
 
     @property
@@ -269,7 +269,7 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     ran_ms: int = 0
     kinds: tuple[str, ...] = ()
     """Names of the error's class and its base classes, most specific first."""
-    said: RetryOverride = ""
+    retry_override: RetryOverride = ""
     """`fail` if the handler raised `Fail`, `retry` if it raised `RetryAfter`, and otherwise empty."""
     delay_ms: Ms = 0
 
@@ -278,13 +278,13 @@ class Snoozed(msgspec.Struct, frozen=True, tag=True):
     """The handler raised `Snooze`, which counts as neither a success nor a failure."""
 
     delay_ms: Ms
-    why: str = ""
+    reason: str = ""
 
 
 class Returned(msgspec.Struct, frozen=True, tag=True):
     """The attempt never started, or a cancellation, session loss or drain stopped it. This is not a failure."""
 
-    why: str
+    reason: str
 
 
 AttemptOutcome = Succeeded | Failed | Snoozed | Returned

@@ -61,14 +61,14 @@ class PriorityPolicy(Protocol):
     agree on the order.
     """
 
-    def head_start_ms(self, inputs: PriorityInputs) -> int:
+    def priority_offset_ms(self, inputs: PriorityInputs) -> int:
         """Return the milliseconds by which the task moves ahead in its queue. A negative value moves it back."""
 
 
 class DefaultPriorityPolicy:
     """Combines priority, deadline urgency, the run time of dependents and a penalty for failures."""
 
-    def head_start_ms(self, inputs: PriorityInputs) -> int:
+    def priority_offset_ms(self, inputs: PriorityInputs) -> int:
         return (
             inputs.priority * PRIORITY_STEP_MS
             + _urgency_ms(inputs)
@@ -94,9 +94,9 @@ def latest_start_ms(deadline_ms: int, latest_ms: int, run_ms: int) -> int:
 
 def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
     """Call a custom policy and clamp its offset. Raises `TypeError` if the policy does not return an integer."""
-    offset_ms = policy.head_start_ms(inputs)
+    offset_ms = policy.priority_offset_ms(inputs)
     if not isinstance(offset_ms, int):
-        raise TypeError(f"policy {type(policy).__name__}: head_start_ms returned {offset_ms!r}, expected whole ms")
+        raise TypeError(f"policy {type(policy).__name__}: priority_offset_ms returned {offset_ms!r}, expected whole ms")
     return max(-MAX_OFFSET_MS, min(MAX_OFFSET_MS, offset_ms))
 
 

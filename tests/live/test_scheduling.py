@@ -153,7 +153,7 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     survivor = next(peer for peer in others if peer != second)
     ends = peers.wait_for_tasks(survivor, [long, *throttled])
     assert {response["state"] for response in ends.values()} == {"succeeded"}, ends
-    assert (wait_for_outcome(peers, succeeding), wait_for_outcome(peers, failing)) == ("done", "undone")
+    assert (wait_for_outcome(peers, succeeding), wait_for_outcome(peers, failing)) == ("done", "compensated")
     assert ends[long]["attempt"] > 1
     assert ends[long]["result"] > 0, "it began again from nothing"
     assert_sagas_balanced(peers)

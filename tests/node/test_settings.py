@@ -101,7 +101,7 @@ def test_unknown_strategy_is_rejected() -> None:
 
 
 class LastFirst:
-    def head_start_ms(self, facts: PriorityInputs) -> int:
+    def priority_offset_ms(self, facts: PriorityInputs) -> int:
         return facts.now_ms
 
 

@@ -128,8 +128,8 @@ def advance_one(store: Store) -> bool:
         conflicts.set_phase(
             store, conflict, "asked", detail=f"task {conflict.awaits}, which was {conflict.phase}, {reason}"
         )
-    elif conflict.phase == "undoing":
-        conflicts.settle(store, conflict, "undone")
+    elif conflict.phase == "compensating":
+        conflicts.settle(store, conflict, "compensated")
     else:
         _commit_merged(store, conflict, ended)
     return True

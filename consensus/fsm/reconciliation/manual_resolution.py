@@ -10,7 +10,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveConflict
 from quorate.scheduling.model.task import State
 
-OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo": "undone"}
+OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo": "compensated"}
 """The conflict outcome that each resolution produces."""
 
 
@@ -22,9 +22,9 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
         if conflict.outcome == OUTCOMES[command.resolution]:
             return _result_of(conflict)
         return Refused("already_settled", f"conflict {conflict.number} is settled: {conflict.outcome}", "verdict")
-    if conflict.phase in ("merging", "undoing"):
+    if conflict.phase in ("merging", "compensating"):
         detail = f"task {conflict.awaits} is {conflict.phase} it; cancel that task to decide otherwise"
-        return Refused("under_way", detail)
+        return Refused("in_progress", detail)
     rejection = _check_verdict(store, conflict, command)
     if rejection:
         return Refused("impossible", rejection, "verdict")
@@ -46,7 +46,7 @@ def _check_verdict(store: Store, conflict: ConflictRecord, command: ResolveConfl
     options, offline_result = conflict.options, conflict.offline_result
     if command.resolution == "island":
         return "" if offline_result is None else conflict_policies.check_replaceable(store, conflict, offline_result)
-    if command.resolution == "undo" and (options is None or options.undo is None):
+    if command.resolution == "undo" and (options is None or options.compensation is None):
         return "the task does not say how it is undone; undo it yourself and say `cluster`"
     if command.resolution == "merge":
         if options is None or not options.merge:

@@ -47,7 +47,7 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
 
 def compensate(store: Store, conflict: ConflictRecord) -> None:
     """Submit the task's compensation. References to the task's own result resolve to the offline result."""
-    offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.undo
+    offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
         conflicts.set_phase(store, conflict, "asked", detail="nobody has said how it is undone")
         return
@@ -65,7 +65,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         principal=conflict.principal,
     )
     _submit(store, new)
-    conflicts.set_phase(store, conflict, "undoing", new.id)
+    conflicts.set_phase(store, conflict, "compensating", new.id)
 
 
 def _store_result(store: Store, result: bytes | None) -> TaskId:

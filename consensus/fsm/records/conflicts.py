@@ -19,13 +19,13 @@ In the cluster, the task is running, has ended, was cancelled by a user or at it
 the same idempotency key, or was purged.
 """
 
-Outcome = Literal["", "cluster", "island", "merged", "undone"]
+Outcome = Literal["", "cluster", "island", "merged", "compensated"]
 """Which result is kept, or "" while the conflict is open.
 
 `compensated` keeps the cluster's result after compensating the offline attempt.
 """
 
-Phase = Literal["settled", "waiting", "merging", "undoing", "asked"]
+Phase = Literal["settled", "waiting", "merging", "compensating", "asked"]
 """An open conflict waits for the cluster's attempt, a merge task, a compensation task or an operator."""
 
 

@@ -49,7 +49,7 @@ class RolloutRecord(msgspec.Struct, array_like=True, gc=False):
     namespaces: tuple[str, ...] = ()
     peers: tuple[str, ...] = ()
     rule: BreakerRule | None = None
-    state: RolloutState = "under_way"
+    state: RolloutState = "in_progress"
     old_stats: VariantStats = msgspec.field(default_factory=VariantStats)
     new_stats: VariantStats = msgspec.field(default_factory=VariantStats)
     history: list[RolloutStep] = []

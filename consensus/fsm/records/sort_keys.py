@@ -35,7 +35,7 @@ def order_key(task: Task) -> int:
 def priority_offset_of(task: Task) -> int:
     """Return the offset in ms set by a priority policy, or else the one derived from the task's priority and boost."""
     options, runtime = task.options, task.runtime
-    if options is not None and options.head_start_ms is not None:
-        return options.head_start_ms
+    if options is not None and options.priority_offset_ms is not None:
+        return options.priority_offset_ms
     own = task.priority * PRIORITY_STEP_MS
     return own if runtime is None else own + runtime.boost_ms

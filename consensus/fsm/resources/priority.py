@@ -76,7 +76,9 @@ def update_boost(store: Store, task: Task) -> None:
     runtime = task.runtime
     if runtime is None and not (task.deadline_ms or task.failures):
         return
-    boost_ms = DEFAULT_PRIORITY_POLICY.head_start_ms(priority_inputs(store, task)) - task.priority * PRIORITY_STEP_MS
+    boost_ms = (
+        DEFAULT_PRIORITY_POLICY.priority_offset_ms(priority_inputs(store, task)) - task.priority * PRIORITY_STEP_MS
+    )
     if runtime is None:
         if boost_ms:
             task.runtime = TaskRuntime(boost_ms=boost_ms)
@@ -105,7 +107,7 @@ EMPTY_RUNTIME = TaskRuntime()
 
 def effective_priority(task: Task) -> int:
     """Return the higher of the task's own priority and the priority inherited from its dependents."""
-    inherited = task.runtime.lift if task.runtime is not None else None
+    inherited = task.runtime.inherited_priority if task.runtime is not None else None
     return task.priority if inherited is None else max(task.priority, inherited)
 
 
@@ -191,7 +193,7 @@ def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
         store.leave(task)
     task.runtime = runtime = TaskRuntime() if task.runtime is None else task.runtime
     if higher:
-        runtime.lift = urgency.priority
+        runtime.inherited_priority = urgency.priority
     if longer:
         runtime.tail_ms = urgency.tail_ms
     if nearer:

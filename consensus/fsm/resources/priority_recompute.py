@@ -50,14 +50,14 @@ def _recompute(store: Store, task: Task, urgencies: list[Urgency]) -> bool:
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
     shorter = runtime.tail_ms - tail_ms >= STEP_MS
     later = bool(runtime.latest_ms) and (not latest_ms or latest_ms - runtime.latest_ms >= STEP_MS)
-    if inherited == runtime.lift and not shorter and not later:
+    if inherited == runtime.inherited_priority and not shorter and not later:
         return False
     store.tasks.touch(task.id)
     is_ready = task.state is State.READY
     if is_ready:
         store.leave(task)
     task.runtime = runtime = TaskRuntime() if task.runtime is None else task.runtime
-    runtime.lift = inherited
+    runtime.inherited_priority = inherited
     if shorter:
         runtime.tail_ms = tail_ms
     if later:

@@ -111,7 +111,7 @@ def assign_variants(store: Store, task: Task) -> None:
         if not version and not names:
             return
         task.runtime = TaskRuntime()
-    task.runtime.version, task.runtime.trials = version, tuple(sorted(names))
+    task.runtime.version, task.runtime.rollouts = version, tuple(sorted(names))
 
 
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
@@ -127,10 +127,10 @@ def _is_new(rollout: RolloutRecord, task: Task) -> bool:
 
 def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "failed", "lost"]) -> None:
     """Count an attempt's outcome in each rollout that covers it. Call this while `task.peer` is still set."""
-    uses_new = task.runtime.trials if task.runtime is not None else ()
+    uses_new = task.runtime.rollouts if task.runtime is not None else ()
     for name in sorted(store.rollouts.records):
         rollout = store.rollouts.records[name]
-        if rollout.state == "under_way" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
+        if rollout.state == "in_progress" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
             store.rollouts.touch(name)
             stats = rollout.new_stats if name in uses_new else rollout.old_stats
             _count(store, rollout, stats, task, outcome)

@@ -68,7 +68,7 @@ class TaskTimers:
 def _has_pending_deadline(task: Task) -> bool:
     if not task.deadline_ms or task.options is None or task.options.at_deadline == "nothing":
         return False
-    return task.runtime is None or not task.runtime.raised
+    return task.runtime is None or not task.runtime.escalated
 
 
 def due_seq(timers: SortedInts, now: int) -> int | None:

@@ -45,7 +45,7 @@ def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSessi
     """Return the versions that a rollout assigns to tasks but that no peer in its scope provides."""
     if rollout.kind != "handler":
         return []
-    scope = rollout.peers if rollout.state == "under_way" else ()
+    scope = rollout.peers if rollout.state == "in_progress" else ()
     available = {
         version
         for peer, session in sessions.items()

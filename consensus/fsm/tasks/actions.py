@@ -60,10 +60,10 @@ def set_priority(store: Store, command: SetPriority) -> Applied:
     if is_ready:
         store.leave(task)
     task.priority = command.priority
-    if task.options is not None and task.options.head_start_ms != command.head_start_ms:
-        task.options = replace(task.options, head_start_ms=command.head_start_ms)
-    elif task.options is None and command.head_start_ms is not None:
-        task.options = TaskOptions(head_start_ms=command.head_start_ms)
+    if task.options is not None and task.options.priority_offset_ms != command.priority_offset_ms:
+        task.options = replace(task.options, priority_offset_ms=command.priority_offset_ms)
+    elif task.options is None and command.priority_offset_ms is not None:
+        task.options = TaskOptions(priority_offset_ms=command.priority_offset_ms)
     update_boost(store, task)
     if is_ready:
         store.enter(task)

@@ -69,8 +69,8 @@ def _escalate(store: Store, task: Task) -> None:
         store.leave(task)
     task.priority = MAX_PRIORITY
     task.runtime = task.runtime if task.runtime is not None else TaskRuntime()
-    task.runtime.raised = True
+    task.runtime.escalated = True
     if is_ready:
         store.enter(task)
     store.timers.watch(task)
-    transitions.record_event(store, task, "raised")
+    transitions.record_event(store, task, "escalated")

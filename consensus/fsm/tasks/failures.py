@@ -120,7 +120,7 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
 def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
     """Return the precomputed recovery decision for a failure type, or else the default action."""
     if task.options is not None and not is_in_failure_handler(task):
-        for decision in task.options.foreseen:
+        for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
                 return PlannedRecovery(
                     failure,

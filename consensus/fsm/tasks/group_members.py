@@ -52,7 +52,7 @@ def validate_members(store: Store, tasks: Iterable[NewTask], opening: TaskId) ->
 
 def _accepts(group: GroupRecord, stage: str) -> bool:
     if stage == STAGE_OF_CHILD:
-        return group.phase in ("running", "cancelling", "undoing") and not group.compensation_task
+        return group.phase in ("running", "cancelling", "compensating") and not group.compensation_task
     return group.open and group.phase == "running" and stage != COMPENSATION_STAGE
 
 
@@ -133,9 +133,9 @@ def _count_step(store: Store, group: GroupRecord, member: GroupMember, task: Tas
         member.compensation_state = "owed"
         store.group_index.add_uncompensated(member)
     if task.state is not SUCCEEDED and group.phase == "running":
-        group.phase = "undoing"
+        group.phase = "compensating"
         group.cause = f"step {member.ref} {_ENDS[member.outcome]}" + (f": {member.error}" if member.error else "")
-        emit(store, group, "undoing")
+        emit(store, group, "compensating")
 
 
 _ENDS = {"failed": "has failed", "cancelled": "was cancelled"}
@@ -160,7 +160,7 @@ def _count_compensation(store: Store, group: GroupRecord, member: GroupMember) -
     if group.compensation_task != member.task or step is None:
         return
     if member.outcome == "succeeded":
-        settle_step(store, step, "undone")
+        settle_step(store, step, "compensated")
         group.compensated += 1
         group.compensation_task = TaskId("")
         return

@@ -154,14 +154,14 @@ def cancel_group(store: Store, command: CancelGroup) -> Applied:
     group = store.groups.records.get(command.group)
     if group is None:
         return _not_found(command.group)
-    if group.phase == "ended" and group.outcome not in ("cancelled", "undone"):
+    if group.phase == "ended" and group.outcome not in ("cancelled", "compensated"):
         return Refused("already_ended", f"group {group.id} has ended; its outcome is {group.outcome}")
     if group.phase != "running":
         return DONE
     store.groups.touch(group.id)
     group.cause = (command.reason or "cancelled")[:CAUSE_CHARS]
     if group.mode == "saga":
-        group.phase = "undoing"
+        group.phase = "compensating"
     else:
         group.phase, group.outcome = "cancelling", "cancelled"
     emit(store, group, group.phase)
@@ -211,7 +211,7 @@ def resume_saga(store: Store, command: ResumeSaga) -> Applied:
     if command.resolved:
         settle_step(store, store.members.records[compensation.compensates], "resolved")
         group.resolved += 1
-    group.phase, group.compensation_task = "undoing", TaskId("")
+    group.phase, group.compensation_task = "compensating", TaskId("")
     emit(store, group, "resumed")
     store.group_index.refresh(group)
     return DONE
@@ -251,8 +251,8 @@ def advance_one(store: Store) -> bool:
 
 def _end(store: Store, group: GroupRecord) -> None:
     store.groups.touch(group.id)
-    if group.phase == "undoing":
-        group.outcome = "undone"
+    if group.phase == "compensating":
+        group.outcome = "compensated"
     elif group.phase == "running":
         too_many_failed = exceeds_tolerance(group.failed, group.members, group.tolerance_percent)
         left = group.items - group.items_done

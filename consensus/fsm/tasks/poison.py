@@ -83,4 +83,4 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
         store.leave(task)
         task.state, task.reason = READY, ""
         store.enter(task)
-        record_event(store, task, "absolved", "several peers were lost together")
+        record_event(store, task, "unquarantined", "several peers were lost together")

@@ -111,7 +111,7 @@ def fire(store: Store, command: FireSchedule) -> Applied:
     if max(command.due_ms, command.fires_ms) > store.wall_ms:
         return Refused("too_early", f"it is {store.wall_ms}, the occasion comes at {command.fires_ms}")
     if command.fires_ms > schedule.last_ms:  # A rule change can repeat an occurrence that already fired.
-        occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.head_start_ms)
+        occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
         rejection = _apply_occurrence(store, schedule, occurrence, forced=False)
         if rejection is not None:
             return rejection
@@ -137,7 +137,7 @@ def trigger(store: Store, command: TriggerSchedule) -> Applied:
         return busy
     before = schedule.fired
     rejection = _apply_occurrence(
-        store, schedule, QueuedOccurrence(0, command.task, 0, command.head_start_ms), forced=command.forced
+        store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), forced=command.forced
     )
     if rejection is not None:
         return rejection
@@ -210,8 +210,8 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
     options = msgspec.structs.replace(
         spec.task.options or TaskOptions(),
         schedule=schedule.full_name,
-        occasion_ms=occurrence.occurrence_ms,
-        head_start_ms=occurrence.priority_offset_ms,
+        occurrence_ms=occurrence.occurrence_ms,
+        priority_offset_ms=occurrence.priority_offset_ms,
     )
     since_ms = occurrence.occurrence_ms or store.wall_ms
     task = msgspec.structs.replace(

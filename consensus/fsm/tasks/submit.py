@@ -339,7 +339,7 @@ def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone 
     for finished in plan.found.values():
         restore_tombstone(store, finished)
     revive_task(store, task, tombstone)
-    failed_dependency = _begin(store, task, False, "again")
+    failed_dependency = _begin(store, task, False, "retried")
     if failed_dependency is not None:
         _fail_at_once(store, task, failed_dependency)
     return Done([task.id])

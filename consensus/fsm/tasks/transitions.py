@@ -24,7 +24,7 @@ from quorate.scheduling.model.task import State, Task, TaskError, TimelineEvent,
 
 MAX_TIMELINE_EVENTS = 64
 DETAIL_CHARS = 200
-NEEDS_INTERVENTION = "needs_person"
+NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""

@@ -37,7 +37,7 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     timeout_ms: BarrierTimeoutMs
     """The time within which all parties must arrive. The shortest timeout of any party applies."""
     on_death: OnDeath = "break"
-    style: BarrierStyle = "again"
+    style: BarrierStyle = "cyclic"
     retention_ms: RetentionMs = DEFAULT_RETENTION_MS
     principal: Text = ""
 

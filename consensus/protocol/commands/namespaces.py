@@ -65,4 +65,4 @@ class SetPriority(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
     task: TaskId
     priority: Priority
-    head_start_ms: Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)] | None = None
+    priority_offset_ms: Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)] | None = None

@@ -69,7 +69,7 @@ class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     not_before_ms: Ms = 0
     missed: Count = 0
     problem: Problem = ""
-    head_start_ms: PriorityOffset | None = None
+    priority_offset_ms: PriorityOffset | None = None
     """The offset from the leader's priority policy, or None for the built-in policy."""
 
 
@@ -84,5 +84,5 @@ class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     task: TaskId
     forced: bool = False
     key: Key = ""
-    head_start_ms: PriorityOffset | None = None
+    priority_offset_ms: PriorityOffset | None = None
     """The offset from the accepting peer's priority policy, or None for the built-in policy."""

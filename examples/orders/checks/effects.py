@@ -122,10 +122,10 @@ def sagas_ended(books: Books) -> CheckResult:
     ends = Counter(saga.outcome for saga in books.sagas)
     for saga in books.sagas:
         expectation = books.expectations.get(saga.number)
-        due = "done" if expectation is not None and expectation.fails is None else "undone"
+        due = "done" if expectation is not None and expectation.fails is None else "compensated"
         if saga.outcome != due:
             problems.append(f"{saga.number}: its saga has ended {saga.outcome or 'not at all'}, expected {due}")
-    return check_result("sagas ended", problems, f"{ends['done']:,} done, {ends['undone']:,} undone")
+    return check_result("sagas ended", problems, f"{ends['done']:,} done, {ends['compensated']:,} undone")
 
 
 def steps_in_order(books: Books) -> CheckResult:

@@ -42,7 +42,7 @@ def summarize_event(event: Event) -> EventSummary:
     if isinstance(event, GroupEvent):
         return event.kind, event.group, 0, event.outcome or event.phase
     if isinstance(event, OccurrenceEvent):
-        return event.kind, event.schedule, event.occasion_ms, event.namespace
+        return event.kind, event.schedule, event.occurrence_ms, event.namespace
     if isinstance(event, LockEvent):
         return event.kind, event.name, event.fence, event.lease
     if isinstance(event, BarrierEvent):

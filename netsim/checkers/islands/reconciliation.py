@@ -62,7 +62,7 @@ class OfflineResultsAccounted(LivenessChecker):
                 conflicts.setdefault((conflict.island.peer, conflict.island.ended_stamp), []).append(conflict)
         for key, offline in self._uploaded.items():
             recorded = conflicts.get(key, [])
-            overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "undone")]
+            overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "compensated")]
             if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
                 raise Violation(self.name, f"what {offline.peer} did for {offline.task} counted more than once")
             if not self._accepted[key] and not recorded and offline.fence not in self._fences:
@@ -73,5 +73,5 @@ class OfflineResultsAccounted(LivenessChecker):
                 self._check(conflict)
 
     def _check(self, conflict: ConflictRecord) -> None:
-        if conflict.rule == "compensate" and conflict.outcome != "undone" and conflict.phase == "settled":
+        if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
             raise Violation(self.name, f"conflict {conflict.number} was to be undone, and ended as {conflict.outcome}")

@@ -56,7 +56,7 @@ class BreakersEnforced(LedgerChecker):
         options = event.record.options
         if event.kind == "failing" and options is not None and options.on_failure is not None:
             self._failing[event.task] = options.on_failure.handler
-        elif event.kind == "again":
+        elif event.kind == "retried":
             self._failing.pop(event.task, None)
         if event.state is not State.RUNNING:
             for probing in self._probing.values():

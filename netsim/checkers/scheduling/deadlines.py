@@ -50,7 +50,7 @@ class DeadlinesEnforced(LedgerChecker):
     def _on_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
         task, record, options = event.task, event.record, event.record.options
         assert options is not None
-        if event.kind in ("submitted", "again"):
+        if event.kind in ("submitted", "retried"):
             if options.at_deadline == "cancel" and record.deadline_ms:
                 self._live.add(task)
                 heapq.heappush(self._deadlines, (record.deadline_ms, task))

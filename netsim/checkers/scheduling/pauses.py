@@ -27,7 +27,7 @@ class PausesEnforced(LedgerChecker):
             options = event.record.options
             if event.kind == "failing" and options is not None and options.on_failure is not None:
                 self._failing[event.task] = options.on_failure.handler
-            elif event.kind == "again":
+            elif event.kind == "retried":
                 self._failing.pop(event.task, None)
             elif event.kind == "running" and self._paused:
                 self._check_grant(entry.at, event, changed)

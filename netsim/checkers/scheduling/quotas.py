@@ -43,7 +43,7 @@ class QuotasEnforced(LedgerChecker):
 
     def _on_event(self, index: int, event: TaskEvent, quota: tuple[int, int] | None) -> None:
         namespace = event.namespace
-        if event.kind in ("submitted", "again"):
+        if event.kind in ("submitted", "retried"):
             self._live[namespace] += 1
             options = event.record.options
             is_compensation = options is not None and options.stage == COMPENSATION_STAGE

@@ -137,6 +137,6 @@ class OccurrenceOnce(LedgerChecker):
 
 def _occurrence_of(event: TaskEvent) -> tuple[str, int] | None:
     options = event.record.options
-    if options is None or not options.schedule or not options.occasion_ms:
+    if options is None or not options.schedule or not options.occurrence_ms:
         return None
-    return options.schedule, options.occasion_ms
+    return options.schedule, options.occurrence_ms

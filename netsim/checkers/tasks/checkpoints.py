@@ -72,7 +72,7 @@ class CheckpointResumes(LedgerChecker):
             if attempt.task not in self._overridden:
                 self._early.append(start)
             return
-        received = attempt.saved[0].state if attempt.saved else b""
+        received = attempt.checkpoints[0].state if attempt.checkpoints else b""
         if received not in expected:
             what = f"{start.peer} begins {attempt.task} under fence {attempt.fence} from {received!r}"
             saved = " or ".join(map(repr, sorted(expected)))

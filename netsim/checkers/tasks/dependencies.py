@@ -35,7 +35,7 @@ class DependencyOrder:
                 self._submitted.add(event.task)
                 for task in event.record.after:
                     self._dependents.setdefault(task, []).append(event.record)
-            elif event.kind == "again":
+            elif event.kind == "retried":
                 self._failing.discard(event.task)
                 self._on_manual_retry(event.task)
             elif event.kind == "failing":

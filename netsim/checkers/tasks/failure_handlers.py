@@ -28,7 +28,7 @@ class FailureHandledOnce(LedgerChecker):
 
     def _on_event(self, index: int, event: TaskEvent) -> None:
         task = event.task
-        if event.kind == "again":
+        if event.kind == "retried":
             self._failing.discard(task)
         elif event.kind == "failing":
             if task in self._failing:

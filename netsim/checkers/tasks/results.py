@@ -45,7 +45,7 @@ class OneResult:
             if event.kind in ("running", "reconciled"):
                 self._running[event.task] = event.fence
                 self._ended.pop(event.task, None)  # The conflict policy may let an offline result replace the outcome.
-            elif event.kind == "again":
+            elif event.kind == "retried":
                 self._ended.pop(event.task, None)
             elif event.state in TERMINAL_STATES:
                 self._check_end(index, event)

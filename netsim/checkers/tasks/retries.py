@@ -35,7 +35,7 @@ class RetriesEnforced:
         for index, event in self._event_log.tasks:
             if event.kind in LOST:
                 self._check_lost(index, event, host)
-            elif event.kind == "again":
+            elif event.kind == "retried":
                 self._retried[event.task] = 0
                 self._failing.discard(event.task)
             elif event.kind == "failing":

@@ -82,7 +82,7 @@ class SagaModel:
     # --- Event handlers
 
     def on_group_event(self, index: int, event: GroupEvent) -> None:
-        if event.kind == "undoing":
+        if event.kind == "compensating":
             self.is_saga = True
         if not self.is_saga:
             return
@@ -131,7 +131,7 @@ class SagaModel:
         step = self.steps.get(target)
         self._require(step is not None, index, f"has a compensation {task} of {target or 'no step'}, which is no step")
         assert step is not None
-        self._require(self.phase == "undoing", index, f"undoes {target} while it is {self.phase}")
+        self._require(self.phase == "compensating", index, f"undoes {target} while it is {self.phase}")
         self._require(not self.needs_operator, index, f"undoes {target}, and the compensation before has failed")
         self._require(self.compensating is None, index, f"undoes {target} while another compensation lives")
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
@@ -152,7 +152,7 @@ class SagaModel:
         self.stuck = None
 
     def _check_end(self, index: int, event: GroupEvent) -> None:
-        self._require(event.outcome in ("done", "undone"), index, f"has ended as {event.outcome or 'nothing'}")
+        self._require(event.outcome in ("done", "compensated"), index, f"has ended as {event.outcome or 'nothing'}")
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
         self._require(not live, index, f"has ended while {live} lives")
         self._require(self.compensating is None, index, "has ended while a compensation lives")

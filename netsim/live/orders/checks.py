@@ -82,7 +82,7 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
 
 def compensations_have_conflicts(orders: OrderIndex) -> Findings:
     """Check that each compensated ledger line belongs to a conflict with that outcome."""
-    undone = {item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "undone"}
+    undone = {item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "compensated"}
     for line in orders.observed.ledger.lines:
         if line.undone:
             yield None if line.run in undone else f"{line} was compensated without a matching conflict"

@@ -8,10 +8,10 @@ from typing import Any, Literal
 
 import msgspec
 
-IslandMode = Literal["waits", "runs", "undone"]
+IslandMode = Literal["waits", "runs", "compensated"]
 """How an order behaves in a minority partition.
 
-`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `undone` executes and is compensated on
+`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `compensated` executes and is compensated on
 conflict.
 """
 
@@ -19,7 +19,7 @@ KEY_PREFIX = "order-"
 QUEUE = "sites"
 """The queue that the cluster file configures with `island: run`."""
 CHARGE, PACK, UNPACK = "orders.charge", "orders.pack", "orders.unpack"
-MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("undone", 0.35))
+MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("compensated", 0.35))
 SHORT_S, LONG_S = (0.0, 0.3), (8.0, 12.0)
 LONG_ORDER_PROBABILITY = 0.12
 """Fraction of orders that outlast a session, so that a partition causes the task to be reassigned."""

@@ -94,7 +94,9 @@ class OrderWorkload:
         if not self._recent or rng.random() >= DUPLICATE_PROBABILITY:
             return None
         order = self._recent.pop()
-        return conflicting_order(order) if order.mode == "undone" and rng.random() < KEY_REUSE_PROBABILITY else order
+        return (
+            conflicting_order(order) if order.mode == "compensated" and rng.random() < KEY_REUSE_PROBABILITY else order
+        )
 
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):

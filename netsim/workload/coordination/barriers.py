@@ -58,7 +58,7 @@ class SimBarrierClient:
             return Depart(NAMESPACE, self._name, params.party, f"{params.party} {nth} out", timeout_ms)
         return ArriveCommand(
             "barrier", NAMESPACE, self._name, params.party, f"{params.party} {nth}", self._session.name, params.parties,
-            timeout_ms, params.on_death, "double" if params.inside_s else "again",
+            timeout_ms, params.on_death, "double" if params.inside_s else "cyclic",
         )  # fmt: skip
 
     def _on_response(self, response: SimResponse) -> None:

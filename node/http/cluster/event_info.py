@@ -157,7 +157,7 @@ def _task_event(event: TaskEvent) -> TaskEventInfo:
 
 
 def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
-    occurrence = format_rfc3339(event.occasion_ms) if event.occasion_ms else None
+    occurrence = format_rfc3339(event.occurrence_ms) if event.occurrence_ms else None
     return OccurrenceEventInfo(
         event.kind, event.namespace, event.schedule, occurrence, event.count, format_hlc(event.stamp)
     )

@@ -30,7 +30,7 @@ class OccurrenceMetrics(Collector):
         for _, _, event in events:
             if type(event) is TaskEvent:
                 if event.kind == "submitted" and event.record.options is not None and event.record.options.schedule:
-                    self._counts["fired" if event.record.options.occasion_ms else "triggered"] += 1
+                    self._counts["fired" if event.record.options.occurrence_ms else "triggered"] += 1
             elif type(event) is OccurrenceEvent:
                 self._counts[event.kind] += event.count
 

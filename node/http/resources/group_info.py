@@ -172,7 +172,7 @@ def _estimated_end(group: GroupRecord, running: int, machine: MachineView) -> st
 
 
 def _render_saga(group: GroupRecord, groups: GroupQueries) -> SagaInfo:
-    pending = groups.pending_compensations(group.id) if group.phase in ("undoing", "parked") else []
+    pending = groups.pending_compensations(group.id) if group.phase in ("compensating", "parked") else []
     return SagaInfo(group.compensated, group.resolved, len(pending), _render_intervention(group, groups, pending))
 
 

@@ -165,7 +165,7 @@ def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) ->
         phase=conflict.phase,
         outcome=conflict.outcome or None,
         detail=conflict.detail,
-        by_task=conflict.awaits if conflict.phase in ("merging", "undoing") else None,
+        by_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
         since=format_hlc(conflict.since),
         settled_at=format_optional_hlc(conflict.settled_stamp),
         decided_by=conflict.by or None,

@@ -92,7 +92,7 @@ def _explain_held(task: Task, _machine: MachineView, info: ExplanationInfo) -> S
     if task.reason == "quarantined":
         summary = f"{task.peer_failures} peers died while they ran it, so it is suspected of killing them"
         return summary, f"look at it, then POST /v1/tasks/{task.id}/ready lets it run again, /cancel ends it"
-    if task.reason == "needs_person":
+    if task.reason == "needs_intervention":
         plan = info.plan
         decided = f", as {plan.strategy} decided" if plan is not None else ""
         summary = f"it waits for a person{decided}{_error_suffix(task.error)}"
@@ -211,7 +211,7 @@ def _explain_time_limits(task: Task, machine: MachineView) -> Sequence[str]:
 _AT_DEADLINE: Final = {
     "nothing": "",
     "cancel": ", and then it is cancelled",
-    "raise": ", and then it gets the highest priority",
+    "escalate": ", and then it gets the highest priority",
 }
 
 

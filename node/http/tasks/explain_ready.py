@@ -62,7 +62,7 @@ def explain_ready(task: Task, machine: MachineView, info: ReadyExplanation) -> S
         task.namespace,
         task.queue,
         task.priority,
-        task.runtime.lift if task.runtime is not None else None,
+        task.runtime.inherited_priority if task.runtime is not None else None,
         eligibility.priority_offset_ms / 1000,
         max(0, now_ms - wall_ms_of(task.ready_stamp)) / 1000,
         format_time(task.deadline_ms) if task.deadline_ms else None,

@@ -84,7 +84,7 @@ def _track_retries(service: HttpService) -> Iterator[Set[TaskId]]:
 
     def on_events(batch: Sequence[IndexedEvent]) -> None:
         events = [entry.event for entry in batch]
-        retried.update(event.task for event in events if isinstance(event, TaskEvent) and event.kind == "again")
+        retried.update(event.task for event in events if isinstance(event, TaskEvent) and event.kind == "retried")
 
     subscription = service.peer.subscribe(None, on_events)
     try:

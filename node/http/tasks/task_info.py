@@ -207,7 +207,7 @@ def render_task(task: Task, machine: MachineView) -> TaskInfo:
     if task.options is not None:
         _add_options(info, task.options)
         if task.options.schedule:
-            info.schedule, info.occasion = task.options.schedule, format_optional_time(task.options.occasion_ms)
+            info.schedule, info.occasion = task.options.schedule, format_optional_time(task.options.occurrence_ms)
         if task.options.island is not None:
             _add_island_options(info, task.options.island)
         _add_failure_handler(info, task)
@@ -253,8 +253,8 @@ def _add_island_options(info: TaskInfo, island: IslandOptions) -> None:
     info.on_conflict = island.on_conflict
     if island.merge:
         info.merge = island.merge
-    if island.undo is not None:
-        info.compensate = HandlerCallInfo(island.undo.handler, msgspec.Raw(island.undo.args))
+    if island.compensation is not None:
+        info.compensate = HandlerCallInfo(island.compensation.handler, msgspec.Raw(island.compensation.args))
 
 
 def read_timeline(task: Task) -> list[TimelineEvent]:

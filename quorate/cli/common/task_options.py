@@ -65,7 +65,7 @@ TASK_OPTIONS = (
     ),
     click.option(
         "--at-deadline",
-        type=click.Choice(["nothing", "cancel", "raise"]),
+        type=click.Choice(["nothing", "cancel", "escalate"]),
         help="What happens at the deadline. `escalate` gives the task the highest priority.",
     ),
     click.option(

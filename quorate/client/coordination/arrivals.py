@@ -22,7 +22,7 @@ from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
 
 BarrierKind = Literal["barrier", "latch"]
-BarrierStyle = Literal["again", "once", "double"]
+BarrierStyle = Literal["cyclic", "once", "double"]
 OnDeath = Literal["break", "shrink"]
 PLURALS: Mapping[BarrierKind, str] = {"barrier": "barriers", "latch": "latches"}
 TIMEOUT_S = 60.0

@@ -158,7 +158,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         *,
         party: str = "",
         timeout: float = TIMEOUT_S,
-        style: BarrierStyle = "again",
+        style: BarrierStyle = "cyclic",
         on_death: OnDeath = "break",
         ttl: float = TTL_S,
         namespace: str = DEFAULT_NAMESPACE,

@@ -87,7 +87,7 @@ class GroupInfo(msgspec.Struct, frozen=True):
 
     def failure(self) -> GroupFailedError | None:
         """None as long as it may still be done, and when it is."""
-        return GroupFailedError(self) if self.verdict in ("failed", "needs_person") else None
+        return GroupFailedError(self) if self.verdict in ("failed", "needs_intervention") else None
 
 
 class MemberInfo(msgspec.Struct, frozen=True):

@@ -65,8 +65,8 @@ class AccountInfo(msgspec.Struct, frozen=True):
 class ConflictInfo(msgspec.Struct, frozen=True):
     """A task that an island has done, and of which the cluster has something else to say.
 
-    phase: `settled`; or `waiting`, `merging`, `undoing`; or `asked`: a person has to decide, and `detail` says why.
-    outcome: `cluster`, `island`, `merged` or `undone`; None while it is open.
+    phase: `settled`; or `waiting`, `merging`, `compensating`; or `asked`: a person has to decide, and `detail` says why.
+    outcome: `cluster`, `island`, `merged` or `compensated`; None while it is open.
     """
 
     id: str

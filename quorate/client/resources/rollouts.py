@@ -58,7 +58,7 @@ class RolloutStep(msgspec.Struct, frozen=True):
 
 
 class RolloutInfo(msgspec.Struct, frozen=True):
-    """state: `under_way`, `promoted` or `rolled_back`. compared: the old, then the new. lacking: versions that tasks
+    """state: `in_progress`, `promoted` or `rolled_back`. compared: the old, then the new. lacking: versions that tasks
     get and no peer has that is to run them; those tasks wait until one does."""
 
     name: str

@@ -14,7 +14,7 @@ LIMITED = TaskOptions(total_timeout_ms=1_000)
 
 def precompute(task: NewTask, **strategies: StubStrategy) -> tuple[PrecomputedRecovery, ...]:
     (annotated,) = RecoveryPrecomputer(strategies).annotate([task], LogHarness().machine)
-    return () if annotated.options is None else annotated.options.foreseen
+    return () if annotated.options is None else annotated.options.precomputed_recovery
 
 
 def test_decision_and_strategy_name_are_stored_in_task_options() -> None:

@@ -7,16 +7,16 @@ from tests.consensus.fsm.harness import START_MS, LogHarness, new
 
 
 class ConstantPolicy:
-    def __init__(self, head_start_ms: int) -> None:
-        self._head_start_ms = head_start_ms
+    def __init__(self, priority_offset_ms: int) -> None:
+        self._priority_offset_ms = priority_offset_ms
 
-    def head_start_ms(self, _inputs: PriorityInputs) -> int:
-        return self._head_start_ms
+    def priority_offset_ms(self, _inputs: PriorityInputs) -> int:
+        return self._priority_offset_ms
 
 
 def offsets_of(log: LogHarness, offsets: PriorityOffsets) -> list[int | None]:
     tasks = offsets.annotate([new(number) for number in range(1, 101)], log.machine, START_MS)
-    return [None if task.options is None else task.options.head_start_ms for task in tasks]
+    return [None if task.options is None else task.options.priority_offset_ms for task in tasks]
 
 
 def test_policy_rollout_applies_to_its_share_until_rolled_back() -> None:

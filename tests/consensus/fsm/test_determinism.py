@@ -85,7 +85,7 @@ def test_random_traffic_covers_all_transitions_and_main_rejections() -> None:
     assert reasons >= {"not_held", "not_failed", "not_ended", "superseded"}
     assert reasons >= {"decided", "too_early", "overlaps", "conflict"}
     assert reasons >= {"group_closed", "in_saga", "not_parked", "no_bag", "stale_config", "inactive_config"}
-    assert kinds >= {"cancelling", "undoing", "ended"}
+    assert kinds >= {"cancelling", "compensating", "ended"}
     assert reasons >= {"version_mismatch", "unknown_checkpoint", "checksum"}
 
 

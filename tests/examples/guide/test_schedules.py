@@ -35,7 +35,7 @@ def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.C
     assert deadlines.run(client) == {
         "at its deadline": ("TaskCancelled", "deadline"),
         "in total": ("TaskFailed", "TotalTimeout"),
-        "raised": 100,
+        "escalated": 100,
     }
 
 

@@ -125,7 +125,7 @@ def balanced_books() -> Books:
         parcels=tuple(writer.parcels),
         answers=dict.fromkeys(("a", "b", "c"), tasks),
         sagas=tuple(
-            SagaRecord(saga_id(order.number), order.number, "undone" if order.number in OBSTACLES else "done")
+            SagaRecord(saga_id(order.number), order.number, "compensated" if order.number in OBSTACLES else "done")
             for order in ORDERS
             if is_saga(order)
         ),

@@ -116,7 +116,7 @@ def saga_parked(books: Books) -> Books:
 
 
 def saga_undone_for_nothing(books: Books) -> Books:
-    return with_saga(books, SALE.number, "undone")
+    return with_saga(books, SALE.number, "compensated")
 
 
 def sagas_forgotten(books: Books) -> Books:

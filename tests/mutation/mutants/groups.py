@@ -37,7 +37,7 @@ def compensate_in_parallel(patch: Patcher) -> None:
     def undo_all(store: Store, group: GroupRecord) -> None:
         while (owed := store.group_index.last_uncompensated(group.id)) is not None:
             undo_one(store, group)
-            group_members.settle_step(store, store.members.records[owed], "undone")
+            group_members.settle_step(store, store.members.records[owed], "compensated")
         group.compensation_task = TaskId("")
 
     patch.setattr(groups, "_compensate_one", undo_all)
@@ -49,7 +49,7 @@ def compensate_before_cancelling(patch: Patcher) -> None:
 
     def mutated(self: GroupIndex, group: GroupRecord) -> str:
         work = work_of(self, group)
-        return "undo" if work == "cancel" and group.phase == "undoing" and group.id in self.uncompensated else work
+        return "undo" if work == "cancel" and group.phase == "compensating" and group.id in self.uncompensated else work
 
     patch.setattr(GroupIndex, "next_action", mutated)
 

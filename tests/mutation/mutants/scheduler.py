@@ -304,7 +304,7 @@ def ignore_rollout_completion(patch: Patcher) -> None:
     """Keep splitting tasks by percentage after a rollout is promoted or rolled back."""
 
     def mutated(rollout: Any, task: Any, peer: str) -> str:
-        return select_variant(replace(rollout, state="under_way"), task, peer)
+        return select_variant(replace(rollout, state="in_progress"), task, peer)
 
     patch.setattr(versions, "select_variant", mutated)
     patch.setattr(rollouts, "select_variant", mutated)

@@ -128,7 +128,8 @@ def peer_dies_with_hold_on_loss_task() -> None:
     leader = cluster.leader()
     submitter = cluster.others(leader)[0]
     options = TaskOptions(
-        where=(Constraint("peer", "=", (leader,)),), foreseen=(PrecomputedRecovery("peer_lost", "hold", "careful"),)
+        where=(Constraint("peer", "=", (leader,)),),
+        precomputed_recovery=(PrecomputedRecovery("peer_lost", "hold", "careful"),),
     )
     task = replace(cluster.new_task(submitter), args=b'{"run_s":30.0,"failures":0}', options=options)
     cluster.submit(submitter, [task])
@@ -142,7 +143,7 @@ def peer_dies_with_hold_on_loss_task() -> None:
     cluster.run_until(lambda: not runs(), 20.0, "the dead peer's attempt is revoked")
     found = cluster.peer(submitter).machine.tasks[task.id]
     require(
-        found.reason == "needs_person",
+        found.reason == "needs_intervention",
         "plans_kept",
         f"expected the task to be held for intervention, but it is {found.state}",
     )

@@ -81,7 +81,7 @@ def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:
     rest = others(world, worker)
     assert world.run_until(lambda: any(workers_of(world, name).running for name in rest), 30.0)
     (attempt,) = [candidate for name in rest for candidate in workers_of(world, name).running.values()]
-    assert (attempt.task, attempt.attempt, [saved.state for saved in attempt.saved]) == (task, 2, [b"[7]"])
+    assert (attempt.task, attempt.attempt, [saved.state for saved in attempt.checkpoints]) == (task, 2, [b"[7]"])
 
 
 def test_checkpoint_with_stale_fence_is_rejected() -> None:

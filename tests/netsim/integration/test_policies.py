@@ -17,12 +17,12 @@ from tests.netsim.cluster import ReplyRecorder, has_session, running, submit, wa
 class LastFirst:
     """A last-in, first-out priority policy."""
 
-    def head_start_ms(self, facts: PriorityInputs) -> int:
+    def priority_offset_ms(self, facts: PriorityInputs) -> int:
         return 2 * (facts.now_ms % 1_000_000_000)
 
 
 class BrokenPolicy:
-    def head_start_ms(self, facts: PriorityInputs) -> int:
+    def priority_offset_ms(self, facts: PriorityInputs) -> int:
         raise RuntimeError(f"no idea about {facts.handler}")
 
 
@@ -45,7 +45,7 @@ def propose(world: World, command: Command) -> None:
 
 def priority_offsets(world: World, peer: str) -> list[int | None]:
     tasks = sorted(running(world, peer).machine.tasks.values(), key=lambda task: task.seq)
-    return [task.options.head_start_ms if task.options is not None else None for task in tasks]
+    return [task.options.priority_offset_ms if task.options is not None else None for task in tasks]
 
 
 def test_different_or_failing_priority_policies_do_not_cause_divergence() -> None:

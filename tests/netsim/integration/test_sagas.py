@@ -40,7 +40,7 @@ def is_compensated(world: World, group: TaskId) -> bool:
     for peer_id in world.ids:
         peer = world.running(peer_id)
         found = peer.machine.groups.get(group) if peer is not None else None
-        if found is None or (found.phase, found.outcome, found.compensated) != ("ended", "undone", STEPS - 1):
+        if found is None or (found.phase, found.outcome, found.compensated) != ("ended", "compensated", STEPS - 1):
             return False
     return True
 
@@ -50,7 +50,7 @@ def test_compensation_completes_after_leader_crash(seed: int) -> None:
     world = cluster(seed)
     leader = leader_id(world)
     group = submit_saga(world, others(world, leader)[0])
-    assert world.run_until(lambda: phase_at(world, leader, group) == "undoing", 20.0)
+    assert world.run_until(lambda: phase_at(world, leader, group) == "compensating", 20.0)
     world.kill(leader)
     world.run(8.0)
     world.start(leader)
@@ -61,7 +61,7 @@ def test_compensation_completes_after_leader_crash(seed: int) -> None:
 def test_compensation_resumes_after_full_restart(seed: int) -> None:
     world = cluster(seed)
     group = submit_saga(world, world.ids[0])
-    assert world.run_until(lambda: phase_at(world, leader_id(world), group) == "undoing", 20.0)
+    assert world.run_until(lambda: phase_at(world, leader_id(world), group) == "compensating", 20.0)
     for peer_id in world.ids:
         world.kill(peer_id)
     for peer_id in world.ids:

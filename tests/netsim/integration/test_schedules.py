@@ -83,7 +83,7 @@ def created_tasks(world: World, peer_id: str) -> list[Task]:
 
 
 def occurrences(world: World, peer_id: str) -> list[int]:
-    return sorted(task.options.occasion_ms for task in created_tasks(world, peer_id) if task.options is not None)
+    return sorted(task.options.occurrence_ms for task in created_tasks(world, peer_id) if task.options is not None)
 
 
 def all_up(world: World) -> bool:
@@ -253,7 +253,7 @@ def test_jitter_delays_task_and_never_starts_it_early() -> None:
     for task in created_tasks(world, leader):
         assert task.options is not None
         if task.state in (State.SUCCEEDED, State.FAILED):
-            late_ms = (task.started_stamp >> 16) - task.options.occasion_ms
+            late_ms = (task.started_stamp >> 16) - task.options.occurrence_ms
             assert 0 <= late_ms < 7_000
             waits.add(late_ms // 1000)
     assert len(waits) > 1, "all began at once: there is no jitter"

@@ -17,11 +17,11 @@ from quorate.netsim.live.orders.workload import OrderReceipt
 from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sample
 
 PLAIN = ShopOrder("o1", 100, "waits", 0.1)
-DUPLICATED = ShopOrder("o2", 250, "undone", 0.1)
+DUPLICATED = ShopOrder("o2", 250, "compensated", 0.1)
 """Submitted both to the partitioned peer `c` and through the web."""
 ISLAND_ONLY = ShopOrder("o3", 470, "runs", 0.1)
 """Submitted only to the partitioned peer."""
-REUSED_KEY = ShopOrder("o1", 101, "undone", 0.1)
+REUSED_KEY = ShopOrder("o1", 101, "compensated", 0.1)
 """Submitted to the partitioned peer under another order's key."""
 
 
@@ -57,10 +57,16 @@ def valid_evidence() -> OrderEvidence:
     }
     conflicts = [
         ObservedConflict(
-            "8", "t-o2", "ended", "settled", ObservedConflictSide("succeeded", "c", result("c-1")), "7", "undone"
+            "8", "t-o2", "ended", "settled", ObservedConflictSide("succeeded", "c", result("c-1")), "7", "compensated"
         ),
         ObservedConflict(
-            "9", "t-o1", "key_reused", "settled", ObservedConflictSide("succeeded", "c", result("c-2")), "7", "undone"
+            "9",
+            "t-o1",
+            "key_reused",
+            "settled",
+            ObservedConflictSide("succeeded", "c", result("c-2")),
+            "7",
+            "compensated",
         ),
     ]
     return OrderEvidence(

@@ -14,7 +14,7 @@ def test_arrival_is_staged_without_blocking() -> None:
     context.arrive("step", 3, timeout=5)
     context.count_down("ready", 2, party="db")
     barrier, latch = context.effects
-    assert barrier == StagedArrival("barrier", "shop", "step", context.task, 3, 5_000, "break", "again", 600_000)
+    assert barrier == StagedArrival("barrier", "shop", "step", context.task, 3, 5_000, "break", "cyclic", 600_000)
     assert isinstance(latch, StagedArrival)
     assert (latch.kind, latch.party, latch.parties, latch.style) == ("latch", "db", 2, "once")
     assert channel.requests == []

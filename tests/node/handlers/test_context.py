@@ -50,7 +50,7 @@ def test_current_raises_outside_handler_and_in_new_threads(context: Context) -> 
 
 def test_occurrence_is_set_only_for_scheduled_runs(context: Context) -> None:
     assert (context.schedule, context.occurrence) == ("", None)
-    fired = context_of("t.add", schedule="shop/report", occasion_ms=1_767_225_600_000)
+    fired = context_of("t.add", schedule="shop/report", occurrence_ms=1_767_225_600_000)
     assert (fired.schedule, fired.occurrence) == ("shop/report", datetime(2026, 1, 1, tzinfo=UTC))
     triggered = context_of("t.add", schedule="shop/report")
     assert (triggered.schedule, triggered.occurrence) == ("shop/report", None)

@@ -43,7 +43,7 @@ class ScriptedChannel:
 
 def context_with(*responses: RpcResponse, saved: tuple[SavedCheckpoint, ...] = ()) -> tuple[Context, ScriptedChannel]:
     channel = ScriptedChannel(*responses)
-    context = Context(msgspec.structs.replace(make_attempt("t.add"), saved=saved), SETTINGS)
+    context = Context(msgspec.structs.replace(make_attempt("t.add"), checkpoints=saved), SETTINGS)
     context.channel = channel
     return context, channel
 
@@ -144,13 +144,13 @@ def saved(number: int, state: bytes, checksum: bytes | None = None) -> SavedChec
 
 
 def test_checkpoint_with_bad_checksum_is_skipped_and_rejected() -> None:
-    context, channel = context_with(Done(), saved=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
+    context, channel = context_with(Done(), checkpoints=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
     assert context.restored == 1
     assert channel.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
 
 
 def test_validator_exception_does_not_reject_checkpoint() -> None:
-    context, channel = context_with(saved=(saved(1, b"1"),))
+    context, channel = context_with(checkpoints=(saved(1, b"1"),))
 
     def broken(_state: object) -> bool:
         raise ZeroDivisionError
@@ -161,7 +161,7 @@ def test_validator_exception_does_not_reject_checkpoint() -> None:
 
 
 def test_restore_returns_none_without_valid_checkpoint() -> None:
-    context, channel = context_with(Done(), Unknown(), saved=(saved(2, b"2"), saved(1, b"1")))
+    context, channel = context_with(Done(), Unknown(), checkpoints=(saved(2, b"2"), saved(1, b"1")))
     assert context.restore(check=lambda _state: False) is None
     assert context.restored is None
     assert len(channel.requests) == 2

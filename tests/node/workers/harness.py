@@ -92,9 +92,9 @@ def make_attempt(
         principal="ann",
         labels={"colour": "red"},
         trace="",
-        saved=saved,
+        checkpoints=saved,
         schedule=schedule,
-        occasion_ms=occurrence_ms,
+        occurrence_ms=occurrence_ms,
         priority=priority,
     )
 

@@ -39,7 +39,7 @@ async def test_isolated_handler_has_context_and_reuses_child() -> None:
 
 async def test_isolated_handler_sees_schedule_occurrence() -> None:
     async with pool_harness() as harness:
-        facts = value_of(await harness.run("t.facts_isolated", schedule="shop/report", occasion_ms=1_767_225_600_500))
+        facts = value_of(await harness.run("t.facts_isolated", schedule="shop/report", occurrence_ms=1_767_225_600_500))
         assert (facts["schedule"], facts["occasion"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
 
 
@@ -64,7 +64,9 @@ async def test_isolated_handler_calls_peer_through_parent() -> None:
     async with pool_harness() as harness:
         harness.pool.channel.listener = listen
         state = b'{"far":0}'
-        attempt = harness.start("t.keep_isolated", saved=(SavedCheckpoint(2, 1, 1, 0, state, checksum_of(state)),))
+        attempt = harness.start(
+            "t.keep_isolated", checkpoints=(SavedCheckpoint(2, 1, 1, 0, state, checksum_of(state)),)
+        )
         outcome = await harness.outcome(attempt)
         assert value_of(outcome) == [{"far": 0}, 41, 7, 3, "stale_fence"]
         assert isinstance(outcome, Succeeded)

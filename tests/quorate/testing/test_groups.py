@@ -49,8 +49,8 @@ def test_failed_saga_passes_step_results_to_compensations(ready: Cluster) -> Non
     handle = ready.groups.saga(
         [quorate.step(note.request("done"), compensate=compensation, ref="first"), refuse.request()]
     )
-    assert handle.wait().outcome == "undone"
-    assert [member.undo for member in handle.members() if member.ref == "first"] == ["undone"]
+    assert handle.wait().outcome == "compensated"
+    assert [member.undo for member in handle.members() if member.ref == "first"] == ["compensated"]
 
 
 def test_group_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:

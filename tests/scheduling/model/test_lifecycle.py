@@ -18,7 +18,7 @@ def test_all_states_are_reachable_and_unfinished_tasks_can_be_cancelled() -> Non
 
 def test_terminal_states_allow_only_retry_or_reconciliation() -> None:
     assert set(TRANSITIONS[State.SUCCEEDED]) == {"reconciled"}
-    assert set(TRANSITIONS[State.FAILED]) == set(TRANSITIONS[State.CANCELLED]) == {"again", "reconciled"}
+    assert set(TRANSITIONS[State.FAILED]) == set(TRANSITIONS[State.CANCELLED]) == {"retried", "reconciled"}
 
 
 def test_only_ready_or_reconciled_tasks_start_running() -> None:

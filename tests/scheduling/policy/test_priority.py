@@ -41,7 +41,7 @@ def inputs(**more: int) -> PriorityInputs:
 @given(INPUTS, INPUTS)
 def test_offset_difference_is_bounded(task: PriorityInputs, other: PriorityInputs) -> None:
     assert (
-        abs(DEFAULT_PRIORITY_POLICY.head_start_ms(task) - DEFAULT_PRIORITY_POLICY.head_start_ms(other))
+        abs(DEFAULT_PRIORITY_POLICY.priority_offset_ms(task) - DEFAULT_PRIORITY_POLICY.priority_offset_ms(other))
         <= MAX_OVERTAKE_MS
     )
 
@@ -51,7 +51,7 @@ def test_each_priority_level_adds_a_fixed_offset(task: PriorityInputs) -> None:
     if task.priority < 100:
         higher = replace(task, priority=task.priority + 1)
         assert (
-            DEFAULT_PRIORITY_POLICY.head_start_ms(higher) - DEFAULT_PRIORITY_POLICY.head_start_ms(task)
+            DEFAULT_PRIORITY_POLICY.priority_offset_ms(higher) - DEFAULT_PRIORITY_POLICY.priority_offset_ms(task)
             == PRIORITY_STEP_MS
         )
 
@@ -60,7 +60,8 @@ def test_each_priority_level_adds_a_fixed_offset(task: PriorityInputs) -> None:
 def test_earlier_deadline_never_gets_a_smaller_offset(first: int, second: int, run_ms: int) -> None:
     near, far = sorted((NOW_MS + first, NOW_MS + second))
     starts = [
-        DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(deadline_ms=deadline, run_ms=run_ms)) for deadline in (near, far)
+        DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(deadline_ms=deadline, run_ms=run_ms))
+        for deadline in (near, far)
     ]
     assert starts[0] >= starts[1] >= 0
 
@@ -81,7 +82,7 @@ def test_earlier_deadline_never_gets_a_smaller_offset(first: int, second: int, r
     ],
 )
 def test_each_input_contributes_its_documented_offset(more: dict[str, int], expected_ms: int) -> None:
-    assert DEFAULT_PRIORITY_POLICY.head_start_ms(inputs(**more)) == expected_ms
+    assert DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(**more)) == expected_ms
 
 
 def test_latest_start_uses_the_earlier_limit() -> None:
@@ -95,7 +96,7 @@ class FixedPolicy:
     def __init__(self, answer: object) -> None:
         self.answer = answer
 
-    def head_start_ms(self, _inputs: PriorityInputs) -> int:
+    def priority_offset_ms(self, _inputs: PriorityInputs) -> int:
         return self.answer  # type: ignore[return-value]  # An untyped plugin can return anything.
 
 

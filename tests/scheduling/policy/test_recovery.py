@@ -32,7 +32,7 @@ CASE = FailureContext(
     failures=st.integers(1, 40),
     most=st.none() | st.integers(0, 3),
     on=st.sampled_from(((), ("E",), ("Other",), ("Exception",))),
-    said=st.sampled_from(("", "fail", "retry")),
+    retry_override=st.sampled_from(("", "fail", "retry")),
     handler=st.booleans(),
     handling=st.booleans(),
     kind=st.sampled_from(("E", "Fail", "BadArguments")),
@@ -41,7 +41,7 @@ def test_default_recovery_retries_then_runs_failure_handler_then_fails(
     failures: int,
     most: int | None,
     on: tuple[str, ...],
-    said: str,
+    retry_override: str,
     handler: bool,
     handling: bool,
     kind: str,
@@ -51,17 +51,17 @@ def test_default_recovery_retries_then_runs_failure_handler_then_fails(
         failures=failures,
         error=TaskError(kind, ""),
         kinds=(kind, "Exception"),
-        retry_override=said,
+        retry_override=retry_override,
         retry=None if most is None else Retry(max=most, on=on, schedule=(1,)),
         has_failure_handler=handler,
         in_failure_handler=handling,
     )
-    if said == "fail":
+    if retry_override == "fail":
         retries = False
     elif handling:
         retries = failures <= FAILURE_HANDLER_RETRY.max and kind not in PERMANENT_ERRORS
     else:
-        named = said == "retry" or not on or kind in on or "Exception" in on
+        named = retry_override == "retry" or not on or kind in on or "Exception" in on
         retries = most is not None and failures <= most and named
     expected = "retry" if retries else "failure_handler" if handler and not handling else "fail"
     assert DefaultRecovery().decide(context).action == expected

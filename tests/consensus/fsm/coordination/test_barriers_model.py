@@ -114,7 +114,9 @@ steps = st.one_of(
 
 
 @settings(max_examples=150)
-@given(st.sampled_from(["break", "shrink"]), st.sampled_from(["again", "once", "double"]), st.lists(steps, max_size=40))
+@given(
+    st.sampled_from(["break", "shrink"]), st.sampled_from(["cyclic", "once", "double"]), st.lists(steps, max_size=40)
+)
 def test_barriers_match_reference_model(
     on_death: OnDeath, style: BarrierStyle, actions: list[tuple[str, str, int]]
 ) -> None:

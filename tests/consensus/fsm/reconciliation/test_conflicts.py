@@ -166,9 +166,9 @@ def test_merge_reruns_if_cluster_result_changed() -> None:
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
 def test_compensation_receives_offline_result(state: str) -> None:
-    options = with_rule("compensate", undo=UNDO)
+    options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, state)
-    new_task = outbox_task(2, key="k1", terms=with_rule("compensate", undo=Compensation("undo", UNDO.args.replace(
+    new_task = outbox_task(2, key="k1", terms=with_rule("compensate", compensation=Compensation("undo", UNDO.args.replace(
         id_of(1).encode(), id_of(2).encode()), (id_of(2),), retries=0)))  # fmt: skip
     assert upload(log, offline_result(new_task)) == ["conflict"]
     task = resolution_task(log)
@@ -176,19 +176,19 @@ def test_compensation_receives_offline_result(state: str) -> None:
     assert inputs == ISLAND
     assert name.encode() in task.args
     finish(log, task.id, SetResult(b"null"))
-    assert only_conflict(log).outcome == "undone"
+    assert only_conflict(log).outcome == "compensated"
 
 
 def test_operator_can_retry_failed_compensation() -> None:
-    options = with_rule("compensate", undo=UNDO)
+    options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, "succeeded")
     heal(log, options)
     finish(log, resolution_task(log).id, SetError(TaskError("Down", "no connection"), None))
     assert only_conflict(log).phase == "asked"
     assert "no connection" in only_conflict(log).detail
-    assert log.done(ResolveConflict(only_conflict(log).number, "undo", "ann")) == ["undoing", ""]
+    assert log.done(ResolveConflict(only_conflict(log).number, "undo", "ann")) == ["compensating", ""]
     finish(log, resolution_task(log).id, SetResult(b"null"))
-    assert (only_conflict(log).outcome, only_conflict(log).by) == ("undone", "ann")
+    assert (only_conflict(log).outcome, only_conflict(log).by) == ("compensated", "ann")
 
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
@@ -222,15 +222,15 @@ def test_impossible_resolution_is_rejected() -> None:
 
 def test_failed_offline_attempt_loses_conflict() -> None:
     for rule in ("keep_first", "keep_latest", "ask", "compensate"):
-        options = with_rule(rule, undo=UNDO)
+        options = with_rule(rule, compensation=UNDO)
         log = with_task(options, "succeeded")
         assert heal(log, options, FAILED).outcome == "cluster"
 
 
 def test_timed_out_offline_attempt_is_compensated() -> None:
-    options = with_rule("compensate", undo=UNDO)
+    options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, "succeeded")
-    assert heal(log, options, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "undoing"
+    assert heal(log, options, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "compensating"
 
 
 def test_upload_pauses_at_open_conflict_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -187,14 +187,14 @@ def test_no_rollback_when_both_versions_fail() -> None:
     log.done(rollout(50, rule=RULE))
     run(log, 10, {"1": 1})
     run(log, 30, {"1": 1, "2": 1})
-    assert log.machine.rollouts["h"].state == "under_way"
+    assert log.machine.rollouts["h"].state == "in_progress"
 
 
 def test_no_rollback_below_failure_threshold() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(50, rule=RULE))
     run(log, 60, {"2": 3})
-    assert log.machine.rollouts["h"].state == "under_way"
+    assert log.machine.rollouts["h"].state == "in_progress"
 
 
 def test_lost_attempts_count_against_version_but_requeued_ones_do_not() -> None:

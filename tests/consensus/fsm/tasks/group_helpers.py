@@ -89,12 +89,12 @@ def check_groups(machine: StateMachine) -> None:
         )
         if group.phase == "ended":
             assert not live
-            assert group.outcome != "undone" or group.id not in store.group_index.uncompensated
+            assert group.outcome != "compensated" or group.id not in store.group_index.uncompensated
         if group.mode != "saga" and group.phase == "running":
             assert not exceeds_tolerance(group.failed, group.members, group.tolerance_percent) or _was_reopened(group)
         if group.phase == "running":
             assert live or group.open or store.group_index.next_action(group)
-        if group.phase == "undoing":
+        if group.phase == "compensating":
             assert live or store.group_index.next_action(group), "a saga stands half-way"
     restored = copy_of(machine)._store.group_index
     for derived in ("keys", "members", "states", "by_end", "ended_members", "taken"):

@@ -22,7 +22,7 @@ def test_step_is_compensated_if_any_attempt_timed_out() -> None:
         group = log.machine.groups.get(group.id) or pytest.fail("the group is not there")
         while group.compensation_task:
             run(log, group.compensation_task)
-        assert (group.outcome, group.compensated) == ("undone", compensated)
+        assert (group.outcome, group.compensated) == ("compensated", compensated)
 
 
 def test_compensation_inherits_priority_and_labels() -> None:

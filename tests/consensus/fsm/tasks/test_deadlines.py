@@ -84,7 +84,7 @@ def test_housekeeping_is_due_at_deadline() -> None:
 def test_deadline_escalates_priority_without_stopping_attempt() -> None:
     log = LogHarness()
     log.open()
-    log.submit(new(1, priority=50), due(2, "raise"), due(3, "raise"), due(4, "raise", held=True))
+    log.submit(new(1, priority=50), due(2, "escalate"), due(3, "escalate"), due(4, "escalate", held=True))
     log.claim(3)
     log.wait(SOON_MS // 2)
     log.open()
@@ -92,7 +92,7 @@ def test_deadline_escalates_priority_without_stopping_attempt() -> None:
     assert [task.id for task in log.machine.ready_head(["h"], 9)] == [id_of(2), id_of(1)]
     assert (log.state(3), log.state(4), log.task(4).priority) == ("running", "held", 100)
     log.wait(60_000)
-    assert log.kinds().count("raised") == 0, "a deadline comes once"
+    assert log.kinds().count("escalated") == 0, "a deadline comes once"
     check_invariants(log.machine)
 
 
@@ -145,7 +145,7 @@ def test_wall_clock_jump_affects_deadlines_but_not_total_timeouts() -> None:
 
 TASKS = st.lists(
     st.tuples(
-        st.sampled_from(["nothing", "cancel", "raise"]),
+        st.sampled_from(["nothing", "cancel", "escalate"]),
         st.integers(0, 3_000),
         st.integers(0, 3_000),
         st.booleans(),
@@ -180,7 +180,7 @@ def test_deadlines_match_reference_model(
             if deadline and log.wall_ms >= START_MS + deadline and number not in ends:
                 if at_deadline == "cancel":
                     ends[number] = "cancelled"
-                elif at_deadline == "raise":
+                elif at_deadline == "escalate":
                     raised.add(number)
         for number, (_, _, _, held, priority) in enumerate(tasks, 1):
             assert log.state(number) == ends.get(number, "held" if held else "ready")
@@ -189,7 +189,7 @@ def test_deadlines_match_reference_model(
     check_invariants(log.machine)
 
 
-@pytest.mark.parametrize("at_deadline", ["cancel", "raise"])
+@pytest.mark.parametrize("at_deadline", ["cancel", "escalate"])
 def test_simultaneous_deadlines_are_processed_in_batches(at_deadline: str) -> None:
     log = LogHarness()
     log.submit(*[due(number, at_deadline) for number in range(1, 2_501)])
@@ -199,7 +199,7 @@ def test_simultaneous_deadlines_are_processed_in_batches(at_deadline: str) -> No
         log.entry([])
         if not log.machine.due(log.elapsed, log.wall_ms):
             break
-    kind = "cancelled" if at_deadline == "cancel" else "raised"
+    kind = "cancelled" if at_deadline == "cancel" else "escalated"
     met = [sum(event.kind == kind for event in change.events) for change in log.changes]
     assert sum(met) == 2_500
     assert max(met) <= 1_000

@@ -37,7 +37,7 @@ GOOD: tuple[FinishOp, ...] = (
     DeleteValue("default", "nowhere"),
     checkpoint(),
     CustomEvent("paid", '{"cents":5}'),
-    StagedArrival("barrier", "default", "gate", "p", 2, 9_000, "break", "again", 9_000),
+    StagedArrival("barrier", "default", "gate", "p", 2, 9_000, "break", "cyclic", 9_000),
     StagedArrival("latch", "default", "gate", "p", 2, 9_000, "shrink", "once", 9_000),
 )
 BAD: dict[str, FinishOp] = {
@@ -50,7 +50,7 @@ BAD: dict[str, FinishOp] = {
     "key_reused": StageTasks((new(60, key="taken", digest=b"other"),)),
     "unknown_dependency": StageTasks((new(61, after=(999,)),)),
     "cycle": StageTasks((new(62, after=(63,)), new(63, after=(62,)))),
-    "differs": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "again", 9_000),
+    "differs": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "cyclic", 9_000),
     "too_many_tasks": StageTasks(tuple([new(100 + n) for n in range(60)])),
 }
 WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submission", "differs": "arrival"}

@@ -80,7 +80,7 @@ def test_failure_handling_matches_reference_model(endings: list[str], *, has_han
         if ending == "by rule":
             ending = "retry" if phase == "failure" or failures <= 1 else "failure_handler"
         if ending == "hold":
-            assert (log.state(1), log.task(1).reason) == ("held", "needs_person")
+            assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
             log.done(MakeReady(id_of(1)))
             failures = 0
         is_last = ending == "failure_handler" and (phase, has_handler) != ("main", True)

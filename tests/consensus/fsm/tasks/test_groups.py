@@ -229,7 +229,7 @@ def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
     run(log, id_of(2))
     run(log, id_of(3), "Broken")
     compensated = []
-    while group.phase == "undoing":
+    while group.phase == "compensating":
         compensation = running_compensation(log, group)
         compensated.append(compensation.compensates)
         record = log.machine.tasks[compensation.task]
@@ -238,7 +238,7 @@ def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
         }
         run(log, compensation.task)
     assert compensated == [id_of(2), id_of(1)]
-    assert (group.outcome, group.compensated, group.failed) == ("undone", 2, 2)  # Step 4 fails too.
+    assert (group.outcome, group.compensated, group.failed) == ("compensated", 2, 2)  # Step 4 fails too.
     assert group.cause == "step r3 has failed: Broken: no"
     check_groups(log.machine)
 
@@ -269,7 +269,7 @@ def test_cancelled_saga_compensates_running_step() -> None:
     assert running_compensation(log, group).compensates == id_of(2)
     run(log, group.compensation_task)
     run(log, group.compensation_task)
-    assert (group.outcome, group.compensated, group.cancelled) == ("undone", 2, 2)
+    assert (group.outcome, group.compensated, group.cancelled) == ("compensated", 2, 2)
 
 
 def test_step_cancelled_between_retries_is_not_compensated() -> None:
@@ -279,7 +279,7 @@ def test_step_cancelled_between_retries_is_not_compensated() -> None:
     log.claim(1)
     log.fail(1, retry_ms=60_000)
     log.done(CancelGroup(group.id))
-    assert (group.phase, group.outcome, group.compensated) == ("ended", "undone", 0)
+    assert (group.phase, group.outcome, group.compensated) == ("ended", "compensated", 0)
 
 
 def test_step_with_lost_attempt_is_compensated() -> None:
@@ -299,7 +299,7 @@ def test_step_is_compensated_after_timeout_but_not_after_handler_error() -> None
         run(log, id_of(1), error)
         while group.compensation_task:
             run(log, group.compensation_task)
-        assert (group.outcome, group.compensated) == ("undone", compensated)
+        assert (group.outcome, group.compensated) == ("compensated", compensated)
 
 
 def test_failed_compensation_is_retried() -> None:
@@ -312,10 +312,10 @@ def test_failed_compensation_is_retried() -> None:
     log.done(Claim("a", 1, ((compensation, fence),)), "a")
     error = SetError(TaskError("GatewayDown", "later"), 10)
     log.done(Finish(compensation, log.machine.tasks[compensation].fence, (error,)))
-    assert group.phase == "undoing"
+    assert group.phase == "compensating"
     log.wait(20)
     run(log, compensation)
-    assert group.outcome == "undone"
+    assert group.outcome == "compensated"
 
 
 @pytest.mark.parametrize("resolved", [True, False])
@@ -338,7 +338,7 @@ def test_permanently_failed_compensation_waits_for_operator(resolved: bool) -> N
     log.rejected(ResumeSaga(group.id, resolved), "not_parked")
     while group.compensation_task:
         run(log, group.compensation_task)
-    assert (group.outcome, group.compensated, group.resolved) == ("undone", 1 if resolved else 2, int(resolved))
+    assert (group.outcome, group.compensated, group.resolved) == ("compensated", 1 if resolved else 2, int(resolved))
 
 
 def test_saga_cannot_be_retried() -> None:
@@ -373,7 +373,7 @@ def test_ended_saga_drops_step_results(fails: bool) -> None:
     check_groups(log.machine)
     while group.compensation_task:
         run(log, group.compensation_task)
-    assert group.outcome == ("undone" if fails else "done")
+    assert group.outcome == ("compensated" if fails else "done")
     assert all(member.result is None for member in log.machine.groups.members(group.id, 0, 9))
     check_groups(log.machine)
     log.open()

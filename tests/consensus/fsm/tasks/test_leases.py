@@ -189,7 +189,7 @@ def test_quarantine_is_lifted_when_failure_proves_correlated() -> None:
     assert log.state(1) == "held"
     log.open("b", 2)
     assert [log.state(1), log.state(2)] == ["ready", "ready"]
-    assert log.kinds() == ["absolved", "requeued", "replaced", "opened", "assessed", "returned"]
+    assert log.kinds() == ["unquarantined", "requeued", "replaced", "opened", "assessed", "returned"]
     check_invariants(log.machine)
 
 

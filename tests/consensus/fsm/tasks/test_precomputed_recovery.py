@@ -47,7 +47,7 @@ def after_failure(failure: str, action: str, *, delay_ms: int = 0) -> LogHarness
     options = TaskOptions(
         total_timeout_ms=TOTAL_MS if failure == "deadline" else 0,
         on_failure=HandlerCall("g", b"{}"),
-        foreseen=(PrecomputedRecovery(failure, action, "own", delay_ms),),  # type: ignore[arg-type]
+        precomputed_recovery=(PrecomputedRecovery(failure, action, "own", delay_ms),),  # type: ignore[arg-type]
     )
     log.submit(new(1, after=(2,) if failure == "dependency" else (), terms=options))
     INJECT[failure](log)
@@ -95,8 +95,10 @@ def test_task_submitted_after_failed_dependency_can_be_held_and_released() -> No
     log.open()
     log.submit(new(2))
     fail_dependency(log)
-    log.submit(new(1, after=(2,), terms=TaskOptions(foreseen=(PrecomputedRecovery("dependency", "hold", "own"),))))
-    assert (log.state(1), log.task(1).reason) == ("held", "needs_person")
+    log.submit(
+        new(1, after=(2,), terms=TaskOptions(precomputed_recovery=(PrecomputedRecovery("dependency", "hold", "own"),)))
+    )
+    assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
     log.done(MakeReady(id_of(1)))
     log.run(1)
     check_invariants(log.machine)

@@ -85,7 +85,7 @@ def test_occurrence_creates_task_from_template() -> None:
     driver.fire_next()
     (task,) = driver.live()
     assert (task.handler, task.args, task.namespace, task.priority) == ("h", b'{"n":1}', "shop", 3)
-    assert task.options == TaskOptions(at_deadline="cancel", schedule="shop/report", occasion_ms=START_MS + EVERY_MS)
+    assert task.options == TaskOptions(at_deadline="cancel", schedule="shop/report", occurrence_ms=START_MS + EVERY_MS)
     assert (driver.schedule.fired, driver.schedule.last_task) == (1, task.id)
 
 
@@ -165,7 +165,7 @@ def test_skip_policy_counts_skipped_occurrences() -> None:
 
 def occurrence_events(log: LogHarness) -> list[tuple[str, str, int, int]]:
     events = [event for change in log.changes for event in change.events if isinstance(event, OccurrenceEvent)]
-    return [(event.kind, f"{event.namespace}/{event.schedule}", event.occasion_ms, event.count) for event in events]
+    return [(event.kind, f"{event.namespace}/{event.schedule}", event.occurrence_ms, event.count) for event in events]
 
 
 def test_skipped_and_missed_occurrences_emit_events() -> None:
@@ -204,7 +204,7 @@ def test_queue_policy_runs_occurrences_in_order_up_to_limit() -> None:
     driver.log.cancel(1)
     (task,) = driver.live()
     assert task.options is not None
-    assert task.options.occasion_ms == START_MS + 2 * EVERY_MS
+    assert task.options.occurrence_ms == START_MS + 2 * EVERY_MS
     check_invariants(driver.log.machine)
 
 
@@ -305,7 +305,7 @@ def test_occurrence_creates_at_most_one_task_with_competing_leaders(seed: int) -
         for event in change.events:
             if isinstance(event, TaskEvent) and event.kind == "submitted":
                 options = event.record.options
-                occurrences += [options.occasion_ms] if options is not None and options.occasion_ms else []
+                occurrences += [options.occurrence_ms] if options is not None and options.occurrence_ms else []
     assert len(occurrences) > 30
     assert len(occurrences) == len(set(occurrences))
     check_invariants(driver.log.machine)

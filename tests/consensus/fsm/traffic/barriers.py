@@ -17,7 +17,7 @@ from quorate.scheduling.policy.votes import VoteRule
 
 BARRIERS = ("gate", "hall", "dock")
 PARTIES = ("p1", "p2", "p3")
-STYLES = {"gate": "again", "hall": "double", "dock": "once"}
+STYLES = {"gate": "cyclic", "hall": "double", "dock": "once"}
 
 
 def barrier_command(rng: Random, lease: str) -> Command:

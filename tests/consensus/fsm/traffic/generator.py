@@ -162,10 +162,10 @@ class Traffic:
         if rng.random() < 0.8:
             return {}
         options = TaskOptions(
-            at_deadline=rng.choice(("nothing", "cancel", "raise")),
+            at_deadline=rng.choice(("nothing", "cancel", "escalate")),
             total_timeout_ms=rng.choice((0, 700, 9_000)),
             on_failure=failures.on_failure(rng),
-            foreseen=failures.precomputed_recovery(rng),
+            precomputed_recovery=failures.precomputed_recovery(rng),
             throttle=throttle(rng),
             **requirements(rng),
         )

@@ -50,7 +50,7 @@ def _offline_result(rng: Random, machine: StateMachine, last: int, nth: int) -> 
         "h",
         b"{}",
         key=f"k{rng.randrange(40)}",
-        options=TaskOptions(island=IslandOptions(on_conflict=rng.choice(RULES), merge="h", undo=UNDO)),
+        options=TaskOptions(island=IslandOptions(on_conflict=rng.choice(RULES), merge="h", compensation=UNDO)),
     )
     return offline_result(new, *ops, peer=peer, ended=ended)
 

@@ -166,7 +166,7 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     )
     site.peer.fail(compensation["id"])
     status, data = await site.get(path)
-    assert data["verdict"] == "needs_person"
+    assert data["verdict"] == "needs_intervention"
     assert data["saga"]["parked"] == {
         "step": {"ref": "ship", "task": ship["id"]},
         "compensation": compensation["id"],
@@ -174,10 +174,10 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
         "left": [{"ref": "charge", "task": charge["id"]}],
     }
     status, data = await site.post(f"{path}/retry", {})
-    assert (status, data["phase"]) == (200, "undoing")
+    assert (status, data["phase"]) == (200, "compensating")
     site.peer.fail((await members(site, data["id"]))[-1]["id"])
     status, data = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
-    assert (status, data["phase"]) == (200, "undoing")
+    assert (status, data["phase"]) == (200, "compensating")
     *_, compensation = await members(site, data["id"])
     args = site.peer.machine.tasks[compensation["id"]].args
     assert args == b'{"refund":{"or":null,"$result":"%s","path":"id"}}' % charge["id"].encode()
@@ -187,7 +187,7 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     await site.post(f"{path}/retry", {})
     site.peer.succeed((await members(site, data["id"]))[-1]["id"])
     status, data = await site.get(path)
-    assert (data["outcome"], data["saga"]["undone"], data["saga"]["resolved"]) == ("undone", 1, 1)
+    assert (data["outcome"], data["saga"]["undone"], data["saga"]["resolved"]) == ("compensated", 1, 1)
     status, data = await site.post(f"{path}/resolve", {})
     assert status == 409
 

@@ -111,11 +111,11 @@ async def test_deadline_action_and_total_timeout_are_stored_and_returned(site: S
     payload = {
         "handler": "shop.charge",
         "deadline": "2036-01-01T00:00:00Z",
-        "at_deadline": "raise",
+        "at_deadline": "escalate",
         "total_timeout": 1.5,
     }
     status, data = await site.post("/v1/tasks", {**payload, "key": "k"})
-    assert (status, data["at_deadline"], data["total_timeout"]) == (201, "raise", 1.5)
+    assert (status, data["at_deadline"], data["total_timeout"]) == (201, "escalate", 1.5)
     assert (await site.post("/v1/tasks", {**payload, "key": "k"}))[1]["id"] == data["id"]
     for change in ({"at_deadline": "cancel"}, {"total_timeout": 2}):
         assert (await site.post("/v1/tasks", {**payload, **change, "key": "k"}))[0] == 422, "other contents"

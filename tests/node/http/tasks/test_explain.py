@@ -57,7 +57,7 @@ async def test_explains_quarantined_task(site: Site) -> None:
 async def test_explains_task_that_needs_intervention(site: Site) -> None:
     task = site.peer.put()
     record = site.peer.machine.tasks[task]
-    record.state, record.reason = record.state.HELD, "needs_person"
+    record.state, record.reason = record.state.HELD, "needs_intervention"
     record.error = TaskError("Refund", "the bank said no")
     data = await explain(site, task)
     assert "waits for a person" in data["why"]

@@ -41,7 +41,7 @@ FULL: dict[str, Any] = {
     "retry": {"max": 3, "schedule": [1, 2.5], "on": ["GatewayDown"]},
     "on_failure": {"handler": "shop.ship", "args": {"order": "o-1"}},
     "labels": {"country": "Österreich"},
-    "at_deadline": "raise",
+    "at_deadline": "escalate",
     "total_timeout": 864000.5,
     "on_dependency_failure": "run",
     "requires": {"cpu": 1.5},
