@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from quorate.client.resources.invitations import NewInvitation
+from quorate.launcher import QUORATE_COMMAND, ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
 
 IDS = ("a", "b", "c")
@@ -36,11 +37,12 @@ class BenchCluster:
         self._parent = parent
         self._module = module
         self._modules = modules
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._instrumented: dict[str, subprocess.Popen[bytes]] = {}
         self.ports: dict[str, int] = {}
 
     def __enter__(self) -> "BenchCluster":
         self.directory = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=self._parent))
+        self.processes = ProcessLauncher(self.directory)
         free = free_ports(2 * len(IDS))
         self.ports = dict(zip(IDS, free, strict=False))
         raft = dict(zip(IDS, free[len(IDS) :], strict=True))
@@ -66,22 +68,16 @@ class BenchCluster:
         self.close()
 
     def close(self) -> None:
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
+        self.processes.close()
         shutil.rmtree(self.directory)
 
     # --- processes
 
     def start(self, name: str) -> None:
-        with (self.directory / f"{name}.log").open("ab") as log:
-            instrumented = self._module is INSTRUMENTED
-            self.processes[name] = subprocess.Popen(
-                [sys.executable, "-m", *self._module, str(self.file), name],
-                stdin=subprocess.PIPE if instrumented else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if instrumented else log,
-                stderr=log,
-            )
+        command = [sys.executable, "-m", *self._module, str(self.file), name]
+        process = self.processes.start(name, command, interactive=self._module is INSTRUMENTED)
+        if self._module is INSTRUMENTED:
+            self._instrumented[name] = process
 
     def join(self, name: str, join_token: NewInvitation) -> None:
         """Start an additional peer with `quorate peer --join`."""
@@ -89,9 +85,8 @@ class BenchCluster:
         self.ports[name] = http
         identity = ["--dir", str(self.directory / name), "--id", name]
         addresses = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
-        command = [sys.executable, "-m", "quorate.cli", "peer", "--join", join_token.join, "--token", join_token.token]
-        with (self.directory / f"{name}.log").open("ab") as log:
-            self.processes[name] = subprocess.Popen([*command, *identity, *addresses], stdout=log, stderr=log)
+        command = [*QUORATE_COMMAND, "peer", "--join", join_token.join, "--token", join_token.token]
+        self.processes.start(name, [*command, *identity, *addresses])
 
     def is_voter(self, name: str) -> bool:
         """Return whether the peer reports itself as a voter."""
@@ -99,17 +94,16 @@ class BenchCluster:
 
     def kill(self, name: str) -> None:
         """Kill a peer with SIGKILL."""
-        self.processes[name].kill()
-        self.processes[name].wait()
+        self.processes.kill(name)
 
     def stop(self, name: str) -> None:
         """Stop a peer gracefully."""
-        process = self.processes[name]
-        if process.stdin is not None:
+        process = self._instrumented.get(name)
+        if process is not None and process.stdin is not None:
             process.stdin.close()
         else:
-            process.send_signal(signal.SIGTERM)
-        process.wait(STOP_TIMEOUT_S)
+            self.processes[name].send_signal(signal.SIGTERM)
+        self.processes.wait(name, STOP_TIMEOUT_S)
 
     def control(self, name: str, *arguments: object) -> dict[str, Any]:
         """Send a control command to an instrumented peer and return its reply."""
@@ -117,13 +111,13 @@ class BenchCluster:
         return self.read_reply(name)
 
     def send(self, name: str, *arguments: object) -> None:
-        stdin = self.processes[name].stdin
+        stdin = self._instrumented[name].stdin
         assert stdin is not None
         stdin.write((" ".join(map(str, arguments)) + "\n").encode())
         stdin.flush()
 
     def read_reply(self, name: str) -> dict[str, Any]:
-        stdout = self.processes[name].stdout
+        stdout = self._instrumented[name].stdout
         assert stdout is not None
         return dict(msgspec.json.decode(stdout.readline()))
 
@@ -182,7 +176,7 @@ class BenchCluster:
 
     def _diagnostics(self, name: str) -> str:
         """Return the tail of the peer's log and its cluster status."""
-        log = (self.directory / f"{name}.log").read_text("utf-8", "replace")[-LOG_TAIL_CHARS:]
+        log = self.processes.read_log(name)[-LOG_TAIL_CHARS:]
         return f"its log ends with:\n{log}\nit sees: {self.status(name)}"
 
 

@@ -29,7 +29,7 @@ class AnyLockState(NamedTuple):
 
 
 FREE = LockModelState(None, NO_FENCE)
-ANY_STATE = AnyLockState("anybody")
+ANY_STATE = AnyLockState("any")
 
 
 def step(state: LockModelState | AnyLockState, operation: HistoryOperation) -> ModelState:

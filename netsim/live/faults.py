@@ -78,8 +78,7 @@ class LiveFaultInjector:
         await self._cluster.network.links.remove_rules(self._active_rules)
         self._active_rules.clear()
         for peer in self._cluster.peers:
-            if peer in self._cluster.processes.frozen:
-                self._cluster.processes.thaw(peer)
+            self._cluster.processes.thaw(peer)
             if peer in self._limited:  # The peer may be exiting right now, so always restart it.
                 self._cluster.processes.kill(peer)
             self._report_unexpected_exit(peer)
@@ -221,10 +220,10 @@ class LiveFaultInjector:
         )
         self._down.add(peer)
         self._limited.add(peer)
-        self._cluster.processes.limit_file_size(peer, limit_bytes)
+        self._cluster.limit_file_size(peer, limit_bytes)
         code = await self._wait_for_exit(peer, fault.for_s or 0.0)
         if code is None:
-            self._cluster.processes.limit_file_size(peer, None)
+            self._cluster.limit_file_size(peer, None)
             self._down.discard(peer)
         else:
             if code != EXIT_FATAL:
@@ -265,7 +264,7 @@ class LiveFaultInjector:
         try:
             self._cluster.start(peer)
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
-            if code != EXIT_REFUSED or "damaged" not in self._cluster.log_tail(peer):
+            if code != EXIT_REFUSED or flipped.path.name not in self._cluster.log_tail(peer):
                 message = f"did not report the corruption in {where} (exit code {code}): {self._cluster.log_tail(peer)}"
                 self._run_log.record_incident(
                     Incident(self._run_log.now(), peer, "corruption_prevents_startup", message)

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import msgspec
 
+from quorate.launcher import ProcessLauncher
 from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, read_effects
 from quorate.netsim.live.cluster import convergence
 from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
 from quorate.netsim.live.cluster.managed import ManagedCluster, PeerExitedError
 from quorate.netsim.live.cluster.monitor import ClusterMonitor
-from quorate.netsim.live.cluster.processes import PeerProcesses
 from quorate.netsim.live.faults import LiveFaultInjector
 from quorate.netsim.live.lifecycle import LiveWorkload, run_with_faults
 from quorate.netsim.live.network.loopback import ChaosNetwork, LoopbackNetwork
@@ -65,7 +65,7 @@ def prepare_cluster(
     with (
         _create_network(settings.network, peers) as network,
         _run_directory(settings.keep) as directory,
-        PeerProcesses(directory) as processes,
+        ProcessLauncher(directory) as processes,
     ):
         yield ManagedCluster(directory, peers, application, processes, network, extra_config)
 
@@ -119,7 +119,7 @@ class LiveHarness:
         await convergence.wait_until_idle(self.http, key_prefix, {})
         final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
         for peer in self._cluster.peers:
-            if "Traceback" in (log := self._cluster.processes.log(peer)):
+            if "Traceback" in (log := self._cluster.processes.read_log(peer)):
                 self._record_incident(peer, f"the peer logged an exception: {log[log.index('Traceback') :][:1500]}")
         reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
         self._run_log.record_event("settled", "")

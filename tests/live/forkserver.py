@@ -11,23 +11,9 @@ import sys
 from collections.abc import Mapping
 from multiprocessing import get_context
 from pathlib import Path
-from typing import Protocol
 
 _forkserver = get_context("forkserver")
 _forkserver.set_forkserver_preload(["quorate.cli.cluster.peer", "quorate.node.system.logs", "quorate.node.process"])
-
-
-class ProcessHandle(Protocol):
-    """The subset of `subprocess.Popen` that tests use."""
-
-    @property
-    def pid(self) -> int: ...
-    @property
-    def returncode(self) -> int | None: ...
-    def poll(self) -> int | None: ...
-    def wait(self, timeout: float | None = None) -> int: ...
-    def send_signal(self, sig: int) -> None: ...
-    def kill(self) -> None: ...
 
 
 class ForkedPeer:

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterable, Mapping
@@ -11,8 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from quorate.launcher import ProcessLauncher, peer_command
 from quorate.netsim.live.network.ports import free_ports
-from tests.live.forkserver import ForkedPeer, ProcessHandle
+from tests.live.forkserver import ForkedPeer
 from tests.polling import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -34,7 +34,7 @@ class LiveCluster:
         self.http_port = dict(zip(self.ids, ports[len(peers) :], strict=True))
         self.file = directory / "cluster.yaml"
         self.write_file(more, name)
-        self.processes: dict[str, ProcessHandle] = {}
+        self.processes = ProcessLauncher(self.directory)
 
     def write_file(self, more: str, name: str = "live") -> None:
         lines = [f"cluster: {name}", "peers:"]
@@ -50,7 +50,7 @@ class LiveCluster:
         return self.file
 
     def command(self, peer: str) -> list[str]:
-        return [sys.executable, "-m", "quorate.cli", "peer", str(self.file_of(peer)), peer]
+        return peer_command(self.file_of(peer), peer)
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
         """Return an environment in which a peer can run outside the checkout."""
@@ -59,14 +59,11 @@ class LiveCluster:
     def start(self, *peers: str, env: Mapping[str, str] = {}) -> None:
         for peer in peers or self.ids:
             arguments = ["peer", str(self.file_of(peer)), peer]
-            self.processes[peer] = ForkedPeer(arguments, self.directory / f"{peer}.log", self.environment(env))
+            self.processes.adopt(peer, ForkedPeer(arguments, self.processes.log_path(peer), self.environment(env)))
 
     def start_from(self, tree: Path, peer: str) -> None:
         """Start a peer from another source tree. This needs a new interpreter instead of the fork server."""
-        with (self.directory / f"{peer}.log").open("ab") as log:
-            self.processes[peer] = subprocess.Popen(
-                self.command(peer), stdout=log, stderr=log, cwd="/", env=self.environment({"PYTHONPATH": str(tree)})
-            )
+        self.processes.start(peer, self.command(peer), cwd=Path("/"), env=self.environment({"PYTHONPATH": str(tree)}))
 
     def run(self, peer: str, *options: str, env: Mapping[str, str] = {}) -> "subprocess.CompletedProcess[str]":
         """Run a peer that is expected to exit by itself, and capture its output."""
@@ -76,25 +73,21 @@ class LiveCluster:
         )
 
     def log(self, peer: str) -> str:
-        path = self.directory / f"{peer}.log"
-        return path.read_text(errors="replace") if path.exists() else ""
+        return self.processes.read_log(peer)
 
     def signal(self, peer: str, signum: int) -> None:
         self.processes[peer].send_signal(signum)
 
     def kill(self, *peers: str) -> None:
         """Kill the peers simultaneously with SIGKILL."""
-        for peer in peers:
-            self.processes[peer].kill()
-        for peer in peers:
-            self.processes[peer].wait()
+        self.processes.kill(*peers)
 
     def stop(self) -> None:
-        self.kill(*self.processes)
+        self.processes.close()
 
     def wait_for_exit(self, peer: str, within_s: float = 30.0) -> int:
         """Wait for a peer to exit and return its exit code."""
-        return self.processes[peer].wait(within_s)
+        return self.processes.wait(peer, within_s)
 
     # --- HTTP ---
 

@@ -2,10 +2,8 @@
 
 import ast
 import gc
-import os
 import signal
 import socket
-import subprocess
 import sys
 import threading
 import weakref
@@ -27,11 +25,8 @@ class Sites:
         self.cluster = cluster
 
     def start(self, peer: str, program: str = "site") -> None:
-        with (self.cluster.directory / f"{peer}.log").open("ab") as log:
-            command = [sys.executable, "-m", f"examples.embedded.{program}", str(self.cluster.file), peer]
-            self.cluster.processes[peer] = subprocess.Popen(
-                command, stdout=log, stderr=log, cwd=ROOT, env={**os.environ}
-            )
+        command = [sys.executable, "-m", f"examples.embedded.{program}", str(self.cluster.file), peer]
+        self.cluster.processes.start(peer, command, cwd=ROOT)
 
     def evaluation_count(self, peer: str) -> int:
         return self.cluster.log(peer).count("'alarm'")

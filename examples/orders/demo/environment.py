@@ -21,7 +21,7 @@ from examples.orders.demo.submission import Acknowledged
 from examples.orders.expectations import FAILS_AT, Obstacle, obstacles
 from examples.orders.gateway.ledger import read_ledger
 from examples.orders.order import Order, stock_change
-from examples.orders.processes import Processes, gateway_command, peer_command
+from examples.orders.processes import child_environment, gateway_command
 from examples.orders.shop.attempts import AttemptReader
 from examples.orders.shop.inventory import Inventory
 from examples.orders.shop.reports import Reports
@@ -35,6 +35,7 @@ from examples.orders.shop.services import (
     SHIPPING,
 )
 from examples.orders.shop.shipping import Shipping
+from quorate.launcher import ProcessLauncher, peer_command
 from quorate.netsim.live.network.ports import free_ports
 
 READY_WITHIN_S = 60.0
@@ -44,7 +45,7 @@ POLL_INTERVAL_S = 0.1
 class DemoEnvironment:
     """The files and processes of one run of the demo."""
 
-    def __init__(self, directory: Path, members: tuple[DemoPeer, ...], processes: Processes, seed: int) -> None:
+    def __init__(self, directory: Path, members: tuple[DemoPeer, ...], processes: ProcessLauncher, seed: int) -> None:
         self.folder = directory
         self.processes = processes
         self._members = members
@@ -79,7 +80,9 @@ class DemoEnvironment:
 
     async def start_gateway(self, *, key_check: bool) -> None:
         self.processes.start(
-            "gateway", gateway_command(self._gateway_port, self._ledger, self._seed, key_check=key_check), {}
+            "gateway",
+            gateway_command(self._gateway_port, self._ledger, self._seed, key_check=key_check),
+            env=child_environment({}),
         )
         async with aiohttp.ClientSession() as session:
 
@@ -106,13 +109,17 @@ class DemoEnvironment:
             GATEWAY_VARIABLE: f"127.0.0.1:{self._gateway_port}",
             PEER_VARIABLE: peer,
         }
-        return self.processes.start(peer, peer_command(self._cluster_file, peer), environment)
+        return self.processes.start(
+            peer, peer_command(self._cluster_file, peer), env=child_environment(environment)
+        ).pid
 
     def expect_alive(self, except_for: AbstractSet[str]) -> None:
         """Raise `DemoError` with the end of its log if a process has exited unexpectedly."""
         for name, code in self.processes.exited().items():
             if name not in except_for:
-                raise DemoError(f"{name} ended by itself with exit code {code}:\n{_tail(self.processes.log(name))}")
+                raise DemoError(
+                    f"{name} ended by itself with exit code {code}:\n{_tail(self.processes.log_path(name))}"
+                )
 
     async def wait_until(self, condition: Callable[[], Coroutine[Any, Any, bool]], description: str) -> None:
         deadline = time.monotonic() + READY_WITHIN_S
@@ -127,7 +134,7 @@ class DemoEnvironment:
     def logs(self) -> dict[str, list[str]]:
         """Return the log lines of each process."""
         names = ["gateway", *(member.id for member in self._members)]
-        return {name: self.processes.log(name).read_text("utf-8", errors="replace").splitlines() for name in names}
+        return {name: self.processes.read_log(name).splitlines() for name in names}
 
     @property
     def gateway(self) -> str:

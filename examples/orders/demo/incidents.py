@@ -12,8 +12,8 @@ import msgspec
 
 from examples.orders.demo.api import ClusterApi
 from examples.orders.demo.probe import Probe
-from examples.orders.processes import Processes
 from examples.orders.shop.attempts import AttemptReader
+from quorate.launcher import ProcessLauncher
 
 MIN_INTERRUPTED_ATTEMPTS = 5
 TRIES = 3
@@ -49,7 +49,7 @@ class FaultInjector:
     def __init__(
         self,
         peers: ClusterApi,
-        processes: Processes,
+        processes: ProcessLauncher,
         probe: Probe,
         attempts: AttemptReader,
         start_peer: Callable[[str], int],
@@ -90,7 +90,7 @@ class FaultInjector:
             self._log(f"only {incident.running} attempts were running: once more")
 
     async def _kill(self, peer: str) -> Incident:
-        pid = self._processes.pid(peer)
+        pid = self._processes[peer].pid
         await self._wait_until_busy(pid)
         at_ns = time.monotonic_ns()
         at_s = at_ns / 1e9
@@ -112,7 +112,7 @@ class FaultInjector:
         return Incident("killed", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
 
     async def _freeze(self, peer: str) -> Incident:
-        pid = self._processes.pid(peer)
+        pid = self._processes[peer].pid
         await self._wait_until_busy(pid)
         at_ns = time.monotonic_ns()
         at_s = at_ns / 1e9

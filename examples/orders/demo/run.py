@@ -24,9 +24,10 @@ from examples.orders.demo.progress import Display
 from examples.orders.demo.submission import Acknowledged, Submission
 from examples.orders.expectations import Obstacle, expectation_of
 from examples.orders.order import Order
-from examples.orders.processes import Processes
+from examples.orders.processes import STOP_TIMEOUT_S
 from examples.orders.shop.attempts import AttemptReader
 from examples.orders.shop.services import ATTEMPTS
+from quorate.launcher import ProcessLauncher
 
 # The demo fails if it makes no progress for this long.
 STUCK_AFTER_S = 60.0
@@ -53,7 +54,7 @@ async def run(submissions: list[Order], directory: Path, seed: int, display: Dis
     """Run the demo in an empty directory. Raises `DemoError` if it cannot finish."""
     orders = tuple({order.number: order for order in submissions}.values())
     members = allocate_peers(directory)
-    with Processes(directory / "logs") as processes:
+    with ProcessLauncher(directory / "logs", grace_s=STOP_TIMEOUT_S) as processes:
         environment = DemoEnvironment(directory, members, processes, seed)
         opening = environment.open_shop(orders)
         await environment.start_gateway(key_check=key_check)

@@ -6,13 +6,14 @@ proxy. Clients connect to the peers directly.
 
 import asyncio
 import os
+import resource
 from collections.abc import Mapping
 from pathlib import Path
 
 import yaml
 
+from quorate.launcher import ProcessLauncher, peer_command, python_path
 from quorate.netsim.live.cluster.http_client import PeerHttpClient
-from quorate.netsim.live.cluster.processes import PeerProcesses
 from quorate.netsim.live.network.loopback import ChaosNetwork
 
 CLUSTER = "live-chaos"
@@ -37,7 +38,7 @@ class ManagedCluster:
         directory: Path,
         peers: tuple[str, ...],
         application: str,
-        processes: PeerProcesses,
+        processes: ProcessLauncher,
         network: ChaosNetwork,
         extra_config: Mapping[str, object],
     ) -> None:
@@ -69,8 +70,19 @@ class ManagedCluster:
         await self.network.close()
 
     def start(self, peer: str) -> None:
-        environment = {EFFECTS_VARIABLE: str(self.effects), PEER_VARIABLE: peer}
-        self.processes.start(peer, self._config_path(peer), environment, self.network.command_prefix(peer))
+        """Start a peer from this installation of Quorate, without the caller's `QUORATE_*` variables."""
+        env = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+        env |= {"PYTHONPATH": python_path(_package_root()), EFFECTS_VARIABLE: str(self.effects), PEER_VARIABLE: peer}
+        command = [*self.network.command_prefix(peer), *peer_command(self._config_path(peer), peer)]
+        self.processes.start(peer, command, env=env, cwd=self.directory)
+
+    def limit_file_size(self, peer: str, size_bytes: int | None) -> None:
+        """Set the peer's soft limit on file size, or remove it if `size_bytes` is None."""
+        if self.processes.exit_code(peer) is not None:
+            return
+        pid = self.processes[peer].pid
+        _, hard = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size_bytes is None else size_bytes, hard))
 
     async def wait_until_ready(self, http: PeerHttpClient, peers: tuple[str, ...], timeout_s: float) -> list[str]:
         """Wait for the peers to be ready and return those that timed out. Raises `PeerExitedError` if one exits."""
@@ -87,7 +99,7 @@ class ManagedCluster:
 
     def log_tail(self, peer: str) -> str:
         """Return the last lines of the peer's log."""
-        return "\n".join(self.processes.log(peer).splitlines()[-LOG_TAIL_LINES:])
+        return "\n".join(self.processes.read_log(peer).splitlines()[-LOG_TAIL_LINES:])
 
     def _config_path(self, peer: str) -> Path:
         return self.directory / f"{peer}.yaml"
@@ -110,3 +122,8 @@ class ManagedCluster:
             "insecure": not self.network.is_loopback,
             **self._extra_config,
         }
+
+
+def _package_root() -> Path:
+    """Return the directory that contains the `quorate` package."""
+    return next(path for path in Path(__file__).absolute().parents if (path / "quorate" / "__init__.py").is_file())

@@ -4,10 +4,10 @@ Each output line is prefixed with the peer's ID. Ctrl-C or SIGTERM stops the pee
 them. No peer outlives this process.
 """
 
+import contextlib
 import queue
 import signal
 import subprocess
-import sys
 import threading
 import time
 from pathlib import Path
@@ -20,6 +20,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 from quorate.client.sync import Client
 from quorate.errors import QuorateError
+from quorate.launcher import ProcessLauncher, peer_command
 from quorate.node.config import ClusterConfig, load
 from quorate.node.security import certs
 
@@ -38,7 +39,7 @@ class PeerSupervisor:
         self._config = config
         self._exited: queue.Queue[str] = queue.Queue(maxsize=len(config.peers))
         self._width = max(len(peer.id) for peer in config.peers)
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._processes = ProcessLauncher()
         self._starting = {peer.id for peer in config.peers}
         """Peers that have not logged their start.
 
@@ -58,18 +59,11 @@ class PeerSupervisor:
         except KeyboardInterrupt:
             return self._stop()
         finally:
-            self._kill()
+            self._processes.close()
         return ExitCode.REJECTED if any(codes) else ExitCode.SUCCESS
 
     def _start(self, peer: str, colour: str) -> None:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "quorate.cli", "peer", str(self._file), peer],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,  # Only this process receives Ctrl-C. It then stops the peers.
-        )
-        self._processes[peer] = process
+        process = self._processes.start(peer, peer_command(self._file, peer))
         threading.Thread(target=self._forward_output, args=(peer, process, colour), daemon=True).start()
 
     def _forward_output(self, peer: str, process: subprocess.Popen[bytes], colour: str) -> None:
@@ -86,7 +80,7 @@ class PeerSupervisor:
         codes: list[int] = []
         while len(codes) < len(self._processes):
             peer = self._exited.get()
-            code = self._processes[peer].returncode
+            code = self._processes.wait(peer)
             codes.append(code)
             left = len(self._processes) - len(codes)
             if not self._stopping.is_set():
@@ -102,29 +96,17 @@ class PeerSupervisor:
     def _stop(self) -> int:
         self._print("Stopping all peers. Press Ctrl-C again to kill them.")
         self._stopping.set()
-        for process in self._processes.values():
-            if process.poll() is None:
-                process.terminate()
-        until = time.monotonic() + self._config.timeouts.stop_s + KILL_AFTER_S
-        try:
-            for process in self._processes.values():
-                process.wait(max(0.0, until - time.monotonic()))
-        except (subprocess.TimeoutExpired, KeyboardInterrupt):
-            self._print("Killing the peers that did not stop in time. No acknowledged writes are lost.")
-            return ExitCode.INTERRUPTED
-        return ExitCode.SUCCESS
-
-    def _kill(self) -> None:
-        for process in self._processes.values():
-            if process.poll() is None:
-                process.kill()
-                process.wait()
+        with contextlib.suppress(KeyboardInterrupt):
+            if self._processes.terminate_all(self._config.timeouts.stop_s + KILL_AFTER_S):
+                return ExitCode.SUCCESS
+        self._print("Killing the peers that did not stop in time. No acknowledged writes are lost.")
+        return ExitCode.INTERRUPTED
 
     def _print_welcome(self) -> None:
         """Print suggested commands once the cluster has a leader."""
         endpoints = [f"{self._config.http_scheme}://{peer.http}" for peer in self._config.peers]
         leader = self._wait_for_leader(endpoints)
-        if leader is None or any(process.poll() is not None for process in self._processes.values()):
+        if leader is None or self._processes.exited():
             return
         where = f"--cluster {self._file}"
         process = self._processes.get(leader)  # None if the leader is a peer that joined later.

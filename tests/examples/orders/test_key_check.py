@@ -11,7 +11,8 @@ from examples.orders.checks.effects import money_moved_once
 from examples.orders.gateway.client import GatewayDown, request_payment
 from examples.orders.gateway.ledger import LedgerOutcome, read_ledger
 from examples.orders.order import Order
-from examples.orders.processes import Processes, gateway_command
+from examples.orders.processes import STOP_TIMEOUT_S, child_environment, gateway_command
+from quorate.launcher import ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
 from tests.examples.orders.records import balanced_books
 from tests.polling import eventually
@@ -41,8 +42,10 @@ def answers(port: int) -> bool:
 def books_after_paying(directory: Path, *, key_check: bool) -> tuple[CheckResult, Books]:
     (port,) = free_ports(1)
     ledger = directory / "ledger.ndjson"
-    with Processes(directory / "logs") as processes:
-        processes.start("gateway", gateway_command(port, ledger, seed=5, key_check=key_check), {})
+    with ProcessLauncher(directory / "logs", grace_s=STOP_TIMEOUT_S) as processes:
+        processes.start(
+            "gateway", gateway_command(port, ledger, seed=5, key_check=key_check), env=child_environment({})
+        )
         eventually(lambda: answers(port), within_s=20, what="the gateway answers")
         with ThreadPoolExecutor(32) as pool:
             list(pool.map(lambda order: pay_until_answered(f"127.0.0.1:{port}", order), ORDERS))

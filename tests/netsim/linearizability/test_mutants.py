@@ -95,15 +95,15 @@ def reverse_equivalent_operation_order(patch: pytest.MonkeyPatch) -> None:
 
 def drop_every_open_write(patch: pytest.MonkeyPatch) -> None:
     for name in ("register", "cas-register"):
-        patch_model(patch, name, needed=lambda operations: [op for op in operations if not op.is_open])
+        patch_model(patch, name, prune=lambda operations: [op for op in operations if not op.is_open])
 
 
 def treat_writes_as_read_only(patch: pytest.MonkeyPatch) -> None:
-    patch_model(patch, "register", observes=lambda _: True, decide=lambda _operations, _start: None)
+    patch_model(patch, "register", is_read_only=lambda _: True, decide=lambda _operations, _start: None)
 
 
 def treat_task_reads_as_read_only(patch: pytest.MonkeyPatch) -> None:
-    patch_model(patch, "submissions", observes=lambda operation: operation.f == submissions.LOOK)
+    patch_model(patch, "submissions", is_read_only=lambda operation: operation.f == submissions.LOOK)
 
 
 def ignore_that_chains_overlap(patch: pytest.MonkeyPatch) -> None:
@@ -126,31 +126,29 @@ def drop_unknown_dequeues(patch: pytest.MonkeyPatch) -> None:
     patch_model(
         patch,
         "queue",
-        needed=lambda operations: [
-            op for op in queues.prune(operations) if not (op.is_open and op.f == queues.DEQUEUE)
-        ],
+        prune=lambda operations: [op for op in queues.prune(operations) if not (op.is_open and op.f == queues.DEQUEUE)],
     )
 
 
 MUTANTS: dict[str, Patch] = {
     "ignore real-time order": with_altered_operations(lambda op: msgspec.structs.replace(op, call=0)),
-    "answers come at once": with_altered_operations(
+    "return at call time": with_altered_operations(
         lambda op: op if op.is_open else msgspec.structs.replace(op, ret=op.call)
     ),
-    "drop what is open": with_altered_operations(lambda op: None if op.is_open else op),
-    "take what is open for certain": with_altered_operations(
+    "drop open operations": with_altered_operations(lambda op: None if op.is_open else op),
+    "treat open operations as completed": with_altered_operations(
         lambda op: msgspec.structs.replace(op, ret=NEVER - 1 - op.call) if op.is_open else op
     ),
     "forget the state in the cache": omit_state_from_cache_key,
     "share one slot": share_one_slot,
-    "wait for the twin that is due later": reverse_equivalent_operation_order,
+    "reverse equivalent operations": reverse_equivalent_operation_order,
     "drop every open write": drop_every_open_write,
-    "take writes for observations": treat_writes_as_read_only,
-    "take a look at a task for an observation": treat_task_reads_as_read_only,
+    "treat writes as read-only": treat_writes_as_read_only,
+    "treat task reads as read-only": treat_task_reads_as_read_only,
     "ignore that chains overlap": ignore_that_chains_overlap,
     "ignore that the first value comes first": ignore_that_the_first_value_comes_first,
     "ignore the order of a queue": ignore_the_order_of_a_queue,
-    "ignore who found a queue empty": ignore_empty_dequeues,
+    "ignore empty dequeues": ignore_empty_dequeues,
     "drop unknown dequeues": drop_unknown_dequeues,
 }
 

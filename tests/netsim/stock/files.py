@@ -53,13 +53,13 @@ class MetaFile:
         self._failpoint = failpoint
         self._name = name
 
-    def getMeta(self) -> Any:  # noqa: N802 - the engine's name
+    def getMeta(self) -> Any:  # noqa: N802 - named by PySyncObj
         try:
             return its_pickle.loads(bytes(self._disk.files[self._name].data))
         except Exception:  # noqa: BLE001 - PySyncObj also ignores every error here
             return {}
 
-    def storeMeta(self, meta: Any) -> None:  # noqa: N802 - the engine's name
+    def storeMeta(self, meta: Any) -> None:  # noqa: N802 - named by PySyncObj
         replace_file(self._disk, self._failpoint, self._name, its_pickle.dumps(meta))
 
 
@@ -102,7 +102,7 @@ class SimSerializer:
         self._sent: dict[Any, int] = {}
         self._incoming: bytes | None = None
 
-    def checkSerializing(self) -> tuple[int, int | None]:  # noqa: N802 - the engine's name
+    def checkSerializing(self) -> tuple[int, int | None]:  # noqa: N802 - named by PySyncObj
         if not self._child:
             return SERIALIZER_STATE.NOT_SERIALIZING, None
         if not self._done:
@@ -125,7 +125,7 @@ class SimSerializer:
     def deserialize(self) -> Any:
         return its_pickle.loads(bytes(self._disk.files[DUMP].data))
 
-    def getTransmissionData(self, to: Any) -> tuple[bytes, bool, bool] | None:  # noqa: N802 - the engine's name
+    def getTransmissionData(self, to: Any) -> tuple[bytes, bool, bool] | None:  # noqa: N802 - named by PySyncObj
         if self._child or DUMP not in self._disk.files:
             return None
         at = self._sent.get(to, 0)
@@ -135,7 +135,7 @@ class SimSerializer:
             del self._sent[to]
         return data, at == 0, not data
 
-    def setTransmissionData(self, data: Any) -> bool:  # noqa: N802 - the engine's name
+    def setTransmissionData(self, data: Any) -> bool:  # noqa: N802 - named by PySyncObj
         if data is None:
             return False
         part, first, last = data
@@ -149,7 +149,7 @@ class SimSerializer:
             self._incoming = None
         return bool(last)
 
-    def cancelTransmisstion(self, to: Any) -> None:  # noqa: N802 - the engine's name
+    def cancelTransmisstion(self, to: Any) -> None:  # noqa: N802 - named by PySyncObj
         self._sent.pop(to, None)
 
 

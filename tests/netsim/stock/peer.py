@@ -41,7 +41,7 @@ BASE = SyncObjConf(
 Put = Callable[[int, Callable[[Any, int], None]], None]
 
 
-class _Wire(Transport):  # type: ignore[misc]  # the engine carries no types
+class _Wire(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
     ready = True
 
     def __init__(self, peer: "StockPeer") -> None:
@@ -51,14 +51,14 @@ class _Wire(Transport):  # type: ignore[misc]  # the engine carries no types
     def send(self, node: Any, message: dict[str, Any]) -> bool:
         return self._peer.send(node.id, message)
 
-    def addNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
+    def addNode(self, node: Any) -> None:  # noqa: N802 - named by PySyncObj
         """Do nothing, because the simulator opens the connections."""
 
-    def dropNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
+    def dropNode(self, node: Any) -> None:  # noqa: N802 - named by PySyncObj
         """Do nothing, because membership is fixed."""
 
 
-class _Voter(Node):  # type: ignore[misc]  # the engine carries no types
+class _Voter(Node):  # type: ignore[misc]  # PySyncObj is untyped.
     """A node with a deterministic hash, so that set order does not depend on string hashing."""
 
     def __hash__(self) -> int:

@@ -49,10 +49,10 @@ def test_violation_exits_7_and_prints_minimal_counterexample() -> None:
     result = run("-", "--model", "register", text=STALE)
     assert result.code == 7
     assert 'on key "x"' in result.out
-    assert "The shortest part that cannot be ordered, whatever the state was before:" in result.out
+    assert "Minimal counterexample, from any starting state:" in result.out
     assert "  1  lines 3-4  process 1  write 2\n  2  lines 5-6  process 2  read -> 1\n" in result.out
-    assert "The longest order that works: 1. After it the object is 2." in result.out
-    assert "Next would be 2 (read -> 1), answered at line 6." in result.out
+    assert "Longest valid order: 1. After it the object is 2." in result.out
+    assert "Operation 2 (read -> 1) must come next, because it returned at line 6." in result.out
 
 
 def test_counterexample_describes_operations_without_key() -> None:
@@ -79,12 +79,13 @@ def test_json_output_contains_counterexample() -> None:
     report = json.loads(result.out)
     assert (report["result"], report["key"], report["operations"]) == ("not linearizable", "x", 3)
     assert [
-        (operation["invoked"], operation["answered"], operation["f"]) for operation in report["part"]["operations"]
+        (operation["invoked"], operation["returned"], operation["f"])
+        for operation in report["counterexample"]["operations"]
     ] == [
         (3, 4, "write"),
         (5, 6, "read"),
     ]
-    assert report["part"]["stuck"] == 5
+    assert report["counterexample"]["stuck"] == 5
 
 
 def test_exhausted_time_budget_exits_6() -> None:

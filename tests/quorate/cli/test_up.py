@@ -59,7 +59,8 @@ def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
     peers: set[int] = set()
     try:
         eventually(lambda: "Try in another terminal" in log.read_text(), within_s=60, what="the cluster is up")
-        peers = children_of(process.pid)
+        children = children_of(process.pid)
+        peers = {pid for pid in children if b"\0peer\0" in Path(f"/proc/{pid}/cmdline").read_bytes()}
         assert len(peers) == 3
         result = quorate("--cluster", file, "submit", "builtin.echo", "hello=world", "--wait", "-o", "json")
         assert result.returncode == 0, result.stderr
@@ -73,7 +74,7 @@ def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
         assert quorate("--cluster", file, "submit", "builtin.noop", "--wait").returncode == 0
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0
-        assert not any(map(runs, peers))
+        assert not any(map(runs, children))
     finally:
         process.kill()
         process.wait()

@@ -6,18 +6,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+from quorate.launcher import ProcessLauncher
 from tests.polling import eventually
 
 PROGRAM = """
-import subprocess, sys
-from quorate.netsim.live.cluster.reaper import Guard
-with Guard() as guard:
-    children = [subprocess.Popen(["sleep", "600"], start_new_session=True) for _ in range(3)]
-    for child in children:
-        guard.watch(child.pid)
-    children[0].kill()
-    children[0].wait()
-    guard.forget(children[0].pid)
+import sys
+from quorate.launcher import ProcessLauncher
+with ProcessLauncher() as processes:
+    children = [processes.start(name, ["sleep", "600"]) for name in "abc"]
+    processes.kill("a")
     print(*[child.pid for child in children], flush=True)
     sys.stdin.read()
 """
@@ -60,8 +57,25 @@ def test_reaper_kills_running_and_stopped_children_after_sigkill() -> None:
     end(program)
 
 
-def test_reaper_kills_registered_children_on_normal_exit() -> None:
+def test_launcher_kills_children_on_normal_exit() -> None:
     program, (_, first, second) = begin()
     end(program)
     eventually(lambda: not state(first) and not state(second), within_s=10.0)
     assert program.returncode == 0
+
+
+def test_close_terminates_frozen_child_and_kills_child_that_ignores_sigterm(tmp_path: Path) -> None:
+    with ProcessLauncher(tmp_path, grace_s=1.0) as processes:
+        processes.start("frozen", ["sleep", "600"])
+        processes.freeze("frozen")
+        processes.start("stuck", ["sh", "-c", "trap '' TERM; echo ready; exec sleep 600"])
+        eventually(lambda: "ready" in processes.read_log("stuck"), 10.0)
+    assert processes.exited() == {"frozen": -signal.SIGTERM, "stuck": -signal.SIGKILL}
+
+
+def test_log_is_appended_across_restarts(tmp_path: Path) -> None:
+    with ProcessLauncher(tmp_path / "logs") as processes:
+        for word in ("first", "second"):
+            processes.start("a", ["echo", word])
+            assert processes.wait("a", 10.0) == 0
+    assert processes.read_log("a").split() == ["first", "second"]
