@@ -16,90 +16,90 @@ EVENT_TEXT = {
     "power": "{peer} loses power",
     "wipe": "{peer} gets a new, empty disk",
     "freeze": "{peer} freezes (SIGSTOP)",
-    "thaw": "{peer} goes on where it froze",
-    "refused": "{peer} refuses to start from what is on its disk",
-    "heal": "everything heals: no fault is left, every peer runs",
-    "settled": "all is settled: every request answered, every task ended, all replicas equal",
-    "truncated": "more happened than is kept of one run; from here on only violations are told",
+    "thaw": "{peer} resumes (SIGCONT)",
+    "refused": "{peer} cannot start because its disk is corrupted",
+    "heal": "all faults end and all peers are running",
+    "settled": "the cluster has settled: all requests answered, all tasks ended, all replicas equal",
+    "truncated": "the trace is truncated here; only violations follow",
 }
 """Templates for events that need only the peer's name."""
 
-ROLE_TEXT = {"leader": "becomes leader of", "candidate": "asks for votes in", "follower": "follows in"}
-OUTCOME_TEXT = {"done": "accepted", "ok": "answered", "gone": "no answer"}
+ROLE_TEXT = {"leader": "becomes leader of", "candidate": "becomes a candidate in", "follower": "becomes a follower in"}
+OUTCOME_TEXT = {"done": "accepted", "ok": "answered", "refused": "rejected", "gone": "no response"}
 """Display text for request outcomes. Other outcomes are shown unchanged."""
-RECOVERY_TEXT = {"fresh": "with an empty disk", "restarted": "from what is on its disk"}
+RECOVERY_TEXT = {"fresh": "with an empty disk", "restarted": "and recovers from disk"}
 FAULT_TEXT = {
-    "partition": "{on} cut off from {to}, both ways",
-    "partial": "{on} and {to} do not hear each other",
-    "one_way": "what {on} sends does not reach {to}",
+    "partition": "{on} partitioned from {to}",
+    "partial": "{on} and {to} cannot reach each other",
+    "one_way": "traffic from {on} to {to} is blocked",
     "drop": "connections from {on} to {to} are reset",
-    "half_open": "{to} has forgotten its connections from {on}",
-    "stall": "what {on} sends to {to} is held back",
-    "slow_link": "links between {on} and {to} take longer",
-    "stale_frames": "connections from {on} to {to} are reset; what was in them arrives late",
+    "half_open": "connections from {on} to {to} are half-open",
+    "stall": "traffic from {on} to {to} is held back",
+    "slow_link": "latency between {on} and {to} increases",
+    "stale_frames": "connections from {on} to {to} are reset, and their frames are delayed",
     "freeze": "{on} stopped (SIGSTOP)",
-    "starve": "something else hogs the processor of {on}",
+    "starve": "the CPU of {on} is overloaded",
     "kill": "{on} down (kill -9)",
-    "kill_at": "{on} is to die when it comes to {amount}",
-    "power": "power of {on} fails",
-    "power_at": "power of {on} is to fail when it comes to {amount}",
-    "torn_write": "power of {on} fails in the middle of a write",
+    "kill_at": "{on} will be killed at failpoint {amount}",
+    "power": "{on} loses power",
+    "power_at": "{on} will lose power at failpoint {amount}",
+    "torn_write": "{on} loses power in the middle of a write",
     "kill_all": "all peers are killed at once",
-    "power_all": "the whole site loses power",
+    "power_all": "all peers lose power",
     "rolling_restart": "rolling restart of {on}",
-    "kill_twice": "{on} killed, and again while it comes back",
+    "kill_twice": "{on} is killed, and killed again during recovery",
     "version": "another version is installed on {on}",
-    "transfer": "the leader is asked to hand over",
-    "member": "{on} is to be in the cluster as: {amount}",
+    "transfer": "a leadership transfer starts",
+    "member": "the role of {on} changes to {amount}",
     "overload": "a burst of submissions to {on}",
     "wipe": "the disk of {on} is lost",
-    "bit_rot": "bits rot on the disk of {on}",
-    "disk_slow": "the disk of {on} flushes more slowly",
+    "bit_rot": "bits flip on the disk of {on}",
+    "disk_slow": "the flush latency of {on} increases",
     "disk_error": "the disk of {on} fails to flush",
     "disk_full": "the disk of {on} is full",
     "clock_jump": "the wall clock of {on} jumps",
-    "clock_rate": "the clock of {on} runs at another rate",
-    "narrow": "little passes between {on} and {to}",
-    "damage": "a byte of the log of {on} changes while it is down",
+    "clock_rate": "the clock of {on} drifts",
+    "narrow": "bandwidth between {on} and {to} is limited",
+    "damage": "one byte in the log of {on} is corrupted while it is down",
 }
 """Templates by fault kind. The last two kinds occur only in live chaos tests."""
-ONE_SIDED_FAULT_TEXT = {"slow_link": "links among {on} take longer"}
+ONE_SIDED_FAULT_TEXT = {"slow_link": "latency among {on} increases"}
 """Templates for link faults that have no other side."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
-    "version": ", which knows feature levels up to {:g}",
-    "starve": ", every turn comes {:g} s late",
+    "version": " (feature levels up to {:g})",
+    "starve": ", which delays each step by {:g} s",
     "stale_frames": " by {:g} s",
     "rolling_restart": ", {:g} s each",
-    "overload": ", {:g} of them",
-    "bit_rot": ", {:g} of them",
+    "overload": " ({:g} tasks)",
+    "bit_rot": " ({:g} bits)",
     "disk_slow": " by {:g} s",
     "clock_jump": " by {:g} s",
-    "clock_rate": ", {:g} times as fast",
-    "narrow": ", {:g} bytes a second",
+    "clock_rate": " (rate {:g})",
+    "narrow": " to {:g} bytes/s",
 }
 """Suffixes for faults with a numeric amount."""
 CONTROL_TEXT = {
-    "set_schedule": "run {key} on a schedule",
-    "delete_schedule": "drop the schedule {key}",
+    "set_schedule": "set the schedule {key}",
+    "delete_schedule": "delete the schedule {key}",
     "pause_schedule": "pause the schedule {key}",
     "resume_schedule": "resume the schedule {key}",
-    "trigger": "run {key} now, beside its schedule",
-    "set_namespace": "give the namespace {key} other limits",
+    "trigger": "trigger the schedule {key}",
+    "set_namespace": "set the quotas of namespace {key}",
     "prioritize": "change the priority of {key}",
-    "group": "begin the group {key}",
+    "group": "submit the group {key}",
     "cancel_group": "cancel the group {key}",
-    "retry_group": "try the group {key} again",
+    "retry_group": "retry the group {key}",
     "close_group": "close the group {key}",
-    "add_items": "put more into the bag of {key}",
-    "resume_saga": "go on undoing the saga {key}",
-    "resolve_saga": "take the saga {key} for undone by hand",
-    "kv_put": "keep a value as {key}",
-    "kv_get": "tell the value {key}",
-    "roll_out": "try version 2 of {key}",
-    "promote": "give version 2 of {key} to all",
-    "roll_back": "take version 2 of {key} back",
-    "submit_outbox": "take in {key}, whatever it reaches",
+    "add_items": "add items to the work queue of {key}",
+    "resume_saga": "resume compensating the saga {key}",
+    "resolve_saga": "mark the failed compensation of saga {key} as resolved",
+    "kv_put": "write the key {key}",
+    "kv_get": "read the key {key}",
+    "roll_out": "roll out version 2 of {key}",
+    "promote": "promote version 2 of {key}",
+    "roll_back": "roll back version 2 of {key}",
+    "submit_outbox": "add {key} to its outbox",
 }
 """Templates for control operations. The default is the operation's name followed by its key."""
 SHORT_ID_LENGTH = 8
@@ -131,9 +131,9 @@ class EventFormatter:
             "role": self._role,
             "commit": self._commit,
             "snapshot": lambda event: f"{event.peer} saves a snapshot",
-            "installed": lambda event: f"{event.peer} installs the snapshot of another",
+            "installed": lambda event: f"{event.peer} installs a snapshot from the leader",
             "fault": lambda event: f"fault: {self.describe_fault(event.fields)}",
-            "fault_over": lambda event: f"over: {self.describe_fault(event.fields)}",
+            "fault_over": lambda event: f"fault ends: {self.describe_fault(event.fields)}",
             "invoke": self.describe_request,
             "control": self._control,
             "response": self._response,
@@ -141,8 +141,10 @@ class EventFormatter:
             "attempt_over": lambda event: (
                 f"{self.describe_task(event.fields)} on {event.peer}: its handler {_attempt_outcome(event)}"
             ),
-            "subscribe": lambda event: f"somebody follows the events of {event.peer} after {event.fields.get('after')}",
-            "client": lambda event: f"program {event.fields.get('name', '?')} {event.fields.get('action', '')}",
+            "subscribe": lambda event: (
+                f"a client subscribes to events on {event.peer} after position {event.fields.get('after')}"
+            ),
+            "client": lambda event: f"client {event.fields.get('name', '?')} {event.fields.get('action', '')}",
             "message": lambda event: f"{event.peer} → {event.fields.get('to', '?')}: {event.fields.get('what', '?')}",
             "violation": lambda event: f"VIOLATION of {event.fields.get('check', '?')}: {event.fields.get('text', '')}",
         }
@@ -160,7 +162,7 @@ class EventFormatter:
         return f"{subject}{event.kind.replace('_', ' ')}{details}"
 
     def describe_fault(self, fields: TraceFields) -> str:
-        """Describe a fault, such as "a is partitioned from b, c"."""
+        """Describe a fault, such as "a partitioned from b, c"."""
         kind, amount = str(fields.get("do", "?")), fields.get("amount")
         targets = self.targets.get(str(fields.get("n")), FaultTargets((), ()))
         on, to = (", ".join(side) or "nobody" for side in targets)
@@ -183,8 +185,8 @@ class EventFormatter:
 
     def _response(self, event: TraceEvent) -> str:
         request = self._operation(self._requests.get(str(event.fields.get("n")), event.fields))
-        verb = "gives up" if event.fields.get("outcome") == "gone" else "is told"
-        return f"the client that asked {event.peer} to {request} {verb}: {self.describe_outcome(event.fields)}"
+        verb = "times out" if event.fields.get("outcome") == "gone" else "returns"
+        return f"the request to {event.peer} to {request} {verb}: {self.describe_outcome(event.fields)}"
 
     def describe_outcome(self, fields: TraceFields) -> str:
         """Describe an outcome, such as "accepted" or "rejected (no_quorum)"."""
@@ -221,9 +223,9 @@ class EventFormatter:
 
     @staticmethod
     def _commit(event: TraceEvent) -> str:
-        return f"{event.peer} knows that all up to entry {event.fields.get('index', '?')} is committed"
+        return f"{event.peer} advances its commit index to {event.fields.get('index', '?')}"
 
 
 def _attempt_outcome(event: TraceEvent) -> str:
-    outcome = str(event.fields.get("how", "is over"))
+    outcome = str(event.fields.get("how", "ended"))
     return "was cancelled" if outcome == "cancelled" else outcome

@@ -141,7 +141,7 @@ def _spans(
 ) -> Iterable[ChartSpan]:
     """Yield the periods in which each peer was leader, candidate, down or frozen."""
     for peer in peers:
-        open_span = ChartSpan(peer, "down", 0.0, seconds, f"{peer} is off")
+        open_span = ChartSpan(peer, "down", 0.0, seconds, f"{peer} is down")
         for event in events:
             if event.peer != peer:
                 continue
@@ -215,7 +215,7 @@ def _tasks(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatt
             for item in [item for item in running if item[0] == event.peer]:
                 span = running.pop(item)
                 span.until, span.kind = event.at, "killed"
-                span.title += "; it died with the peer"
+                span.title += "; the attempt was lost with its peer"
 
 
 def _requests(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatter) -> Iterable[ChartRequest]:

@@ -49,7 +49,7 @@ def as_script_data(chart: Chart) -> str:
 def _verdict(chart: Chart) -> str:
     violation = chart.violation
     if violation is None:
-        return '<p class="verdict ok">✓ No promise was broken.</p>'
+        return '<p class="verdict ok">✓ All checks passed.</p>'
     text = html.escape(f"{violation.check}: {violation.text}")
     return f'<p class="verdict bad">✗ At {violation.at:.3f} s: {text}</p>'
 
@@ -58,6 +58,6 @@ def _summary(chart: Chart) -> str:
     """Summarize the chart in one sentence."""
     leaderships = sum(span.kind == "leader" for span in chart.spans)
     return (
-        f"{len(chart.peers)} peers: {leaderships} leaderships, "
-        f"{len(chart.faults)} faults, {len(chart.tasks)} attempts, {len(chart.requests)} requests."
+        f"{len(chart.peers)} peers, {leaderships} leader terms, {len(chart.faults)} faults, "
+        f"{len(chart.tasks)} attempts, {len(chart.requests)} requests."
     )

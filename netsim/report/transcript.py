@@ -119,7 +119,7 @@ def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> I
         request = formatter.describe(event)
         found = responses.get(str(event.fields.get("n")))
         if found is None:
-            yield _TranscriptLine(event.at, f"{request} → no answer")
+            yield _TranscriptLine(event.at, f"{request} → no response")
             continue
         until, response = found
         if any(_is_major(between) for between in events[position + 1 : until]):
@@ -149,5 +149,5 @@ def _summarize_requests(events: Sequence[TraceEvent], requests: Sequence[TraceEv
             event = next(waiting, None)
         if outcomes:
             summary = ", ".join(f"{count} {response}" for response, count in sorted(outcomes.items()))
-            yield _TranscriptLine(until, f"requests meanwhile: {summary}")
+            yield _TranscriptLine(until, f"request summary: {summary}")
             outcomes.clear()

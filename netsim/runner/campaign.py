@@ -174,7 +174,7 @@ class CampaignStats(msgspec.Struct):
     def coverage_gaps(self) -> list[str]:
         """Return the fault kinds and failpoints that no run exercised."""
         kinds = [f"fault {kind}" for kind in FAULT_KINDS if not self.faults.get(kind)]
-        return kinds + [f"point {point}" for point in sorted(ALL_FAILPOINTS) if not self.failpoints.get(point)]
+        return kinds + [f"failpoint {point}" for point in sorted(ALL_FAILPOINTS) if not self.failpoints.get(point)]
 
 
 def empty_stats() -> CampaignStats:

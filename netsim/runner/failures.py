@@ -105,9 +105,9 @@ def minimize_failure(
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / f"{name}.yaml"
     notes = (
-        f"Breaks {check}: {last_line(run.text)}",
-        f"Made smaller from {name} (seed {scenario.seed}) in {shrunk.runs} runs.",
-        f"To see it again: quorate netsim replay {file}",
+        f"Fails the check {check}: {last_line(run.text)}",
+        f"Shrunk from {name} (seed {scenario.seed}) in {shrunk.runs} runs.",
+        f"To reproduce: quorate netsim replay {file}",
     )
     file.write_text(loader.dump_scenario(minimal, notes), "utf-8")
     return MinimizedFailure(run, shrunk, file)

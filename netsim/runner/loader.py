@@ -29,11 +29,11 @@ from quorate.scheduling.model.breaker import BreakerRule
 MAX_NOTE_LENGTH = 2_000
 FLOWS = ("task", "sequence", "parallel")
 TYPE_HINTS = {
-    "array": "write a list, as in [leader]",
-    "float": "write a number",
-    "int": "write a whole number",
-    "object": "write fields, as in {rate: 20}",
-    "str": "write a word, in quotes if it looks like a number",
+    "array": "use a list, such as [leader]",
+    "float": "use a number",
+    "int": "use an integer",
+    "object": "use a mapping, such as {rate: 20}",
+    "str": "use a string, in quotes if it looks like a number",
 }
 """The hint for a type error, by expected type."""
 _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
@@ -111,11 +111,12 @@ def _to_problem(error: str, plain: Any) -> ScenarioProblem:
     message, path = matched[1], matched[2] or ""
     if unknown := _UNKNOWN.match(message):
         key = f"{path}.{unknown[1]}" if path else unknown[1]
-        return ScenarioProblem(key, "there is no such field", f"there are {join_names(_fields(plain, path))}")
+        return ScenarioProblem(key, "unknown field", f"valid fields: {join_names(_fields(plain, path))}")
     expected = _EXPECTED.search(message)
     hint = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
     if path.endswith(".type"):
-        hint = f"write one of {join_names(FLOWS)}"
+        tags = tuple(tag for tag in _TAGGED if tag not in FLOWS) if path.endswith(".params.type") else FLOWS
+        hint = f"use one of {join_names(tags)}"
     return ScenarioProblem(path, message[:1].lower() + message[1:], hint)
 
 

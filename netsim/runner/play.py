@@ -94,7 +94,7 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
     for peer in world.ids:
         world.try_start(peer)
     if not scenario.faults and not world.run_until(lambda: world.leader() is not None, LEADER_WITHIN_S):
-        raise Violation("progress", f"no leader within {LEADER_WITHIN_S:g} s of a quiet start")
+        raise Violation("progress", f"no leader was elected within {LEADER_WITHIN_S:g} s, although there are no faults")
     world.run(max(0.0, scenario.seconds - world.now))
     world.heal_everything()
     clients.stop()
@@ -102,7 +102,9 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
     while outstanding := clients.outstanding() or monitor.outstanding():
         if world.now > deadline:
             monitor.end()  # Let the responsible checker raise a specific violation first.
-            raise Violation("progress", f"not settled {SETTLE_WITHIN_S:g} s after healing: {outstanding}")
+            raise Violation(
+                "progress", f"the cluster has not settled {SETTLE_WITHIN_S:g} s after healing: {outstanding}"
+            )
         world.run(POLL_S)
     world.trace.record(world.now, "settled")
     monitor.end()

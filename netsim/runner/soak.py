@@ -58,11 +58,11 @@ def load(path: Path) -> SoakTable:
         return SoakTable()
     raw = path.read_bytes()
     if len(raw) > MAX_TABLE_BYTES:
-        raise ValueError(f"{path}: longer than {MAX_TABLE_BYTES:,} bytes, which no table of a soak is")
+        raise ValueError(f"{path}: the soak table exceeds {MAX_TABLE_BYTES:,} bytes; check that it is the right file")
     try:
         return msgspec.json.decode(raw, type=SoakTable)
     except msgspec.MsgspecError as error:
-        raise ValueError(f"{path}: {error}; move it away to begin a new table") from error
+        raise ValueError(f"{path}: invalid soak table: {error}; move it away to start a new one") from error
 
 
 def save(path: Path, state: SoakTable) -> None:

@@ -243,4 +243,4 @@ def _operations(
     return [Operation(at=at, do=do, via=via, key=key)]
 
 
-assert FAULT_RANGES.keys() == FAULT_KINDS.keys(), "every kind of fault has its small print here"
+assert FAULT_RANGES.keys() == FAULT_KINDS.keys(), "every fault kind needs an entry in FAULT_RANGES"

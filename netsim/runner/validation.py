@@ -99,10 +99,12 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
     yield from _check_range("conditions.peers", scenario.conditions.peers, 1, MAX_PEERS)
     yield from _check_range("conditions.spares", scenario.conditions.spares, 0, scenario.conditions.peers - 1)
     if len(scenario.faults) > MAX_FAULTS:
-        yield ScenarioProblem("faults", f"got {len(scenario.faults)}, expected at most {MAX_FAULTS}", "leave some out")
+        yield ScenarioProblem(
+            "faults", f"got {len(scenario.faults)}, expected at most {MAX_FAULTS}", "remove some faults"
+        )
     if len(scenario.operations) > MAX_OPERATIONS:
         yield ScenarioProblem(
-            "operations", f"got {len(scenario.operations)}, expected at most {MAX_OPERATIONS}", "leave some out"
+            "operations", f"got {len(scenario.operations)}, expected at most {MAX_OPERATIONS}", "remove some operations"
         )
     yield from _check_conditions(scenario.conditions)
     yield from _check_versions(scenario)
@@ -120,9 +122,7 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
 def _check_time(field: str, at: float, seconds: float) -> Iterator[ScenarioProblem]:
     """Reject a time outside the scenario's duration, because the event would silently never happen."""
     if not 0.0 <= at <= seconds:
-        yield ScenarioProblem(
-            field, f"got {at}", f"write a number from 0 to {seconds:g}, the `seconds` of this scenario"
-        )
+        yield ScenarioProblem(field, f"got {at}", f"use a time from 0 to {seconds:g}, the duration of this scenario")
 
 
 def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
@@ -145,8 +145,10 @@ def _check_versions(scenario: Scenario) -> Iterator[ScenarioProblem]:
     requested = {operation.do for operation in scenario.operations}
     requested |= {"roll_out"} if scenario.load is not None and "rollouts" in scenario.load.controls else set()
     if "roll_out" in requested and not any("2" in versions for versions in scenario.conditions.versions.values()):
-        hint = "give it to some, as in versions: {b: ['1', '2']}"
-        yield ScenarioProblem("conditions.versions", "version 2 of the handler is rolled out, and no peer has it", hint)
+        hint = "install it on a peer, as in versions: {b: ['1', '2']}"
+        yield ScenarioProblem(
+            "conditions.versions", "the scenario rolls out handler version 2, but no peer has it", hint
+        )
 
 
 def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
@@ -157,18 +159,16 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
         for peer in peers:
             field = f"conditions.regions.{region}"
             if peer not in names:
-                yield ScenarioProblem(field, f"got {peer!r}", f"write some of {join_names(names)}")
+                yield ScenarioProblem(field, f"got {peer!r}", f"use one of {join_names(names)}")
             if peer in region_of:
                 yield ScenarioProblem(
-                    field, f"got {peer}, which is in {region_of[peer]} already", "leave it out of one of them"
+                    field, f"peer {peer} is already in region {region_of[peer]}", "list each peer in only one region"
                 )
             region_of[peer] = region
     for name in ("resources", "versions"):
         for peer in getattr(conditions, name):
             if peer not in names:
-                yield ScenarioProblem(
-                    f"conditions.{name}.{peer}", "there is no such peer", f"write some of {join_names(names)}"
-                )
+                yield ScenarioProblem(f"conditions.{name}.{peer}", "unknown peer", f"use one of {join_names(names)}")
     regions = sorted(conditions.regions)
     for region in conditions.leader_regions:
         if region not in regions:
@@ -177,13 +177,13 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
     for pair, added in conditions.region_delay_s.items():
         field = f"conditions.region_delay_s.{pair}"
         if pair not in between:
-            hint = f"write some of {join_names(between)}" if between else _region_hint(regions)
-            yield ScenarioProblem(field, "there are no such two regions", hint)
+            hint = f"use one of {join_names(between)}" if between else _region_hint(regions)
+            yield ScenarioProblem(field, "unknown pair of regions", hint)
         yield from _check_range(field, added, 0.0, MAX_DELAY_S)
 
 
 def _region_hint(regions: list[str]) -> str:
-    return f"write some of {join_names(tuple(regions))}" if regions else "name them in `conditions.regions`"
+    return f"use one of {join_names(tuple(regions))}" if regions else "define the regions in `conditions.regions`"
 
 
 def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
@@ -197,19 +197,21 @@ def _check_load(load: Load, seconds: float) -> Iterator[ScenarioProblem]:
     for name, rate in load.controls.items():
         if name not in GENERATORS:
             yield ScenarioProblem(
-                f"load.controls.{name}", "there is no such kind", f"write some of {join_names(tuple(GENERATORS))}"
+                f"load.controls.{name}", "unknown generator", f"use one of {join_names(tuple(GENERATORS))}"
             )
         yield from _check_range(f"load.controls.{name}", rate, 0.001, MAX_RATE)
     if load.rate * seconds > MAX_OPERATIONS:
-        requested = f"got {load.rate:g} a second for {seconds:g} s"
+        requested = f"got {load.rate:g} per second for {seconds:g} s"
         yield ScenarioProblem(
-            "load.rate", f"{requested}, expected at most {MAX_OPERATIONS} operations in all", "ask for less"
+            "load.rate",
+            f"{requested}, expected at most {MAX_OPERATIONS} operations in total",
+            "lower the rate or the duration",
         )
 
 
 def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[ScenarioProblem]:
     if fault.do not in FAULT_KINDS:
-        yield ScenarioProblem(f"{path}.do", f"got {fault.do!r}", f"write one of {join_names(tuple(FAULT_KINDS))}")
+        yield ScenarioProblem(f"{path}.do", f"got {fault.do!r}", f"use one of {join_names(tuple(FAULT_KINDS))}")
     elif expected := FAULT_KINDS[fault.do].check_amount(fault.amount):
         got = "none" if fault.amount is None else repr(fault.amount)
         yield ScenarioProblem(f"{path}.amount", f"got {got}, expected {expected}", "correct the value")
@@ -223,48 +225,50 @@ def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> Iterator[Sc
                 yield ScenarioProblem(
                     f"{path}.{field}",
                     f"got {name!r}",
-                    f"write one of {join_names(peers)} or of the roles {join_names(ROLES)}",
+                    f"use a peer ({join_names(peers)}) or a role ({join_names(ROLES)})",
                 )
 
 
 def _check_unused_fields(path: str, fault: Fault) -> Iterator[ScenarioProblem]:
     kind = FAULT_KINDS[fault.do]
     if fault.to and not kind.has_other_side:
-        yield ScenarioProblem(f"{path}.to", f"{fault.do} strikes `on` and has no other side", "leave it out")
+        yield ScenarioProblem(f"{path}.to", f"{fault.do} does not use `to`", "remove the field")
     if fault.on and kind.is_cluster_wide:
-        yield ScenarioProblem(f"{path}.on", f"{fault.do} does not ask whom", "leave it out")
+        yield ScenarioProblem(f"{path}.on", f"{fault.do} does not use `on`", "remove the field")
     if fault.for_s is not None and not kind.has_duration:
-        yield ScenarioProblem(f"{path}.for_s", f"{fault.do} is over at once", "leave it out")
+        yield ScenarioProblem(f"{path}.for_s", f"{fault.do} has no duration", "remove the field")
 
 
 def _check_operation(path: str, operation: Operation, conditions: Conditions) -> Iterator[ScenarioProblem]:
     peers = peer_names(conditions.peers)
     if operation.do not in OPERATIONS:
-        yield ScenarioProblem(f"{path}.do", f"got {operation.do!r}", f"write one of {join_names(OPERATIONS)}")
+        yield ScenarioProblem(f"{path}.do", f"got {operation.do!r}", f"use one of {join_names(OPERATIONS)}")
     if operation.via not in peers and operation.via not in (ANY_PEER, *ROLES[:2]):
         yield ScenarioProblem(
-            f"{path}.via", f"got {operation.via!r}", f"write one of {join_names(peers)}, any, leader or follower"
+            f"{path}.via", f"got {operation.via!r}", f"use one of {join_names(peers)}, any, leader or follower"
         )
     if len(operation.key) > MAX_KEY_LENGTH:
         yield ScenarioProblem(f"{path}.key", f"got {len(operation.key)} characters", f"use at most {MAX_KEY_LENGTH}")
     if not operation.key and operation.do in OPERATIONS and operation.do not in KEYLESS_OPERATIONS:
-        yield ScenarioProblem(f"{path}.key", "got none", f"say what to {operation.do}, as in key: k1")
+        yield ScenarioProblem(f"{path}.key", "the key is missing", f"name the target of {operation.do}, as in key: k1")
     if operation.flow is not None:
         yield from _check_flow(f"{path}.flow", operation.flow, operation.do, conditions)
     expected = PARAMS_TYPES.get(operation.do)
     if operation.params is not None and not (expected and isinstance(operation.params, expected)):
-        got = type(operation.params).__name__.lower()
-        hint = f"write one of type {expected.__name__.lower()}" if expected else "leave it out"
-        yield ScenarioProblem(f"{path}.params", f"{operation.do} does not ask for {got}", hint)
+        got = operation.params.__struct_config__.tag
+        hint = f"use type: {expected.__struct_config__.tag}" if expected else "remove the field"
+        yield ScenarioProblem(f"{path}.params", f"{operation.do} does not accept parameters of type {got}", hint)
 
 
 def _check_flow(path: str, flow: Flow, do: str, conditions: Conditions) -> Iterator[ScenarioProblem]:
     if do != "submit":
-        yield ScenarioProblem(path, f"{do} submits nothing", "leave it out")
+        yield ScenarioProblem(path, f"{do} does not take a flow", "remove the field")
     yield from _check_parts(path, flow)
     if not all(leaf.options is None or _is_placeable(leaf.options, conditions) for leaf in leaves(flow)):
         yield ScenarioProblem(
-            path, "a task wants a region and resources that no peer has", "ask for less, or change `conditions`"
+            path,
+            "no peer satisfies a task's region and resource requirements",
+            "relax the requirements or change `conditions`",
         )
 
 
@@ -282,14 +286,14 @@ def _check_parts(path: str, flow: Flow) -> Iterator[ScenarioProblem]:
     if isinstance(flow, TaskFlow):
         return
     if not flow.parts:
-        yield ScenarioProblem(f"{path}.parts", "got no part", "give it at least one part")
+        yield ScenarioProblem(f"{path}.parts", "the list is empty", "add at least one part")
     for n, part in enumerate(flow.parts):
         yield from _check_parts(f"{path}.parts[{n}]", part)
 
 
 def _check_range(field: str, value: float, minimum: float, maximum: float) -> Iterator[ScenarioProblem]:
     if not math.isfinite(value) or not minimum <= value <= maximum:
-        yield ScenarioProblem(field, f"got {value}", f"write a number from {minimum:g} to {maximum:g}")
+        yield ScenarioProblem(field, f"got {value}", f"use a number from {minimum:g} to {maximum:g}")
 
 
 def join_names(names: tuple[str, ...]) -> str:

@@ -113,7 +113,7 @@ class SimClients:
             return f"{self.open} requests unanswered"
         unknown = sorted(self._sent_keys - self.accepted.keys() - self.rejected.keys())
         if unknown:
-            return f"{len(unknown)} submissions still without an answer, the first: {unknown[0]}"
+            return f"{len(unknown)} submissions still have an unknown outcome, including {unknown[0]}"
         return self._slow.outstanding() or self._controls.outstanding()
 
     def _resubmit(self, key: str) -> None:
@@ -161,7 +161,7 @@ class SimClients:
         elif do in CONTROL_OPERATIONS:
             self._controls.send(operation, tries, rng)
         else:
-            assert do == "wait", f"nobody knows how to ask for {do!r}"
+            assert do == "wait", f"unknown operation {do!r}"
             if operation.key in self.accepted:
                 self._slow.wait(self.accepted[operation.key], operation, rng)
 

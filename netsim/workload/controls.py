@@ -291,8 +291,12 @@ class ControlClient:
 
     def outstanding(self) -> str:
         if self.waiting_for - self._groups.keys():
-            return f"{len(self.waiting_for - self._groups.keys())} groups not taken in"
-        return "pauses, quotas, schedules, or groups to be seen to are left" if self._used and not self._done else ""
+            return f"{len(self.waiting_for - self._groups.keys())} groups have not been accepted"
+        return (
+            "the cleanup of pauses, quotas, schedules and groups has not finished"
+            if self._used and not self._done
+            else ""
+        )
 
     def _clean_up(self, schedules_at: float, quiet: int) -> None:
         leader = self._world.leader()

@@ -56,7 +56,7 @@ class SlowClients:
         SlowWaiter(self, task, operation.via, rng).connect()
 
     def outstanding(self) -> str:
-        return f"{self.waiting} still wait to be told of an end" if self.waiting else ""
+        return f"{self.waiting} clients are still waiting for a task to end" if self.waiting else ""
 
 
 class SlowSubscriber:

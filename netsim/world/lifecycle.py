@@ -59,7 +59,7 @@ class ProcessLifecycle(Timeline):
         A simulated operator replaces a corrupted disk as soon as `may_lose_disk` allows it.
         """
         host = self.hosts[peer_id]
-        assert host.peer is None, f"{peer_id} runs already"
+        assert host.peer is None, f"{peer_id} is already running"
         host.boot_id += 1
         host.failure = host.startup_error = None
         try:

@@ -241,7 +241,7 @@ class SimWorkers:
         if self.running.pop((attempt.task, attempt.fence), None) is None:
             return
         if failed:
-            self._report(attempt, "failed", Failed(TaskError("SimulatedError", "as the scenario says")))
+            self._report(attempt, "failed", Failed(TaskError("SimulatedError", "injected by scenario")))
         else:
             self._report(attempt, "succeeded", Succeeded(result_of(attempt.fence)))
 

@@ -99,11 +99,11 @@ def ended_everywhere(world: World, task: TaskId) -> Callable[[], bool]:
 def running(world: World, peer_id: str) -> Peer:
     """Return a peer, asserting that it is running."""
     peer = world.running(peer_id)
-    assert peer is not None, f"{peer_id} does not run"
+    assert peer is not None, f"{peer_id} is not running"
     return peer
 
 
 def workers_of(world: World, peer_id: str) -> SimWorkers:
     work = world.hosts[peer_id].work
-    assert isinstance(work, SimWorkers), f"{peer_id} does not run"
+    assert isinstance(work, SimWorkers), f"{peer_id} is not running"
     return work

@@ -14,8 +14,8 @@ def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
     violation = None
     killed = any(fault.do == "kill" for fault in scenario.faults)
     if killed and any(operation.do == "submit" for operation in scenario.operations):
-        violation = Violation("kept", "somebody was killed", 1.0)
-        recorder.record(1.0, "violation", check="kept", text="somebody was killed")
+        violation = Violation("kept", "a peer was killed", 1.0)
+        recorder.record(1.0, "violation", check="kept", text="a peer was killed")
     report = RunReport(
         name=scenario.name,
         seed=scenario.seed,

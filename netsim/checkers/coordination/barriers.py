@@ -58,8 +58,14 @@ class AtomicBarriers:
             ended = self._ended.get(arrival.generation, arrival.outcome)
             if arrival.outcome != ended:
                 raise Violation(
-                    self.name, f"{arrival} was told {arrival.outcome} of round {arrival.generation}, which has {ended}"
+                    self.name,
+                    (
+                        f"{arrival} received the outcome {arrival.outcome} for generation "
+                        f"{arrival.generation}, but the log has {ended}"
+                    ),
                 )
             if arrival.party and (arrival.name, arrival.party, arrival.generation) in seen:
-                raise Violation(self.name, f"{arrival} was told of round {arrival.generation} for two arrivals")
+                raise Violation(
+                    self.name, f"{arrival} was assigned generation {arrival.generation} for two different arrivals"
+                )
             seen.add((arrival.name, arrival.party, arrival.generation))

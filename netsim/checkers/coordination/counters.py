@@ -24,9 +24,15 @@ class IdempotentIncrements:
         for increment in self._increments:
             numbers = sorted(set(increment.numbers))
             if len(numbers) > 1:
-                raise Violation(self.name, f"wish {increment.key} to count {increment.counter} was told {numbers}")
+                raise Violation(
+                    self.name,
+                    (f"increment {increment.key} of counter {increment.counter} returned different values: {numbers}"),
+                )
             returned.setdefault(increment.counter, []).extend(numbers)
         for counter, numbers in returned.items():
             if sorted(numbers) != list(range(1, len(numbers) + 1)):
-                text = f"{len(numbers)} wishes to count {counter} were told numbers up to {max(numbers)}"
+                text = (
+                    f"{len(numbers)} increments of counter {counter} returned non-consecutive values up to "
+                    f"{max(numbers)}"
+                )
                 raise Violation(self.name, text)

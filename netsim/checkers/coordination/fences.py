@@ -46,11 +46,13 @@ class FencedWrites:
 
     def _check(self, write: FencedWrite) -> None:
         grant, last = self._grant_numbers.get((write.address, write.request), 0), self._last.get(write.address, 0)
-        what = f"what {write.address[0]} {write.address[2]!r} guards"
+        what = f"the resource protected by {write.address[0]} {write.address[2]!r}"
         if write.accepted and grant < last:
-            raise Violation(self.name, f"a stale write under fence {write.fence} was accepted by {what}")
+            raise Violation(self.name, f"a write with the stale fence {write.fence} was accepted by {what}")
         if not write.accepted and grant > last:
-            raise Violation(self.name, f"the holder was refused by {what}: its fence {write.fence} is an old one")
+            raise Violation(
+                self.name, f"{what} rejected the current holder, because its fence {write.fence} is too low"
+            )
         if write.accepted:
             self._last[write.address] = grant
 

@@ -40,7 +40,9 @@ class MutualExclusion:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
                 is_valid = self._record.sessions.get(event.session)
                 if is_valid is not None and is_valid():
-                    raise Violation(self.name, f"entry {index} ended session {event.session} while it was trusted")
+                    raise Violation(
+                        self.name, f"entry {index} expired session {event.session} while its client considered it valid"
+                    )
 
     def _check(self, index: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
         acquisitions = self._record.acquisitions
@@ -59,7 +61,7 @@ class MutualExclusion:
         if sum(acquisition.weight for acquisition in others) + granted.weight > granted.limit:
             holders = ", ".join(acquisition.session for acquisition in others)
             raise Violation(
-                self.name, f"entry {index} gives {granted} to {event.lease}, and {holders} still trust to hold it"
+                self.name, f"entry {index} grants {granted} to {event.lease}, but it is still in use by {holders}"
             )
 
     def end(self) -> None:
@@ -80,7 +82,8 @@ class AtomicAcquire:
             self._checked += 1
             if len(fences) != len(acquisition.names) or not all(fences):
                 raise Violation(
-                    self.name, f"{acquisition.session} was told that it holds {acquisition}, with fences {fences}"
+                    self.name,
+                    (f"{acquisition.session} acquired {acquisition}, but its fences are incomplete: {fences}"),
                 )
 
     def end(self) -> None:
@@ -108,10 +111,13 @@ class OneElected:
                 continue
             what = f"{event.primitive} {event.name!r}"
             if leader is not None:
-                raise Violation(self.name, f"entry {index} gives {what} to {event.lease} while {leader.lease} has it")
+                raise Violation(
+                    self.name, f"entry {index} grants {what} to {event.lease} while {leader.lease} holds it"
+                )
             if event.fence <= self._fences.get(address, 0):
                 raise Violation(
-                    self.name, f"entry {index} gives {what} to {event.lease} under fence {event.fence}, an old one"
+                    self.name,
+                    (f"entry {index} grants {what} to {event.lease} with fence {event.fence}, which did not increase"),
                 )
             self._leaders[address], self._fences[address] = event, event.fence
 

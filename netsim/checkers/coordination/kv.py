@@ -39,4 +39,4 @@ class KvLinearizable:
                 if verdict.counterexample
                 else ""
             )
-            raise Violation(self.name, f"what clients were told of value {verdict.key!r} is {verdict.result}: {part}")
+            raise Violation(self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {part}")

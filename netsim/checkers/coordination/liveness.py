@@ -19,14 +19,14 @@ class WaitersServed(LivenessChecker):
     def outstanding(self) -> str:
         for acquisition in self._record.acquisitions.values():
             if not acquisition.is_finished:
-                return f"{acquisition.session} still waits for {acquisition}, or holds it"
+                return f"{acquisition.session} is still waiting for or holding {acquisition}"
         for arrival in self._record.arrivals:
             if not arrival.is_finished:
-                return f"{arrival} still waits for the others"
+                return f"{arrival} is still waiting for the other parties"
         for ballot in self._record.ballots:
             if not ballot.is_finished:
-                return f"{ballot} still waits for the decision"
+                return f"{ballot} is still waiting for the outcome"
         for increment in self._record.increments:
             if increment.open:
-                return f"{increment.key} still waits to be told that it has counted {increment.counter}"
+                return f"increment {increment.key} of counter {increment.counter} has no response"
         return ""

@@ -26,5 +26,8 @@ class SessionsSurviveOutage(LedgerChecker):
             if isinstance(event, ClientSessionEvent) and event.kind == "expired":
                 age_ms = entry.elapsed - entry.renewed
                 if age_ms < self._ttls.get(event.session, 0):
-                    text = f"entry {entry.at} ends session {event.session} {age_ms} ms after a new leader's first entry"
+                    text = (
+                        f"entry {entry.at} expires session {event.session} only {age_ms} ms after a new "
+                        "leader's first entry"
+                    )
                     raise Violation(self.name, text)

@@ -31,5 +31,8 @@ class RateLimitsEnforced:
     def _check(self, first: ObservedPermit, last: ObservedPermit, count: int) -> None:
         allowed = first.burst + (last.at - first.at) * first.rate / 1000
         if count > allowed:
-            text = f"{first.limiter} let {count} through within {last.at - first.at} ms; {allowed:.2f} are allowed"
+            text = (
+                f"rate limiter {first.limiter} granted {count} permits within {last.at - first.at} ms; the "
+                f"limit is {allowed:.2f}"
+            )
             raise Violation(self.name, text)

@@ -53,7 +53,7 @@ class TokenRotation:
         grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
         for grant in grants:
             if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
-                text = f"entry {grant.at} passed over {event.lease}, which waited for {acquisition} until entry {index}"
+                text = f"entry {grant.at} skipped {event.lease}, which waited for {acquisition} until entry {index}"
                 raise Violation(self.name, text)
         if event.kind == "granted":
             after = grants[-1].priority if grants else 0

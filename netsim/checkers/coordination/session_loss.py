@@ -31,7 +31,7 @@ class LossReportedOnce:
         if event.kind == "opened":
             self._ended.discard(event.session)
         elif event.session in self._ended:
-            raise Violation(self.name, f"entry {index} tells the end of session {event.session} again")
+            raise Violation(self.name, f"entry {index} reports the end of session {event.session} a second time")
         else:
             self._ended.add(event.session)
 
@@ -40,7 +40,7 @@ class LossReportedOnce:
         if event.kind == "granted":
             self._held[event.number] = event
         elif event.number in self._released:
-            raise Violation(self.name, f"entry {index} tells again that {what} is gone: {event.kind}")
+            raise Violation(self.name, f"entry {index} reports the release of {what} a second time ({event.kind})")
         else:
             self._released.add(event.number)
             self._held.pop(event.number, None)
@@ -48,7 +48,5 @@ class LossReportedOnce:
     def end(self) -> None:
         for event in self._held.values():
             if event.lease in self._ended:
-                text = (
-                    f"nobody was told that {event.primitive} {event.name!r} of {event.lease} is gone with its session"
-                )
+                text = f"{event.primitive} {event.name!r} was not released when session {event.lease} ended"
                 raise Violation(self.name, text)

@@ -69,7 +69,10 @@ class VoteOutcome(LedgerChecker):
         vote.decided = event.kind
         by_time = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
         if vote.possible_outcomes() != {event.kind} and not by_time:
-            text = f"entry {entry.at} says that {event.name!r} is {event.kind}, after {vote.cast}"
+            text = (
+                f"entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow from "
+                f"the ballots {vote.cast}"
+            )
             raise Violation(self.name, text)
 
     def end(self) -> None:
@@ -77,5 +80,5 @@ class VoteOutcome(LedgerChecker):
             decided = self._votes[ballot.name].decided if ballot.outcome else ""
             if ballot.outcome != decided:
                 raise Violation(
-                    self.name, f"{ballot} was told that it is {ballot.outcome}, and it is {decided or 'open'}"
+                    self.name, f"{ballot} received the outcome {ballot.outcome}, but the vote is {decided or 'open'}"
                 )

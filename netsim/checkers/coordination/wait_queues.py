@@ -43,9 +43,7 @@ class WaitQueueOrder:
         served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
         for priority, number in served.items():
             if priority <= acquisition.priority and number > event.number:
-                text = (
-                    f"{event.lease} waited for {acquisition} until entry {index}; one that came later was served before"
-                )
+                text = f"{event.lease} waited for {acquisition} until entry {index} and was overtaken by a later waiter"
                 raise Violation(self.name, text)
         if event.kind == "granted":
             priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY

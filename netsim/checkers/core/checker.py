@@ -9,12 +9,12 @@ from quorate.netsim.world.host import SimHost
 class CheckTrigger(Enum):
     """Selects the peer steps after which a checker runs. Skipping irrelevant steps keeps simulations fast."""
 
-    PERIODIC = "a few times a virtual second"
+    PERIODIC = "several times per virtual second"
     ROLE_CHANGE = "role or term of the peer changed"
     STATE_CHANGE = "role, term, commit index or state of the peer changed"
-    EVENTS = "the cluster's story went on"
-    COORDINATION_EVENTS = "the story told of programs outside, and of what they hold or wait for"
-    END = "only the end"
+    EVENTS = "a peer emitted new events"
+    COORDINATION_EVENTS = "a peer emitted new session, lock or barrier events"
+    END = "only at the end of the run"
 
 
 class Checker(Protocol):

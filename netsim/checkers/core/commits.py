@@ -62,8 +62,10 @@ class CommitTracker:
             elif first[0] != entry[0] or first[1] != entry[1]:
                 raise Violation(
                     self.name,
-                    f"{host.id} has committed another entry {index}, of term {entry[0]}, than was committed before, "
-                    f"of term {first.term}",
+                    (
+                        f"{host.id} committed entry {index} with term {entry[0]}, but a different entry with "
+                        f"term {first.term} was already committed at that index"
+                    ),
                 )
 
     def _check_overwrite(self, host: SimHost, log: DurableLog) -> None:
@@ -72,7 +74,7 @@ class CommitTracker:
         for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[host.id] + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):
-                raise Violation(self.name, f"{host.id} has cut entry {index}, which it knew to be committed")
+                raise Violation(self.name, f"{host.id} truncated committed entry {index}")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""
@@ -100,7 +102,7 @@ class FlushedMajority:
         own = self._logs[host.id]
         term = own.term_at(index)
         if term is None:
-            raise Violation(self.name, f"{host.id} says entry {index} is committed and has not flushed it itself")
+            raise Violation(self.name, f"{host.id} reports entry {index} as committed, but has not flushed it")
         holders = {
             peer for peer, log in self._logs.items() if log.holds(index, term) or log.held_before_wipe(index, term)
         }
@@ -108,8 +110,10 @@ class FlushedMajority:
         if not any(len(voters & holders) > len(voters) / 2 for voters in (config.voters.keys(), before.voters.keys())):
             raise Violation(
                 self.name,
-                f"{host.id} says entry {index} of term {term} is committed; it is flushed on "
-                f"{', '.join(sorted(holders)) or 'no disk'}, and {', '.join(config.voters)} vote",
+                (
+                    f"{host.id} reports entry {index} of term {term} as committed, but it is flushed on "
+                    f"{', '.join(sorted(holders)) or 'no disk'} and the voters are {', '.join(config.voters)}"
+                ),
             )
 
     def end(self) -> None:

@@ -110,7 +110,7 @@ class ObservedBallot:
         self.is_finished = False
 
     def __str__(self) -> str:
-        return f"{self.voter} who votes on {self.name}"
+        return f"voter {self.voter} of {self.name}"
 
 
 class ObservedPermit(NamedTuple):

@@ -122,7 +122,7 @@ class MergedEventLog:
             return
         first = self._summaries.get(index)
         if first is not None and first != [summarize_event(stamped.event) for stamped in events]:
-            raise Violation(self.name, f"{peer} tells other events of entry {index} than the first peer that told them")
+            raise Violation(self.name, f"{peer} emitted different events for entry {index} than another peer")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -45,7 +45,7 @@ class ReplicasConverge(LivenessChecker):
         peers = [host.peer for host in self._world.live() if host.peer is not None]
         if len(peers) != len(self._world.ids):
             down = sorted(set(self._world.ids) - {peer.id for peer in peers})
-            return f"{', '.join(down)} of {len(self._world.ids)} do not run"
+            return f"not all {len(self._world.ids)} peers are running; down: {', '.join(down)}"
         if len({(peer.machine.index, peer.machine.state_hash) for peer in peers}) != 1:
             positions = [
                 f"{peer.id}: {peer.raft.role}, term {peer.raft.term}, at {peer.machine.index}" for peer in peers
@@ -95,13 +95,15 @@ class HistoriesEqual(LivenessChecker):
                 row = rows.get(end)
                 if host.peer.machine.is_purged(end):
                     if row is not None:
-                        raise Violation(self.name, f"{host.id} still tells end {end}, which was forgotten: {row.id}")
+                        raise Violation(self.name, f"{host.id} still has the purged history row {end} (task {row.id})")
                     continue
                 if row is None:
-                    raise Violation(self.name, f"{host.id} has no row of end {end} in its history")
+                    raise Violation(self.name, f"{host.id} is missing history row {end}")
                 first = first_rows.setdefault(end, row)
                 if first != row:
-                    raise Violation(self.name, f"{host.id} tells another end {end}: {_difference(first, row)}")
+                    raise Violation(
+                        self.name, f"{host.id} has a different history row {end}: {_difference(first, row)}"
+                    )
                 if row.key and keys.setdefault((row.namespace, row.key), row.id) != row.id:
                     raise Violation(
                         self.name, f"key {row.key} belongs to {keys[row.namespace, row.key]} and to {row.id}"
@@ -113,5 +115,5 @@ def _difference(first: Task, row: Task) -> str:
     for field in row.__struct_fields__:
         expected, other = getattr(first, field), getattr(row, field)
         if expected != other:
-            return f"{field} of {row.id} is {other!r}, on others {expected!r}"
+            return f"{field} of {row.id} is {other!r}, but {expected!r} on other peers"
     return ""

@@ -76,11 +76,11 @@ class ProgressTracker:
         assert host.peer is not None
         role, term, commit, applied, _ = host.observed
         if term < seen.term:
-            raise Violation(self.name, f"{host.id} went back from term {seen.term} to {term}")
+            raise Violation(self.name, f"the term of {host.id} decreased from {seen.term} to {term}")
         if commit < seen.commit:
-            raise Violation(self.name, f"{host.id} went back from commit index {seen.commit} to {commit}")
+            raise Violation(self.name, f"the commit index of {host.id} decreased from {seen.commit} to {commit}")
         if applied < seen.applied:
-            raise Violation(self.name, f"{host.id} went back from the state at {seen.applied} to that at {applied}")
+            raise Violation(self.name, f"the applied index of {host.id} decreased from {seen.applied} to {applied}")
         seen.role_changed = (role, term) != (seen.role, seen.term)
         seen.role, seen.term = role, term
         seen.commit_before, seen.commit = seen.commit, commit

@@ -77,14 +77,26 @@ class ConflictResolutionChecker(LedgerChecker):
         if rule == "merge" and task.state is State.SUCCEEDED:
             expected_fences = sorted([fence for end in ends for fence in fences_in(end.result or b"")])
             if fences_in(task.result or b"") != expected_fences:
-                raise Violation(self.name, f"{task.id} was to be made of {expected_fences}, and is {task.result!r}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"the merged result of {task.id} should contain the fences {expected_fences}, but is "
+                        f"{task.result!r}"
+                    ),
+                )
         elif rule.startswith("keep"):
             expected = max(ends) if rule == "keep_latest" else min(ends)
             if majority is not None and rule == "keep_majority":
                 expected = majority
             actual = _island_stamp(task) or task.ended_stamp, task.peer
             if actual != expected[:2]:
-                raise Violation(self.name, f"{task.id} ended as {actual}; {rule} is {expected}, of {sorted(ends)}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"task {task.id} has the outcome {actual}, but {rule} should select {expected} from "
+                        f"{sorted(ends)}"
+                    ),
+                )
 
 
 def _island_stamp(task: Task) -> int:

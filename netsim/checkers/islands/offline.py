@@ -40,9 +40,12 @@ class OutboxDelivered(LivenessChecker):
         for host in self._world.live():
             assert host.peer is not None
             if host.peer.islands.outbox.waiting:
-                return f"{host.peer.islands.outbox.waiting} letters wait at {host.id}"
+                return f"{host.peer.islands.outbox.waiting} outbox entries are still pending on {host.id}"
             if host.peer.islands.island.offline_log.episodes:
-                return f"{host.id} has not told what it did: {host.peer.islands.uploader.last_rejection or 'no reason'}"
+                return (
+                    f"{host.id} has not uploaded its offline results: "
+                    f"{host.peer.islands.uploader.last_rejection or 'no reason'}"
+                )
         return ""
 
     def end(self) -> None:
@@ -53,15 +56,23 @@ class OutboxDelivered(LivenessChecker):
             peer = self._world.running(peer_id)
             entry = None if peer is None else peer.islands.outbox.entries.get(number)
             if peer is None or entry is None:
-                raise Violation(self.name, f"{peer_id} took in {key!r} as letter {number}, and has lost it")
+                raise Violation(self.name, f"{peer_id} accepted {key!r} as outbox entry {number} and then lost it")
             if entry.state == "unreadable" and self._world.injected["bit_rot"]:
                 continue  # The peer detected and reported the corruption.
             if entry.state != "taken":
-                raise Violation(self.name, f"letter {number} of {peer_id}, {key!r}, is {entry.state}: {entry.reason}")
+                raise Violation(
+                    self.name, f"outbox entry {number} of {peer_id} (key {key!r}) is {entry.state}: {entry.reason}"
+                )
             for task in entry.task_ids:
                 found = peer.find(task)
                 if found is None or found.state not in TERMINAL_STATES or found.key != key:
-                    raise Violation(self.name, f"{key!r} is said to have become {task}, which has not ended as that")
+                    raise Violation(
+                        self.name,
+                        (
+                            f"outbox entry {key!r} maps to task {task}, which is missing, unfinished or has a "
+                            "different key"
+                        ),
+                    )
 
 
 class ObservedIsland(NamedTuple):
@@ -106,7 +117,9 @@ class IslandRunsOnce:
         # A negative value means that the peer has heard from the leader since the start.
         isolated_s = -1.0 if peer is None else peer.isolated_s - (self._world.now - started_at)
         if 0.0 <= isolated_s < MIN_ISOLATION_S:
-            raise Violation(self.name, f"{start.peer} began {start.attempt.task} without the log, which it hears")
+            raise Violation(
+                self.name, f"{start.peer} started {start.attempt.task} offline despite recent contact with a quorum"
+            )
         key = self._record.outbox_keys.get(start.attempt.task)
         if key is None:
             return
@@ -122,7 +135,10 @@ class IslandRunsOnce:
             for member in island
         )
         if is_stable and first[1].peer in island:
-            raise Violation(self.name, f"{key!r} was begun by {first[1].peer}, and by {start.peer} on the same island")
+            raise Violation(
+                self.name,
+                f"{key!r} was started by both {first[1].peer} and {start.peer} in the same minority partition",
+            )
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""
@@ -150,7 +166,13 @@ class PartitionDetected:
             return
         partitioned_s = min(peer.isolated_s, self._world.now - self._reached.get(host.id, 0.0))
         if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
-            raise Violation(self.name, f"{host.id} is cut off for {partitioned_s:.1f} s, and trusts its session")
+            raise Violation(
+                self.name,
+                (
+                    f"{host.id} has been without a quorum for {partitioned_s:.1f} s, but still considers its "
+                    "session valid"
+                ),
+            )
 
     def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
         seen = int(me in voters)

@@ -64,14 +64,24 @@ class OfflineResultsAccounted(LivenessChecker):
             recorded = conflicts.get(key, [])
             overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "compensated")]
             if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
-                raise Violation(self.name, f"what {offline.peer} did for {offline.task} counted more than once")
+                raise Violation(
+                    self.name,
+                    f"the offline result of {offline.peer} for task {offline.task} was counted more than once",
+                )
             if not self._accepted[key] and not recorded and offline.fence not in self._fences:
                 raise Violation(
-                    self.name, f"what {offline.peer} did for {offline.task} was told, and dropped in silence"
+                    self.name,
+                    (
+                        f"the offline result of {offline.peer} for task {offline.task} was uploaded, but "
+                        "neither accepted nor recorded as a conflict"
+                    ),
                 )
             for conflict in recorded:
                 self._check(conflict)
 
     def _check(self, conflict: ConflictRecord) -> None:
         if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
-            raise Violation(self.name, f"conflict {conflict.number} was to be undone, and ended as {conflict.outcome}")
+            raise Violation(
+                self.name,
+                (f"conflict {conflict.number} should have been compensated, but its outcome is {conflict.outcome}"),
+            )

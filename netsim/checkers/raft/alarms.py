@@ -24,7 +24,7 @@ class NoFalseAlarm:
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
             if counters[name]:
-                raise Violation(self.name, f"{host.id} has counted {name}, which cannot be")
+                raise Violation(self.name, f"{host.id} reports a Raft safety violation: its counter {name} is not zero")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -27,14 +27,14 @@ class LogMatching:
         if first is None:
             return
         if first[0] != fingerprint:
-            raise Violation(
-                self.name, f"entry {index} of term {term} is one on {first[2]} and another on {log.machine.id}"
-            )
+            raise Violation(self.name, f"entry {index} of term {term} differs between {first[2]} and {log.machine.id}")
         if before is not None and first[1] is not None and before != first[1]:
             raise Violation(
                 self.name,
-                f"entry {index} of term {term} follows one of term {first[1]} on {first[2]} and one of term {before} "
-                f"on {log.machine.id}",
+                (
+                    f"the predecessor of entry {index} of term {term} has term {first[1]} on {first[2]}, but "
+                    f"term {before} on {log.machine.id}"
+                ),
             )
 
     def step(self, host: SimHost) -> None:

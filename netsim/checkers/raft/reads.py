@@ -44,11 +44,13 @@ class ReadsSeeAcknowledged:
         if read.index < must_see:
             raise Violation(
                 self.name,
-                f"a read on {read.peer} was given index {read.index}; entry {must_see} was acknowledged",
+                (f"a read on {read.peer} used read index {read.index}, but entry {must_see} was already acknowledged"),
             )
         if read.applied < must_see:
             raise Violation(
                 self.name,
-                f"a read on {read.peer} was answered from a state at {read.applied}; entry {must_see} was acknowledged "
-                f"before it began",
+                (
+                    f"a read on {read.peer} was served at applied index {read.applied}, but entry {must_see} "
+                    "was already acknowledged"
+                ),
             )

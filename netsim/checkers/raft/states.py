@@ -92,8 +92,10 @@ class FullStates:
         if computed != state.state_hash:
             raise Violation(
                 self.name,
-                f"{peer} keeps the hash {state.state_hash.hex()} at index {state.index}; its records have "
-                f"{computed.hex()}",
+                (
+                    f"{peer} reports the state hash {state.state_hash.hex()} at index {state.index}, but its "
+                    f"records hash to {computed.hex()}"
+                ),
             )
 
     def end(self) -> None:

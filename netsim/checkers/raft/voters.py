@@ -146,8 +146,10 @@ class VotersCaughtUp:
             if self._disks.has(log.machine, disk) and max(log.last, log.covered) < min_index:
                 raise Violation(
                     self.name,
-                    f"{peer} was made a voter with a log up to entry {log.last}, {min_index} were committed "
-                    f"{MAX_LAG_S:g} s before",
+                    (
+                        f"{peer} became a voter with last index {log.last}, but entry {min_index} was "
+                        f"committed at least {MAX_LAG_S:g} s earlier"
+                    ),
                 )
 
     def end(self) -> None:

@@ -37,7 +37,11 @@ class BreakersEnforced(LedgerChecker):
         for name, due in self._open.items():
             if due <= entry.elapsed:
                 raise Violation(
-                    self.name, f"the breaker of {' '.join(name)} is open after entry {entry.at}, past {due}"
+                    self.name,
+                    (
+                        f"the breaker of {' '.join(name)} is still open after entry {entry.at}; it should "
+                        f"have been half-open at {due} ms"
+                    ),
                 )
 
     def _on_breaker_event(self, entry: LedgerEntry, event: BreakerEvent) -> None:
@@ -74,6 +78,8 @@ class BreakersEnforced(LedgerChecker):
                 if len(probes) > self._rule_of(name).probes:
                     raise Violation(
                         self.name,
-                        f"entry {index} grants {event.task}, attempt {len(probes)} at once of {' '.join(name)}, whose "
-                        f"breaker is half-open",
+                        (
+                            f"entry {index} grants {event.task} as concurrent probe {len(probes)} of "
+                            f"{' '.join(name)}, which exceeds the limit of its half-open breaker"
+                        ),
                     )

@@ -38,13 +38,18 @@ class DeadlinesEnforced(LedgerChecker):
             at_ms, task = heapq.heappop(self._deadlines)
             if task in self._live:
                 raise Violation(
-                    self.name, f"task {task} lives on after entry {entry.at}, {entry.wall_ms - at_ms} ms after its end"
+                    self.name,
+                    (f"task {task} is still live after entry {entry.at}, {entry.wall_ms - at_ms} ms past its deadline"),
                 )
         while self._totals and self._totals[0][0] <= entry.elapsed:
             at_ms, task = heapq.heappop(self._totals)
             if self._due.get(task) == at_ms:
                 raise Violation(
-                    self.name, f"task {task} lives on after entry {entry.at}, its total time over since {at_ms} ms"
+                    self.name,
+                    (
+                        f"task {task} is still live after entry {entry.at}, although its total timeout "
+                        f"expired at {at_ms} ms"
+                    ),
                 )
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
@@ -68,7 +73,7 @@ class DeadlinesEnforced(LedgerChecker):
         if event.kind == "failing":
             self._failing.add(task)
         if event.detail == TOTAL_TIMEOUT and is_new and (due is None or due > entry.elapsed):
-            raise Violation(self.name, f"entry {entry.at} fails {task} for its total timeout, due at {due}")
+            raise Violation(self.name, f"entry {entry.at} times out task {task} before its total timeout (due: {due})")
         if event.state not in TERMINAL_STATES:
             return
         self._live.discard(task)

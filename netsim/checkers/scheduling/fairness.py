@@ -90,8 +90,10 @@ class NoStarvation(LedgerChecker):
             ) and not self._awaits_preferred_peer(namespace):
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {event.task} of {recipient}; {len(ready)} ready tasks of {namespace} have seen "
-                    f"{skipped:.0f} grants to others since its last one",
+                    (
+                        f"namespace {namespace} has {len(ready)} ready tasks but was skipped {skipped:.0f} "
+                        f"times in a row; entry {index} grants {event.task} of {recipient}"
+                    ),
                 )
 
     def _awaits_preferred_peer(self, namespace: str) -> bool:

@@ -48,5 +48,5 @@ class PausesEnforced(LedgerChecker):
         for kind, name in sorted((scopes & self._paused) - changed):
             raise Violation(
                 self.name,
-                f"entry {index} grants {event.task} to {event.peer}; {kind} {name} is paused".replace("  ", " "),
+                f"entry {index} grants {event.task} to {event.peer} while {kind} {name} is paused".replace("  ", " "),
             )

@@ -44,14 +44,18 @@ class PlacementEnforced(LedgerChecker):
             ):
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {event.task} to {event.peer} in region {info.region!r}; it may run in "
-                    f"{', '.join(constraint.values)}",
+                    (
+                        f"entry {index} grants {event.task} to {event.peer} in region {info.region!r}, but "
+                        f"the allowed regions are {', '.join(constraint.values)}"
+                    ),
                 )
         for name in options.requires:
             held = sum(required.get(name, 0) for required in self._running[event.peer].values())
             if held > info.resources.get(name, 0):
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {event.task} to {event.peer}, whose attempts then hold {held} of "
-                    f"{info.resources.get(name, 0)} thousandths of {name}",
+                    (
+                        f"entry {index} grants {event.task} to {event.peer}, which overcommits {name}: {held} "
+                        f"of {info.resources.get(name, 0)} thousandths are in use"
+                    ),
                 )

@@ -55,7 +55,10 @@ class QuotasEnforced(LedgerChecker):
             ):
                 raise Violation(
                     self.name,
-                    f"entry {index} accepts {event.task}, live task {self._live[namespace]} of {quota[0]} in {namespace}",
+                    (
+                        f"entry {index} accepts {event.task}, so namespace {namespace} has "
+                        f"{self._live[namespace]} live tasks; its quota is {quota[0]}"
+                    ),
                 )
         if event.task in self._running_tasks and event.state is not State.RUNNING:
             self._running_tasks.discard(event.task)
@@ -68,7 +71,10 @@ class QuotasEnforced(LedgerChecker):
             if quota is not None and self._running[namespace] > quota[1]:
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {event.task}, attempt {self._running[namespace]} of {quota[1]} at once in {namespace}",
+                    (
+                        f"entry {index} grants {event.task}, so namespace {namespace} has "
+                        f"{self._running[namespace]} running tasks; its quota is {quota[1]}"
+                    ),
                 )
 
 
@@ -97,8 +103,10 @@ class ThrottlesEnforced(LedgerChecker):
         if throttle.running and len(running) > throttle.running:
             raise Violation(
                 self.name,
-                f"entry {entry.at} grants {event.task}; {len(running)} of throttle {throttle.key} run, "
-                f"{throttle.running} may",
+                (
+                    f"entry {entry.at} grants {event.task}, so {len(running)} tasks with throttle "
+                    f"{throttle.key} are running; the limit is {throttle.running}"
+                ),
             )
         if throttle.starts and throttle.per_ms:
             self._check_start_rate(entry, event, throttle)
@@ -111,6 +119,8 @@ class ThrottlesEnforced(LedgerChecker):
         if len(starts) > throttle.starts:
             raise Violation(
                 self.name,
-                f"entry {entry.at} grants {event.task}, start {len(starts)} of throttle {throttle.key} within "
-                f"{throttle.per_ms} ms; {throttle.starts} may start",
+                (
+                    f"entry {entry.at} grants {event.task}, so {len(starts)} tasks with throttle "
+                    f"{throttle.key} started within {throttle.per_ms} ms; the limit is {throttle.starts}"
+                ),
             )

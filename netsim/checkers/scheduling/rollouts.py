@@ -65,7 +65,10 @@ class RolloutsEnforced(LedgerChecker):
     def _check_grant(self, index: int, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
         wanted = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
         if not wanted & available:
-            text = f"entry {index} grants {event.task} to {event.peer}, which has {_format_versions(available)}, not {_format_versions(wanted)}"
+            text = (
+                f"entry {index} grants {event.task} to {event.peer}, which has version "
+                f"{_format_versions(available)} instead of {_format_versions(wanted)}"
+            )
             raise Violation(self.name, text)
         self._allowed[event.task, event.fence] = wanted & available
 

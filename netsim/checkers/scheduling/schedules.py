@@ -72,7 +72,10 @@ class OccurrenceOnce(LedgerChecker):
         if occurrence_ms in schedule.fired:
             raise Violation(
                 self.name,
-                f"entry {index} makes {event.task} of an occasion of {name} that has made one: {occurrence_ms}",
+                (
+                    f"entry {index} creates a second task, {event.task}, for occurrence {occurrence_ms} of "
+                    f"schedule {name}"
+                ),
             )
         schedule.fired.add(occurrence_ms)
 
@@ -115,14 +118,17 @@ class OccurrenceOnce(LedgerChecker):
         if fire.missed < MAX_MISSED_COUNT and decided != fire.missed + bool(fire.fires_ms):
             raise Violation(
                 self.name,
-                f"entry {entry.at} goes on from {fire.due_ms} to {fire.next_ms} of {name}: {decided} occasions, of "
-                f"which {fire.missed} are said to be missed",
+                (
+                    f"entry {entry.at} advances schedule {name} by {decided} occurrences (from {fire.due_ms} "
+                    f"to {fire.next_ms}), but reports {fire.missed} as missed"
+                ),
             )
         last_missed_ms = fire.next_ms - every_ms * (2 if fire.fires_ms else 1)
         late_ms = MISFIRE_GRACE_MS if not fire.fires_ms or schedule.spec.catch_up != "last" else 0
         if fire.missed and last_missed_ms > entry.wall_ms - late_ms + MARGIN_MS:
             raise Violation(
-                self.name, f"entry {entry.at} passes over the occasion {last_missed_ms} of {name}, which was not late"
+                self.name,
+                (f"entry {entry.at} skips occurrence {last_missed_ms} of schedule {name}, which was not late"),
             )
         schedule.next_ms, schedule.last_ms = fire.next_ms, max(schedule.last_ms, fire.fires_ms)
 
@@ -131,7 +137,9 @@ class OccurrenceOnce(LedgerChecker):
         if not schedule.paused and (now_s - self._world.healed_at) * 1000 > DECIDED_WITHIN_MS:
             late_ms = WALL_START_MS + now_s * 1000 - schedule.next_ms
             if late_ms > DECIDED_WITHIN_MS + schedule.every_ms:
-                raise Violation(self.name, f"the occasion {schedule.next_ms} of {name} was due {late_ms:.0f} ms ago")
+                raise Violation(
+                    self.name, f"occurrence {schedule.next_ms} of schedule {name} is overdue by {late_ms:.0f} ms"
+                )
         del self._schedules[name]
 
 

@@ -37,7 +37,10 @@ class IncreasingFences:
             if event.fence <= self._highest:
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {event.task} under fence {event.fence}; {self._highest} was given out before",
+                    (
+                        f"entry {index} grants {event.task} with fence {event.fence}, but fence "
+                        f"{self._highest} was already issued"
+                    ),
                 )
             self._highest = event.fence
 
@@ -54,7 +57,7 @@ class IncreasingFences:
         for task, by_attempt in fences.items():
             ordered = [fence for _, fence in sorted(by_attempt.items())]
             if ordered != sorted(set(ordered)):
-                raise Violation(self.name, f"fences of task {task} do not rise: {ordered}")
+                raise Violation(self.name, f"the fences of task {task} do not increase: {ordered}")
 
 
 class OneHolder:
@@ -86,7 +89,10 @@ class OneHolder:
             if (index, holder) not in ended:
                 raise Violation(
                     self.name,
-                    f"entry {index} takes {task} from {holder[0]} as lost, whose session goes on in that entry",
+                    (
+                        f"entry {index} marks the attempt of {task} on {holder[0]} as lost without ending "
+                        "that peer's session"
+                    ),
                 )
 
     def _on_session_event(self, index: int, event: SessionEvent, ended: set[tuple[int, SessionKey]]) -> None:

@@ -74,6 +74,6 @@ class CheckpointResumes(LedgerChecker):
             return
         received = attempt.checkpoints[0].state if attempt.checkpoints else b""
         if received not in expected:
-            what = f"{start.peer} begins {attempt.task} under fence {attempt.fence} from {received!r}"
+            what = f"{start.peer} resumes {attempt.task} (fence {attempt.fence}) from checkpoint {received!r}"
             saved = " or ".join(map(repr, sorted(expected)))
-            raise Violation(self.name, f"{what}; what was saved last is {saved}")
+            raise Violation(self.name, f"{what}, but the latest checkpoint is {saved}")

@@ -67,8 +67,10 @@ class ClaimedInTime:
             if now - first > CLAIM_WITHIN_S and task.state is State.READY:
                 raise Violation(
                     self.name,
-                    f"task {task.id} has been ready for {now - first:.1f} s on {host.id}, which has a free place "
-                    f"for it, and nobody has claimed it",
+                    (
+                        f"task {task.id} has been unclaimed for {now - first:.1f} s, although {host.id} has a "
+                        "free slot for it"
+                    ),
                 )
         self._ready_since[host.id] = since
 

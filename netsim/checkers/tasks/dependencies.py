@@ -48,7 +48,9 @@ class DependencyOrder:
                 waits = self._submitted.intersection(event.record.after)
                 early = [task for task in sorted(waits) if task not in self._satisfied(event.record, task)]
                 if early:
-                    raise Violation(self.name, f"entry {index} grants {event.task}, which waits for {early[0]}")
+                    raise Violation(
+                        self.name, f"entry {index} grants {event.task} before its dependency {early[0]} is satisfied"
+                    )
 
     def _is_exempt(self, task: TaskId) -> bool:
         return task in self._released or task in self._failing

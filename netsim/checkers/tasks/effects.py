@@ -41,7 +41,11 @@ class AtomicEffects(LedgerChecker):
                 self._check_staged_tasks(entry.at, finish, [task.id for task in op.tasks], accepted, succeeded)
             elif isinstance(op, CustomEvent) and emitted is not succeeded:
                 raise Violation(
-                    self.name, f"entry {entry.at}: {_describe(finish, succeeded)}, its event is told: {emitted}"
+                    self.name,
+                    (
+                        f"entry {entry.at}: {_describe(finish, succeeded)}, but its staged event was "
+                        f"{'emitted' if emitted else 'not emitted'}"
+                    ),
                 )
             elif isinstance(op, PutValue) and op.key == value_key(finish.task):
                 key = (op.namespace, op.key)
@@ -54,7 +58,10 @@ class AtomicEffects(LedgerChecker):
         if count != (len(staged) if succeeded else 0):
             raise Violation(
                 self.name,
-                f"entry {index}: {_describe(finish, succeeded)}, {count} of {len(staged)} staged tasks are accepted",
+                (
+                    f"entry {index}: {_describe(finish, succeeded)}, but {count} of {len(staged)} staged "
+                    "tasks were created"
+                ),
             )
 
     def end(self) -> None:
@@ -64,7 +71,7 @@ class AtomicEffects(LedgerChecker):
                 found = host.peer.machine.kv.value(namespace, key)
                 if (None if found is None else found.value) != value:
                     raise Violation(
-                        self.name, f"{host.id} keeps {found} under {key!r}; what was committed is {value!r}"
+                        self.name, f"{host.id} stores {found} under {key!r}, but the committed value is {value!r}"
                     )
 
 

@@ -32,14 +32,20 @@ class FailureHandledOnce(LedgerChecker):
             self._failing.discard(task)
         elif event.kind == "failing":
             if task in self._failing:
-                raise Violation(self.name, f"entry {index} has the failure of {task} handled for the second time")
+                raise Violation(self.name, f"entry {index} starts the failure handler of {task} a second time")
             self._failing.add(task)
         elif event.state is State.SUCCEEDED and task in self._failing:
-            raise Violation(self.name, f"entry {index} lets {task} succeed, whose failure was being handled")
+            raise Violation(self.name, f"entry {index} marks {task} as succeeded after its failure handler started")
         elif event.state is State.FAILED:
             if task not in self._failing:
-                raise Violation(self.name, f"entry {index} fails {task} for good without its failure handler")
+                raise Violation(self.name, f"entry {index} marks {task} as failed without running its failure handler")
             handled = event.record.runtime.handled if event.record.runtime is not None else None
             is_simulated = event.record.current_handler == HANDLER  # The results of user handlers cannot be predicted.
             if is_simulated and handled is not None and handled != result_of(event.fence):
-                raise Violation(self.name, f"{task} was handled under fence {event.fence} with the result {handled!r}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"the failure handler of {task} ran with fence {event.fence}, but the stored result is "
+                        f"{handled!r}"
+                    ),
+                )

@@ -112,7 +112,8 @@ class GroupCountsChecker:
         for field, expected in self._groups[group].expected_counts().items():
             if reported[field] != expected:
                 raise Violation(
-                    self.name, f"{host.id} tells {field} {reported[field]} of group {group}; the story has {expected}"
+                    self.name,
+                    (f"{host.id} reports {field}={reported[field]} for group {group}, but its events imply {expected}"),
                 )
 
     def end(self) -> None:
@@ -159,7 +160,9 @@ class GroupOutcomeChecker:
             tolerance = record.tolerance_percent
             if model.exceeds(tolerance):
                 failed = model.count(State.FAILED)
-                self._must_abort[group] = f"group {group} goes on, and {failed} have failed, more than {tolerance} %"
+                self._must_abort[group] = (
+                    f"group {group} was not aborted, although {failed} failures exceed its tolerance of {tolerance}%"
+                )
 
     def _check_aborted(self, index: int, group: TaskId) -> None:
         """Fail if the group should already have been aborted."""
@@ -179,7 +182,10 @@ class GroupOutcomeChecker:
         if record is not None and record.mode != "saga":
             exceeded = self._groups[group].exceeds(record.tolerance_percent)
             if event.kind == "cancelling" and event.outcome == "failed" and not exceeded:
-                raise Violation(self.name, f"entry {index}: group {group} is called off, and tolerates what has failed")
+                raise Violation(
+                    self.name,
+                    f"entry {index}: group {group} was aborted, although its failures are within its tolerance",
+                )
             if event.kind == "ended":
                 self._check_end(index, event, record, exceeded)
         self._phases[group] = (event.phase, event.outcome)
@@ -188,12 +194,12 @@ class GroupOutcomeChecker:
         group = event.group
         live = next((task for task, state in self._groups[group].states.items() if state not in TERMINAL_STATES), "")
         if live:
-            raise Violation(self.name, f"entry {index}: group {group} has ended while {live} lives")
+            raise Violation(self.name, f"entry {index}: group {group} ended before its member {live}")
         phase, outcome = self._phases[group]
         left = record.items - record.items_done
         expected = outcome if phase == "cancelling" else "failed" if exceeded or left else "done"
         if event.outcome != expected:
-            raise Violation(self.name, f"entry {index}: group {group} has ended as {event.outcome}, and is {expected}")
+            raise Violation(self.name, f"entry {index}: group {group} ended as {event.outcome}, expected {expected}")
 
     def end(self) -> None:
         """Check that no abort is missing after the last event."""
@@ -224,7 +230,10 @@ class GroupConcurrency:
             if record is not None and 0 < record.max_parallel < len(running):
                 raise Violation(
                     self.name,
-                    f"entry {index}: {len(running)} of group {options.group} run at once; {record.max_parallel} may",
+                    (
+                        f"entry {index}: {len(running)} members of group {options.group} are running; the "
+                        f"limit is {record.max_parallel}"
+                    ),
                 )
 
     def end(self) -> None:
@@ -241,7 +250,7 @@ class GroupsFinish(LivenessChecker):
             for group in groups.newest(1 << 60):
                 is_over = group.phase in ("ended", "parked") or (group.phase == "running" and group.open)
                 if not is_over and not groups.live_counts(group.id):
-                    return f"group {group.id} is {group.phase} on {host.id}, and nothing of it lives"
+                    return f"group {group.id} is still {group.phase} on {host.id}, although it has no live members"
         return ""
 
 

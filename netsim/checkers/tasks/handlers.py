@@ -77,31 +77,33 @@ class ValidStart:
 
     def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
         attempt = start.attempt
-        what = f"{start.peer} began {attempt.task} under fence {attempt.fence}"
+        what = f"{start.peer} started {attempt.task} with fence {attempt.fence}"
         grant = self._grants.pop(attempt.fence, None)
         if grant is None or (grant.task, grant.peer) != (attempt.task, start.peer):
-            raise Violation(self.name, f"{what}, which was not granted to it, or for the second time")
+            raise Violation(self.name, f"{what} twice or without a grant")
         running = self._running.setdefault((start.peer, start.boot_id), {})
         if attempt.task in running:
             raise Violation(
-                self.name, f"{what} beside that under fence {running[attempt.task]}, which still runs there"
+                self.name, f"{what} while its attempt with fence {running[attempt.task]} was still running there"
             )
         running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
-                raise Violation(self.name, f"{what} without the result of {dependency}, on which it depends")
+                raise Violation(self.name, f"{what} without the result of its dependency {dependency}")
         if not start.lease_valid:
-            raise Violation(self.name, f"{what} without a session it may trust")
+            raise Violation(self.name, f"{what} without a valid session")
         peer = self._progress.current.peer
         if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
             return  # The process crashed in the same step.
         if grant.incarnation != peer.replica.proposer.incarnation:
-            raise Violation(self.name, f"{what}, which was granted to another life of it")
+            raise Violation(self.name, f"{what}, which was granted to a different incarnation")
 
     def end(self) -> None:
         for start in self._unconfirmed:
-            raise Violation(self.name, f"{start.peer} began {start.attempt.task}, of whose grant nobody tells")
+            raise Violation(
+                self.name, f"{start.peer} started {start.attempt.task}, but no peer emitted a grant event for it"
+            )
 
 
 class HandlersStopped:
@@ -118,7 +120,7 @@ class HandlersStopped:
             record = peer.machine.tasks.get(task)
             if record is None or record.state is not State.RUNNING or record.fence != fence:
                 raise Violation(
-                    self.name, f"{host.id} has seen {task} taken from its fence {fence}; its handler was not told"
+                    self.name, f"{host.id} did not cancel the handler of {task} when fence {fence} was revoked"
                 )
 
     def end(self) -> None:
@@ -142,7 +144,7 @@ class HandlersWarned:
             return
         before = self._trusted.pop(host.id, None)
         if before == (host.boot_id, work.lease_losses):
-            raise Violation(self.name, f"{host.id} trusts its session no more; its handlers were not told")
+            raise Violation(self.name, f"{host.id} lost its session, but did not notify its handlers")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -27,7 +27,9 @@ class LeaseSafety:
             if holder is None or holder.replica.proposer.incarnation != event.incarnation:
                 continue
             if holder.machine.index < index and holder.execution.proctor.trusted(holder.now()):
-                raise Violation(self.name, f"entry {index} ended the session of {event.peer} while it trusted it")
+                raise Violation(
+                    self.name, f"entry {index} expired the session of {event.peer} while that peer considered it valid"
+                )
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

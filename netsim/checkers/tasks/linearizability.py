@@ -41,4 +41,4 @@ class Linearizable:
                 if verdict.counterexample
                 else ""
             )
-            raise Violation(self.name, f"what clients were told of {verdict.key!r} is {verdict.result}: {part}")
+            raise Violation(self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {part}")

@@ -36,8 +36,10 @@ class RecoveryTracked(LedgerChecker):
         if expected != recovered:
             raise Violation(
                 self.name,
-                f"entry {entry.at} tells failures {sorted(recovered)} as recovered; all that was lost runs again or has "
-                f"ended of {sorted(expected)}",
+                (
+                    f"entry {entry.at} marks the peer failures {sorted(recovered)} as recovered, expected "
+                    f"{sorted(expected)}"
+                ),
             )
         for number in expected:
             del self._unrecovered[number]

@@ -26,7 +26,7 @@ class PermanentPurge(LedgerChecker):
         purged = self._record.purged
         for event in entry.tasks if purged else ():
             if event.task in purged and entry.at > purged[event.task].entry:
-                raise Violation(self.name, f"entry {entry.at} tells of {event.task}, which was forgotten")
+                raise Violation(self.name, f"entry {entry.at} emits an event for the purged task {event.task}")
 
     def end(self) -> None:
         purged = self._record.purged
@@ -36,14 +36,15 @@ class PermanentPurge(LedgerChecker):
             assert host.peer is not None
             for task in purged:
                 if host.peer.find(task) is not None:
-                    raise Violation(self.name, f"{host.id} still finds {task}, which was forgotten")
+                    raise Violation(self.name, f"{host.id} still has the purged task {task}")
         self._check_reads()
         for position, request in enumerate(self._record.requests):
             if request.do == "submit" and isinstance(request.outcome, Done):
                 purge = purged.get(TaskId(request.outcome.value[0]))
                 if purge is not None and position >= purge.requests_before:
                     raise Violation(
-                        self.name, f"key {request.key} was given {request.outcome.value[0]}, which had been forgotten"
+                        self.name,
+                        (f"a submission with key {request.key} returned the purged task {request.outcome.value[0]}"),
                     )
 
     def _check_reads(self) -> None:
@@ -57,4 +58,4 @@ class PermanentPurge(LedgerChecker):
                 task, state, _fence = entry.value
                 purge = self._record.purged.get(TaskId(str(task)))
                 if purge is not None and state and invoked_at[entry.process] >= purge.history_length:
-                    raise Violation(self.name, f"a look found {task} {state}, which had been forgotten")
+                    raise Violation(self.name, f"a read returned the purged task {task} in state {state}")

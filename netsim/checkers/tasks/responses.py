@@ -48,7 +48,7 @@ class OneResponse:
         while waiting and max(waiting[0][0], self._resumed_at.get(host.id, 0.0)) + GRACE_S < now:
             _, _, request = heapq.heappop(waiting)
             if not request.response_count and request.boot_id == host.boot_id:
-                raise Violation(self.name, f"{host.id} has not answered {request} by its deadline, nor soon after")
+                raise Violation(self.name, f"{host.id} did not answer {request} by its deadline")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -56,14 +56,20 @@ class OneResult:
         task, record = event.task, event.record
         before = self._ended.get(task)
         if before is not None:
-            raise Violation(self.name, f"entry {index} ends {task} as {event.state}; it had ended as {before.state}")
+            raise Violation(
+                self.name, f"entry {index} ends {task} as {event.state}, but it had already ended as {before.state}"
+            )
         fence = self._running.pop(task, None)
         self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.end_seq)
         if event.state is not State.SUCCEEDED:
             return
         if fence != event.fence:
             raise Violation(
-                self.name, f"entry {index}: {task} succeeded under fence {event.fence}; {fence} was running"
+                self.name,
+                (
+                    f"entry {index}: {task} succeeded with fence {event.fence}, but the running attempt has "
+                    f"fence {fence}"
+                ),
             )
         if event.handler != HANDLER:
             return
@@ -75,10 +81,16 @@ class OneResult:
             self._check_offline_result(record)
             return
         if (task, event.fence) not in self._succeeded:
-            raise Violation(self.name, f"{task} succeeded under fence {event.fence}, under which nothing succeeded")
+            raise Violation(
+                self.name, f"{task} succeeded with fence {event.fence}, but no handler with that fence succeeded"
+            )
         if record.result != result_of(event.fence):
             raise Violation(
-                self.name, f"{task} succeeded under fence {event.fence} with the result {record.result!r} of another"
+                self.name,
+                (
+                    f"{task} succeeded with fence {event.fence}, but its result {record.result!r} comes from "
+                    "another attempt"
+                ),
             )
 
     def _check_offline_result(self, task: Task) -> None:
@@ -91,7 +103,7 @@ class OneResult:
         if task.id in done or task.key in [self._record.outbox_keys.get(other) for other in done]:
             fences.add(0)
         if not fences.issuperset(fences_in(task.result or b"")):
-            raise Violation(self.name, f"an island is said to have ended {task.id} with {task.result!r}, of nobody")
+            raise Violation(self.name, f"{task.id} has the offline result {task.result!r}, which no attempt produced")
 
     def end(self) -> None:
         for host in self._world.live():
@@ -102,4 +114,4 @@ class OneResult:
                     continue  # The peer lags behind, which `ReplicasConverge` checks.
                 actual = CommittedResult(str(found.state), found.fence, found.result, found.end_seq)
                 if actual != expected:
-                    raise Violation(self.name, f"{task} ended as {expected}; {host.id} says {actual}")
+                    raise Violation(self.name, f"{task} ended as {expected}, but {host.id} reports {actual}")

@@ -54,13 +54,18 @@ class RetriesEnforced:
         self._lost[event.task] += 1
         lost, limit = self._lost[event.task], host.peer.machine.limits.poison_limit
         if event.kind == "quarantined" and lost < limit:
-            raise Violation(self.name, f"entry {index} quarantines {event.task} after {lost} lost attempts of {limit}")
+            raise Violation(
+                self.name,
+                f"entry {index} quarantines {event.task} after only {lost} lost attempts; the limit is {limit}",
+            )
 
     def _check(self, index: int, event: TaskEvent) -> None:
         retry, retried = event.record.retry, self._retried[event.task]
         max_retries = 0 if retry is None else retry.max
         if retried > max_retries:
-            raise Violation(self.name, f"entry {index} tries {event.task} again, its retry {retried} of {max_retries}")
+            raise Violation(
+                self.name, f"entry {index} schedules retry {retried} of task {event.task}; the limit is {max_retries}"
+            )
         if event.state is State.FAILED and not event.record.reason:
             self._check_failed(index, event)
 
@@ -71,7 +76,7 @@ class RetriesEnforced:
             return
         if retried < max_retries and is_retryable(retry, error):
             raise Violation(
-                self.name, f"entry {index} ends {event.task} as failed after {retried} retries of {max_retries}"
+                self.name, f"entry {index} fails {event.task} after only {retried} of {max_retries} retries"
             )
 
     def end(self) -> None:

@@ -88,12 +88,12 @@ class SagaModel:
             return
         match event.kind:
             case "parked":
-                self._require(self.needs_operator, index, "is parked, and no compensation of it has failed")
+                self._require(self.needs_operator, index, "was parked although no compensation failed")
                 self.needs_operator = False
             case "resumed":
-                self._require(self.phase == "parked", index, "is resumed, and was not parked")
+                self._require(self.phase == "parked", index, "was resumed although it was not parked")
             case "reopened":
-                self._require(False, index, "was undone and is run again")
+                self._require(False, index, "was reopened after compensation")
             case "ended":
                 self._check_end(index, event)
         self.phase = event.phase
@@ -103,14 +103,14 @@ class SagaModel:
         assert options is not None
         if event.kind == "submitted":
             self.is_saga = self.is_saga or options.compensate is not None
-            self._require(not self.has_compensated, index, f"is given the step {event.task} while it is undone")
+            self._require(not self.has_compensated, index, f"gained the step {event.task} during compensation")
             self.steps[event.task] = SagaStepModel(event.task, options.compensate is not None)
             return
         step = self.steps.get(event.task)
         if step is None:
             return
         if event.kind == "running":
-            self._require(not self.has_compensated, index, f"begins {event.task} after a compensation")
+            self._require(not self.has_compensated, index, f"started {event.task} after compensation began")
         step.apply(event)
         if event.state in TERMINAL_STATES:
             self.ended.append(step)
@@ -129,19 +129,23 @@ class SagaModel:
     def _start_compensation(self, index: int, task: TaskId, target: TaskId) -> None:
         self.is_saga = self.has_compensated = True
         step = self.steps.get(target)
-        self._require(step is not None, index, f"has a compensation {task} of {target or 'no step'}, which is no step")
+        self._require(step is not None, index, f"has a compensation {task} for an unknown step ({target!r})")
         assert step is not None
-        self._require(self.phase == "compensating", index, f"undoes {target} while it is {self.phase}")
-        self._require(not self.needs_operator, index, f"undoes {target}, and the compensation before has failed")
-        self._require(self.compensating is None, index, f"undoes {target} while another compensation lives")
+        self._require(self.phase == "compensating", index, f"compensates {target} in phase {self.phase}")
+        self._require(not self.needs_operator, index, f"compensates {target} although the previous compensation failed")
+        self._require(
+            self.compensating is None, index, f"compensates {target} while another compensation is in progress"
+        )
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
-        self._require(not live, index, f"undoes {target} while {live} lives")
+        self._require(not live, index, f"compensates {target} before step {live} has ended")
         self._resolve_manually(step)
-        self._require(not step.compensated, index, f"undoes {target} a second time")
-        self._require(step.needs_compensation != "no", index, f"undoes {target}, of which nothing can have happened")
+        self._require(not step.compensated, index, f"compensates {target} a second time")
+        self._require(step.needs_compensation != "no", index, f"compensates {target}, which cannot have had an effect")
         for later in self.ended[self.ended.index(step) + 1 :]:
             self._require(
-                later.compensated or later.needs_compensation != "yes", index, f"undoes {target} before {later.task}"
+                later.compensated or later.needs_compensation != "yes",
+                index,
+                f"compensates {target} before the later step {later.task}",
             )
         self.compensating = (task, step)
 
@@ -152,21 +156,25 @@ class SagaModel:
         self.stuck = None
 
     def _check_end(self, index: int, event: GroupEvent) -> None:
-        self._require(event.outcome in ("done", "compensated"), index, f"has ended as {event.outcome or 'nothing'}")
+        self._require(event.outcome in ("done", "compensated"), index, f"ended with the invalid outcome {event.outcome!r}")
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
-        self._require(not live, index, f"has ended while {live} lives")
-        self._require(self.compensating is None, index, "has ended while a compensation lives")
+        self._require(not live, index, f"ended before its step {live}")
+        self._require(self.compensating is None, index, "ended while a compensation was in progress")
         waits = self.needs_operator or self.phase == "parked"
-        self._require(not waits, index, "has ended, and a compensation of it has failed")
+        self._require(not waits, index, "ended although a compensation failed")
         self._resolve_manually(None)
         if event.outcome == "done":
             bad = next((other.task for other in self.ended if other.final_state != "succeeded"), "")
-            self._require(not bad and not self.has_compensated, index, f"is done, and {bad or 'something'} was not")
+            self._require(
+                not bad and not self.has_compensated,
+                index,
+                f"succeeded although {bad or 'a step'} failed or was compensated",
+            )
             return
         uncompensated = next(
             (other.task for other in self.ended if other.needs_compensation == "yes" and not other.compensated), ""
         )
-        self._require(not uncompensated, index, f"is undone, and {uncompensated} was not")
+        self._require(not uncompensated, index, f"ended without compensating {uncompensated}")
 
     def _require(self, condition: bool, index: int, text: str) -> None:
         if self.is_saga and not condition:

@@ -63,21 +63,25 @@ class EveryEventOnce(LivenessChecker):
         index, n, summary = received
         known = self._event_log.events_at(index)
         if known is not None and (n >= len(known) or known[n] != summary):
-            raise Violation(self.name, f"follower {number} read as event {index}.{n}: {summary}, which nobody tells")
+            raise Violation(
+                self.name, f"subscriber {number} read event {index}.{n} as {summary}, which does not match the log"
+            )
         before = stream.events[position - 1] if position else (*BEGINNING, summary)
         if before is GAP:
             before = next(
                 (item for item in reversed(stream.events[:position]) if item is not GAP), (*BEGINNING, summary)
             )
             if (index, n) <= before[:2]:
-                raise Violation(self.name, f"follower {number} read event {index}.{n} after {before[0]}.{before[1]}")
+                raise Violation(self.name, f"subscriber {number} read event {index}.{n} after {before[0]}.{before[1]}")
             return
         expected = self._next.get(before[:2])
         if (index, n) != expected:
             raise Violation(
                 self.name,
-                f"follower {number} read event {index}.{n} after {before[0]}.{before[1]}, and no gap was said;"
-                f" what comes next is {_format_position(expected)}",
+                (
+                    f"subscriber {number} read event {index}.{n} after {before[0]}.{before[1]} without a gap "
+                    f"marker; expected {_format_position(expected)}"
+                ),
             )
 
     def outstanding(self) -> str:
@@ -85,7 +89,9 @@ class EveryEventOnce(LivenessChecker):
             following = self._next.get(stream.position)
             if following is not None and not (stream.events and stream.events[-1] is GAP):
                 index, n = stream.position
-                return f"follower {number} has read up to event {index}.{n} and not {_format_position(following)}"
+                return (
+                    f"subscriber {number} stopped at event {index}.{n} and has not read {_format_position(following)}"
+                )
         return ""
 
     def end(self) -> None:
@@ -117,12 +123,16 @@ class WaitResults(LivenessChecker):
         """Check all notifications, then check that a new wait on a finished task returns at once."""
         for wait in self._record.waits:
             if wait.calls > 1:
-                raise Violation(self.name, f"who waited on {wait.peer} for {wait.task} was told {wait.calls} times")
+                raise Violation(
+                    self.name, f"a waiter on {wait.peer} for task {wait.task} was notified {wait.calls} times"
+                )
             if wait.record is not None and _outcome_of(wait.record) not in self._ends.get(wait.task, []):
                 raise Violation(
                     self.name,
-                    f"who waited on {wait.peer} for {wait.task} was told that it {wait.record.state}"
-                    f" under fence {wait.record.fence}, which is none of its ends: {self._ends.get(wait.task)}",
+                    (
+                        f"a waiter on {wait.peer} for task {wait.task} received the state {wait.record.state} "
+                        f"with fence {wait.record.fence}, but the log has {self._ends.get(wait.task)}"
+                    ),
                 )
         for task in list(dict.fromkeys(wait.task for wait in self._record.waits))[-LATE_WAITS:]:
             self._check_late_wait(task)
@@ -135,7 +145,10 @@ class WaitResults(LivenessChecker):
             if task in self._record.purge_requested:
                 continue
             if task in self._ends and [_outcome_of(item) for item in received] != self._ends[task][-1:]:
-                raise Violation(self.name, f"who comes back late to {host.id} for {task} is told {received}")
+                raise Violation(
+                    self.name,
+                    (f"a late waiter on {host.id} for task {task} received {received} instead of the final outcome"),
+                )
 
 
 def _outcome_of(record: Task) -> tuple[str, int, int]:

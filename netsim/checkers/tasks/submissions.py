@@ -61,7 +61,10 @@ class TaskDurability:
         for value in done.value:
             task = TaskId(value)
             entry = self._event_log.accepted.get(task)
-            message = f"{peer} acknowledged {key!r} as {task} at {index}; no entry accepts it"
+            message = (
+                f"{peer} acknowledged key {key!r} as task {task} at index {index}, but the log does not "
+                "contain the task at that index"
+            )
             if entry is None and index > self._event_log.last_index:
                 self._unconfirmed.append((task, index, message))
             elif entry is None or 0 < index < entry:
@@ -84,7 +87,7 @@ class TaskDurability:
         reached = peer.machine.index
         for task, entry in self._accepted.items():
             if entry <= reached and task not in self._record.purge_requested and peer.find(task) is None:
-                raise Violation(self.name, f"task {task} was acknowledged and is gone on {peer.id}, at {reached}")
+                raise Violation(self.name, f"acknowledged task {task} is missing on {peer.id} at index {reached}")
 
     def end(self) -> None:
         self._read_responses()
@@ -124,7 +127,7 @@ class RejectedNeverApplied:
                     self._raise(task, self._event_log.accepted[task])
 
     def _raise(self, task: TaskId, index: int) -> None:
-        raise Violation(self.name, f"task {task} was refused ({self._rejected[task]}) and accepted in entry {index}")
+        raise Violation(self.name, f"task {task} was rejected ({self._rejected[task]}), but entry {index} accepts it")
 
     def end(self) -> None:
         self._read_responses()
@@ -156,7 +159,10 @@ class NoDuplicates:
             if key and self._keys.setdefault((event.namespace, key), event.task) != event.task:
                 raise Violation(
                     self.name,
-                    f"entry {index} accepts {event.task} under key {key!r} of {self._keys[event.namespace, key]}",
+                    (
+                        f"entry {index} accepts {event.task} with key {key!r}, which already belongs to "
+                        f"{self._keys[event.namespace, key]}"
+                    ),
                 )
 
     def _read_responses(self) -> None:
@@ -169,7 +175,10 @@ class NoDuplicates:
             if request.do == "submit" and isinstance(request.outcome, Done):
                 first = self._returned.setdefault(request.key, request.outcome.value[0])
                 if first != request.outcome.value[0]:
-                    raise Violation(self.name, f"key {request.key} gave {first}, and later {request.outcome.value[0]}")
+                    raise Violation(
+                        self.name,
+                        (f"key {request.key} first returned task {first} and later task {request.outcome.value[0]}"),
+                    )
 
     def end(self) -> None:
         self._read_responses()

@@ -78,12 +78,10 @@ class WaitersWoken:
         for task in [task for task in waits if task not in live]:
             calls = waits.pop(task)
             if calls != 1:
-                raise Violation(
-                    self.name, f"task {task} has ended on {host.id}; who waited there was called {calls} times"
-                )
+                raise Violation(self.name, f"task {task} ended on {host.id}, but its waiter was called {calls} times")
         for task in [task for task, calls in waits.items() if calls and live[task].state not in TERMINAL_STATES]:
             if task not in self._ended:
-                raise Violation(self.name, f"who waited on {host.id} for task {task} was called before its end")
+                raise Violation(self.name, f"a waiter on {host.id} was called before task {task} ended")
             del waits[task]  # The task ended and was retried within one step.
 
     def end(self) -> None:

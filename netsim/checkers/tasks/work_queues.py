@@ -54,7 +54,7 @@ class WorkItemsOnce:
             address = (self._pools.get(task, TaskId("")), item)
             if address in self._acknowledged:
                 raise Violation(
-                    self.name, f"{task} is told under fence {fence} that item {item} is done, which was done before"
+                    self.name, f"worker {task} (fence {fence}) completed item {item}, which was already completed"
                 )
             self._acknowledged.add(address)
 
@@ -70,8 +70,10 @@ class WorkItemsOnce:
             if record.items_done + len(queue) != record.items:
                 raise Violation(
                     self.name,
-                    f"{host.id} tells {record.items_done} items of pool {group} done and has {len(queue)} of "
-                    f"{record.items} in its bag",
+                    (
+                        f"{host.id} reports {record.items_done} completed and {len(queue)} queued items for "
+                        f"pool {group}, but {record.items} were added"
+                    ),
                 )
             for item in queue:
                 self._check_holder(host, state, item)
@@ -87,15 +89,18 @@ class WorkItemsOnce:
             if task is not None and task.state is RUNNING and task.fence == before[1]:
                 raise Violation(
                     self.name,
-                    f"on {peer} item {item.number} of {item.group} goes to {item.worker or 'the bag'} while {task.id} "
-                    f"works on it under fence {task.fence}",
+                    (
+                        f"on {peer}, item {item.number} of {item.group} moved to {item.worker or 'the queue'} "
+                        f"while {task.id} (fence {task.fence}) was processing it"
+                    ),
                 )
         if not item.worker:
             return
         task = state.tasks.get(item.worker)
         if task is None or task.state is not RUNNING:
             raise Violation(
-                self.name, f"on {peer} item {item.number} of {item.group} is held by {item.worker}, not running"
+                self.name,
+                (f"on {peer}, item {item.number} of {item.group} is held by {item.worker}, which is not running"),
             )
         self._held[address] = (task.id, task.fence)
 
@@ -111,4 +116,4 @@ class WorkItemsOnce:
                     continue
                 idle = [number for number in range(1, record.items + 1) if (group, number) not in worked]
                 if idle:
-                    raise Violation(self.name, f"pool {group} is done, and nobody has worked on its item {idle[0]}")
+                    raise Violation(self.name, f"pool {group} succeeded, but its item {idle[0]} was never processed")

@@ -88,7 +88,7 @@ class SimBarrierClient:
     def _on_outcome(self, state: str) -> None:
         arrival = self._arrival
         arrival.outcome, arrival.is_finished = state, True
-        self._host.log(f"as {arrival} is told: {state.replace('_', ' ')}")
+        self._host.log(f"({arrival}) receives the outcome: {state.replace('_', ' ')}")
         if state != "passed":
             self._stop()
         elif self._params.inside_s and not arrival.leaves:

@@ -23,7 +23,7 @@ class SimCounterClient:
         self._increment.open = copies
         for _ in range(copies):
             self._requester.call(
-                f"count {increment.counter}", IdempotentCommand(increment.key, command), self._on_response
+                f"increment {increment.counter}", IdempotentCommand(increment.key, command), self._on_response
             )
             self._requester.via = "any"
 
@@ -32,4 +32,4 @@ class SimCounterClient:
         if isinstance(response.outcome, Done):
             number = int(response.outcome.value[1])
             self._increment.numbers.append(number)
-            self._requester.host.log(f"is told that it is number {number} of {self._increment.counter}")
+            self._requester.host.log(f"increments {self._increment.counter} to {number}")

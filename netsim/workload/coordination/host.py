@@ -49,12 +49,12 @@ class ClientHost:
         self.world.after(for_s, self._thaw)
 
     def crash(self) -> None:
-        self.log("dies")
+        self.log("crashes")
         self.is_dead = True
 
     def _thaw(self) -> None:
         self._frozen = False
-        self.log("goes on where it froze")
+        self.log("resumes (SIGCONT)")
         waiting, self._waiting = self._waiting, []
         for call, args in waiting:
             # Schedule each callback separately, so that one that kills a peer does not abort the rest.

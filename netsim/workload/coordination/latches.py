@@ -55,4 +55,4 @@ class SimLatchClient:
         self._arrival.is_finished = True
         if state != "open":
             self._arrival.outcome = state
-            self._host.log(f"finds {self._name} {state.replace('_', ' ')}")
+            self._host.log(f"sees the outcome of latch {self._name}: {state.replace('_', ' ')}")

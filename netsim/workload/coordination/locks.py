@@ -95,7 +95,7 @@ class SimLockClient:
         if self._acquisition.is_finished:
             return
         if isinstance(response.outcome, Refused):
-            self._host.log(f"is refused {self._acquisition}: {response.outcome.reason}")
+            self._host.log(f"fails to acquire {self._acquisition}: {response.outcome.reason}")
             self._stop()
             return
         request, *fences = map(int, response.outcome.value)
@@ -116,7 +116,7 @@ class SimLockClient:
         if result.kind == "granted" and fences:
             self._on_grant(request, fences)
         else:
-            self._host.log(f"no longer waits for {self._acquisition}: {result.kind.replace('_', ' ')}")
+            self._host.log(f"stops waiting for {self._acquisition}: {result.kind.replace('_', ' ')}")
             self._stop()
 
     # --- Use
@@ -125,7 +125,7 @@ class SimLockClient:
         self._held_until = self._not_held_at + safe_lease_s(self._max_hold_s) if self._max_hold_s else math.inf
         self._acquisition.fences = fences
         self._record.grants.append((self._acquisition, fences))
-        self._host.log(f"is given {self._acquisition} (fence {', '.join(map(str, fences))})")
+        self._host.log(f"acquires {self._acquisition} (fence {', '.join(map(str, fences))})")
         self._work(request, fences, WRITES)
 
     def _work(self, request: int, fences: list[int], remaining: int) -> None:
@@ -152,14 +152,14 @@ class SimLockClient:
         if self._acquisition.share == EXCLUSIVE:
             for name, fence in zip(self._acquisition.names, fences, strict=False):
                 if not self._resources.write((self._acquisition.kind, NAMESPACE, name), request, fence):
-                    self._host.log(f"writes to what {name} guards, and is refused: fence {fence} is an old one")
+                    self._host.log(f"cannot write to the resource protected by {name}: fence {fence} is stale")
 
     # --- Release
 
     def _release(self, fences: list[int]) -> None:
         """Release the locks one at a time, then start the next acquisition if one remains."""
         self._held_until = -math.inf
-        self._host.log(f"lets go of {self._acquisition}")
+        self._host.log(f"releases {self._acquisition}")
         acquisition, held = self._acquisition, list(zip(self._acquisition.names, fences, strict=False))
 
         def release(_response: SimResponse | None = None) -> None:

@@ -38,7 +38,7 @@ class LongPoll:
         self._until = host.now() + timeout_s
         self._check_interval_s = min(HEALTH_CHECK_S, timeout_s)
         peer = peer_host.peer
-        assert peer is not None, "it has just answered"
+        assert peer is not None, "the peer must be running, because it has just responded"
 
         def on_result(result: WaitResult) -> None:
             holders = peer.machine.coordination.tickets_of(request)

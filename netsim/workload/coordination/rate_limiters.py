@@ -37,4 +37,4 @@ class SimRateLimitClient:
                 self._acquire(remaining - 1)
 
         command = ReservePermits(NAMESPACE, self._limiter, 1, params.rate, PERIOD_MS, params.burst, WAIT_MS)
-        self._requester.call(f"take a turn of {self._limiter}", command, on_response)
+        self._requester.call(f"acquire a permit from {self._limiter}", command, on_response)

@@ -46,7 +46,7 @@ class SimSession:
         command = IdempotentCommand(
             self.name, msgspec.msgpack.encode(OpenClientSession(self.name, round(self._ttl_s * 1000)))
         )
-        self._requester.call(f"begin {self.name}", command, lambda _response: self._renew(renewed))
+        self._requester.call(f"open session {self.name}", command, lambda _response: self._renew(renewed))
 
     def close(self, then: Callable[[], None]) -> None:
         """Close the session gracefully. The client treats it as invalid immediately."""
@@ -54,7 +54,7 @@ class SimSession:
             then()
             return
         self._is_closed = True
-        self._requester.call(f"end {self.name}", CloseClientSession(self.name), lambda _response: then())
+        self._requester.call(f"close session {self.name}", CloseClientSession(self.name), lambda _response: then())
 
     def _renew(self, on_response: ResponseCallback) -> None:
         if not self._is_closed:
@@ -69,7 +69,7 @@ class SimSession:
             return
         if isinstance(response.outcome, Refused):
             self._is_closed = True
-            self._host.log("is told that its session has ended")
+            self._host.log("learns that its session has ended")
             self._on_lost()
             return
         self._valid_until = max(self._valid_until, response.sent_at + safe_lease_s(self._ttl_s))

@@ -59,4 +59,4 @@ class SimVoteClient:
 
     def _on_outcome(self, state: str) -> None:
         self._ballot.outcome, self._ballot.is_finished = state, True
-        self._host.log(f"is told that {self._name} is {state}")
+        self._host.log(f"learns that {self._name} is {state}")

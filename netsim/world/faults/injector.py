@@ -53,7 +53,7 @@ class FaultInjector:
     def with_fault(self, fault: Fault) -> Iterator[None]:
         """Keep a fault active for the duration of the block."""
         active = self.inject(fault)
-        assert active is not None, f"there was nothing to strike: {fault}"
+        assert active is not None, f"the fault has no target: {fault}"
         try:
             yield
         finally:

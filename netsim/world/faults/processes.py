@@ -163,7 +163,7 @@ class KillAt(FaultKind):
     def inject(self, world: "World") -> EndFault | None:
         hosts = [world.hosts[peer] for peer in self.targets(world)]
         point = self.fault.amount
-        assert isinstance(point, str), f"{self.fault.do} needs the name of a fault point, got {point!r}"
+        assert isinstance(point, str), f"{self.fault.do} needs the name of a failpoint, got {point!r}"
         for host in hosts:
             host.armed, host.restart_after_s = point, self.rng.random()
             host.loses_power = self.loses_power

@@ -153,7 +153,7 @@ def report_false_divergence(patch: Patch) -> None:
     def patched(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, before, index, machine)
         if index == 100 and instances.first(self):
-            self._quarantine("a slip")
+            self._quarantine("false alarm")
 
     patch.setattr(DivergenceDetector, "on_applied", patched)
 

@@ -34,10 +34,10 @@ def test_holder_granted_later_in_same_step_is_allowed() -> None:
 
 
 def test_earlier_holder_that_still_assumes_ownership_is_a_violation() -> None:
-    with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
+    with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
         check_grants("s2", "s1")
 
 
 def test_later_grant_does_not_excuse_stale_ownership() -> None:
-    with pytest.raises(Violation, match="gives ring round to s1, and s2 still trust to hold it"):
+    with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
         check_grants("s2", "s1", "s2")

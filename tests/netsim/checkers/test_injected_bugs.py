@@ -69,10 +69,14 @@ CLOCK_AHEAD = Scenario(
     faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
 )
 ALL_DIE = Scenario(
-    name="all die at once", seed=5, seconds=6.0, load=Load(rate=20.0), faults=repeat_fault("kill", "all", (3.0,), 0.5)
+    name="all peers crash at once",
+    seed=5,
+    seconds=6.0,
+    load=Load(rate=20.0),
+    faults=repeat_fault("kill", "all", (3.0,), 0.5),
 )
 LEADER_PARTITIONED = Scenario(
-    name="the leader is cut off",
+    name="the leader is partitioned",
     seed=1,
     seconds=9.0,
     load=Load(rate=25.0),
@@ -95,7 +99,7 @@ SHORT_DEADLINES = Scenario(
     faults=repeat_fault("freeze", "leader", (1.5, 2.3, 3.1, 3.9, 4.7), 0.5),
 )
 LAGGING_FOLLOWER = Scenario(
-    name="a follower is away until only a snapshot helps",
+    name="a follower needs a snapshot to catch up",
     seed=7,
     seconds=10.0,
     load=Load(rate=30.0),
@@ -103,7 +107,7 @@ LAGGING_FOLLOWER = Scenario(
     faults=repeat_fault("partition", "follower", (2.0, 6.0), 2.5),
 )
 SUBSCRIBERS = Scenario(
-    name="the event stream is followed by many",
+    name="many event subscribers",
     seed=7,
     seconds=6.0,
     load=Load(rate=30.0),
@@ -111,14 +115,14 @@ SUBSCRIBERS = Scenario(
     faults=repeat_fault("partition", "follower", (3.0,), 1.0),
 )
 GROUPED = Scenario(
-    name="groups of tasks, and a peer that dies with some",
+    name="a peer crashes while running groups",
     seed=6,
     seconds=7.0,
     load=Load(rate=5.0, controls={"sagas": 2.0, "groups": 2.0, "pools": 0.5, "group_actions": 1.0}),
     faults=repeat_fault("kill", "follower", (3.0,), 1.0),
 )
 TASK_OPTIONS = Scenario(
-    name="tasks that want much, and peers that differ",
+    name="task options on heterogeneous peers",
     seed=5,
     seconds=6.0,
     conditions=replace(
@@ -132,7 +136,7 @@ TASK_OPTIONS = Scenario(
     faults=repeat_fault("kill", "follower", (3.0,), 1.0),
 )
 ROLLED_OUT = Scenario(
-    name="versions come and go",
+    name="rollouts and rollbacks",
     seed=5,
     seconds=5.0,
     conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",)}),
@@ -154,14 +158,14 @@ FLOODED = Scenario(
     faults=(Fault(at=1.5, do="overload", amount=300.0),),
 )
 CALENDAR = Scenario(
-    name="recurring tasks, and nobody to lead for a while",
+    name="schedules during a full outage",
     seed=3,
     seconds=9.0,
     load=Load(rate=5.0, controls={"schedules": 2.0}),
     faults=repeat_fault("kill", "all", (3.0,), 3.5),
 )
 LOCKED = Scenario(
-    name="programs share locks, wait for each other and count, and the leader dies",
+    name="locks, barriers and counters during a leader crash",
     seed=8,
     seconds=6.0,
     conditions=Conditions(delay_s=(0.001, 0.05)),
@@ -182,14 +186,14 @@ ONE_LOCK = Scenario(
 )
 ONE_ELECTION = replace(
     ONE_LOCK,
-    name="candidates of one election freeze in office",
+    name="elected clients freeze",
     operations=tuple(
         replace(start, params=replace(start.params, kind="election")) if isinstance(start.params, LockParams) else start
         for start in ONE_LOCK.operations
     ),
 )
 ISLANDS = Scenario(
-    name="two peers of five are cut off, and one of them dies meanwhile",
+    name="two of five peers are partitioned and one of them crashes",
     seed=4,
     seconds=12.0,
     conditions=Conditions(peers=5),
@@ -205,7 +209,7 @@ ISLANDS = Scenario(
     ),
 )
 MULTI_LOCK = Scenario(
-    name="one holds what another wants together with more",
+    name="a client requests two locks that others hold",
     seed=1,
     seconds=3.0,
     operations=(
@@ -365,7 +369,7 @@ def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatch: pytest.MonkeyPatch) -> None:
     injected.bug(monkeypatch)
     violation = play(injected.scenario).violation
-    assert violation is not None, "nobody noticed"
+    assert violation is not None, "no checker detected the bug"
     assert violation.check == injected.checker, str(violation)
 
 
@@ -377,7 +381,7 @@ def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     unused = {name for name, count in outcome.report.checks.items() if not count}
     has_coordination = any(operation.do in COORDINATION_OPERATIONS for operation in expand_load(scenario).operations)
     assert unused == (set() if has_coordination else COORDINATION_CHECKERS), (
-        "only who watches programs has nothing to see without them"
+        "every checker must run, except coordination checkers in scenarios without coordination"
     )
 
 
@@ -422,5 +426,5 @@ def test_read_from_lagging_replica_is_detected() -> None:
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
     read = record.begin_read("b")
     record.end_read(read, 9, 6)
-    with pytest.raises(Violation, match="answered from a state at 6; entry 7 was acknowledged"):
+    with pytest.raises(Violation, match="served at applied index 6, but entry 7 was already acknowledged"):
         ReadsSeeAcknowledged(event_log, record).end()

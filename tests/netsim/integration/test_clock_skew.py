@@ -37,7 +37,7 @@ def test_fast_leader_clock_skips_no_occurrence(can_transfer: bool, monkeypatch: 
     assert (leader_id(world) != skewed) == can_transfer
     assert schedule_at(world, skewed).missed == 0
     assert len(occurrences(world, skewed)) in (12, 13)
-    assert world.steps - steps < 3_000, "what is due by the wrong clock keeps nobody busy"
+    assert world.steps - steps < 3_000, "the skewed clock caused a busy loop"
 
 
 def test_wiped_peer_with_slow_clock_gets_higher_incarnation() -> None:
@@ -51,7 +51,7 @@ def test_wiped_peer_with_slow_clock_gets_higher_incarnation() -> None:
     handshake_incarnation = peer.hello().incarnation
     assert handshake_incarnation < earlier
     assert world.run_until(lambda: peer.execution.proctor.trusted(peer.now()), 5.0)
-    assert peer.hello().incarnation == handshake_incarnation, "to its connections it is the same process"
+    assert peer.hello().incarnation == handshake_incarnation, "the handshake incarnation must not change"
     reply = submit(world, wiped)
     assert wait_for_reply(world, reply, 5.0)
     assert world.run_until(ended_everywhere(world, reply.task), 5.0)

@@ -42,7 +42,7 @@ def test_leader_accepts_writes_while_writing_snapshot() -> None:
     world.run(0.1)
     reply = submit_tasks(world, leader, [held_task(peer)])
     assert world.run_until(lambda: reply.answered, 0.3)
-    assert peer.raft.counters["snapshots_taken"] == taken, "the snapshot was over at once: this shows nothing"
+    assert peer.raft.counters["snapshots_taken"] == taken, "invalid test setup: the snapshot finished too early"
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -69,7 +69,7 @@ def test_handler_registered_during_session_renewal_is_advertised() -> None:
         if peer.execution.proctor._in_flight:
             break
     else:
-        pytest.fail("no renewal was seen under way")
+        pytest.fail("no session renewal was observed in progress")
     peer.describe(PeerDescriptor(http="", slots=SLOTS, handlers=(*HANDLERS, "new.handler")))
     world.wake(peer_id)
     assert world.run_until(lambda: "new.handler" in peer.machine.handlers, 5.0)
@@ -88,7 +88,9 @@ def test_peer_does_not_reclaim_task_while_its_earlier_attempt_still_runs() -> No
     assert wait_for_reply(world, submit_tasks(world, "a", [task]))
     world.run(20.0)
     assert peer.machine.tasks[task.id].attempt == 1
-    assert world.run_until(lambda: peer.machine.tasks[task.id].attempt == 2, 60.0), "the thread was free again"
+    assert world.run_until(lambda: peer.machine.tasks[task.id].attempt == 2, 60.0), (
+        "the task was not claimed after its thread became free"
+    )
 
 
 def test_due_timer_causes_no_busy_loop_during_leadership_transfer() -> None:
@@ -179,7 +181,7 @@ def test_lagging_peer_accepts_dependency_acknowledged_elsewhere() -> None:
     world.network.block(leader, lagging)
     first = held_task(running(world, leader))
     assert wait_for_reply(world, submit_tasks(world, other, [first]))
-    assert running(world, lagging).find(first.id) is None, "it does not lag: this shows nothing"
+    assert running(world, lagging).find(first.id) is None, "invalid test setup: the replica does not lag"
     peer = running(world, lagging)
     dependant = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(first.id,))
     reply = submit_tasks(world, lagging, [dependant])

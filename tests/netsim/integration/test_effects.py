@@ -65,7 +65,7 @@ def test_guarantee_2_staged_effects_are_atomic_across_crashes(victim: str) -> No
         assert present == [found.result == RESULT] * 4, (after_ms, present, found.result)
         outcomes.add(found.result == RESULT)
     assert True in outcomes
-    assert victim == "leader" or False in outcomes, "the worker never died before its commit: this test shows nothing"
+    assert victim == "leader" or False in outcomes, "invalid test setup: the worker never crashed before the commit"
 
 
 def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:

@@ -122,7 +122,7 @@ def test_guarantee_2_and_3_frozen_worker_has_lower_fence_and_cannot_commit() -> 
     for run in world.finished_attempts:
         finished.setdefault(run.task, []).append((run.attempt, run.fence))
     twice = {task: sorted(attempts) for task, attempts in finished.items() if len(attempts) > 1}
-    assert twice, "no task was attempted twice: the freeze hit nothing and this test shows nothing"
+    assert twice, "invalid test setup: the freeze interrupted no attempt"
     for task, attempts in twice.items():
         found = world.live()[0].peer.find(task)  # type: ignore[union-attr]  # live hosts have a peer
         assert found is not None
@@ -184,7 +184,7 @@ def _expire_lease_with_slow_clock(link_s: float, since_s: float) -> tuple[float,
 
         assert world.run_until(lambda: work.lease_losses > losses, 20.0)
         lost_at = world.now
-        assert not reassigned(), "the cluster gave the task away before its holder stopped trusting its session"
+        assert not reassigned(), "the task was reassigned while its holder considered its session valid"
         assert world.run_until(reassigned, 20.0)
         return lost_at, world.now
 
@@ -256,7 +256,7 @@ def test_guarantee_5_lagging_replica_catches_up_before_read() -> None:
     reply = submit(world, leader_id(world), held=True)
     assert world.run_until(lambda: reply.answered, 10.0)
     reader = running(world, slow)
-    assert reader.find(reply.task) is None, "it has the task already: this test shows nothing"
+    assert reader.find(reply.task) is None, "invalid test setup: the replica does not lag"
     seen: list[bool] = []
 
     def answered(_index: int | None) -> None:
@@ -330,7 +330,7 @@ def test_wiped_peer_does_not_vote_until_readmitted() -> None:
     world.wipe(wiped)
     peer = world.start(wiped)
     assert not peer.raft.is_voter(wiped)
-    assert world.run_until(lambda: peer.raft.is_voter(wiped), 20.0), "it was never taken back"
+    assert world.run_until(lambda: peer.raft.is_voter(wiped), 20.0), "the peer was never readmitted"
     assert peer.find(reply.task) is not None
 
 

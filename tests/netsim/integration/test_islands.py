@@ -53,7 +53,7 @@ def test_peer_detects_partition_after_two_to_three_seconds(peers: int) -> None:
             assert not running(world, island).islands.island.active
             world.run(1.0)
             assert running(world, island).islands.island.active
-            assert workers_of(world, island).lease_losses, "its handlers are told at the same moment"
+            assert workers_of(world, island).lease_losses, "handlers must be notified when the partition is detected"
             status = running(world, island).status()
             assert (status.island, status.ready, status.checks["quorum"].ok) == ((island,), False, False)
             assert not any(running(world, peer).islands.island.active for peer in others(world, island))
@@ -82,7 +82,7 @@ def test_island_peers_share_tasks_without_duplicates() -> None:
         for task in tasks:
             assert len(runs_of(world, task)) == 1
         assert {runs_of(world, task)[0] for task in tasks} == set(two)
-        assert len(runs_of(world, twin[0]) + runs_of(world, twin[1])) == 1, "one key is one task"
+        assert len(runs_of(world, twin[0]) + runs_of(world, twin[1])) == 1, "tasks with the same key must run only once"
         assert not any(start.attempt.fence for task in tasks for start in starts_of(world, task))
 
 
@@ -162,7 +162,7 @@ def test_running_attempt_can_finish_during_partition(mode: OnPartition, failures
     assert (record.state, record.attempt) == (State.SUCCEEDED, 1 + failures)
     fences = [start.attempt.fence for start in starts_of(world, reply.task)]
     assert len(fences) == 1 + failures
-    assert not any(fences[1:]), "what is begun on an island has no fence"
+    assert not any(fences[1:]), "offline attempts must have no fence"
 
 
 def test_checker_tolerates_outbox_entries_lost_with_wiped_disk() -> None:

@@ -23,7 +23,7 @@ def contention_scenario(count: int) -> Scenario:
         for n in range(count)
     ]
     return Scenario(
-        name="all die while many hold and many wait",
+        name="all peers crash under heavy lock contention",
         seed=1,
         seconds=spread_s + 8,
         conditions=Conditions(snapshot_entries=400),

@@ -48,7 +48,7 @@ def test_nonvoters_accept_and_run_tasks() -> None:
             tasks.append(reply.task)
     for task in tasks:
         assert world.run_until(ended_everywhere(world, task), 20.0)
-    assert {finished.peer for finished in world.finished_attempts} & set(spares), "none of them ran anything"
+    assert {finished.peer for finished in world.finished_attempts} & set(spares), "no non-voter ran a task"
     status = running(world, "i").status()
     assert {member.id: member.role for member in status.members} == {
         peer: "voter" if peer in world.initial_voters else "nonvoter" for peer in world.ids
@@ -83,10 +83,10 @@ def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:
     late, started_at = submit(world, removed, deadline_s=10.0), world.now
     assert wait_for_reply(world, late)
     assert isinstance(late.outcome, Refused)
-    assert world.now - started_at < 0.5, "whoever asks a removed peer is told at once, and not when his time is up"
+    assert world.now - started_at < 0.5, "a removed peer must reject submissions immediately"
     started_at = world.now
     assert not isinstance(change(world, removed, removed, "voter").outcome, Done)
-    assert world.now - started_at < 0.5, "nor does he wait who wants to take it back there"
+    assert world.now - started_at < 0.5, "a removed peer must reject membership changes immediately"
     again = change(world, remaining[0], removed, None)
     assert isinstance(again.outcome, Refused)
     assert again.outcome.reason == "unknown_peer"
@@ -96,7 +96,7 @@ def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:
     world.wake(staying.id)
     assert wait_for_reply(world, paused)
     assert isinstance(change(world, staying.id, leader, None).outcome, Done)
-    assert world.run_until(lambda: not staying.machine.pauses, 10.0), "another of its id would be kept from work"
+    assert world.run_until(lambda: not staying.machine.pauses, 10.0), "removing a peer must also remove its pause"
 
 
 def test_membership_change_without_quorum_never_succeeds() -> None:
@@ -122,7 +122,7 @@ def test_offline_voter_is_replaced_and_returns_as_learner() -> None:
     offline, other = [peer for peer in world.initial_voters if peer != leader_id(world)]
     world.kill(offline)
     world.run(10.0)
-    assert offline in running(world, other).raft.voters, "its session has not been away for so long yet"
+    assert offline in running(world, other).raft.voters, "the voter was replaced too early"
     voters = {*world.ids} - {offline}
     assert world.run_until(lambda: set(running(world, other).raft.voters) == voters, 10.0)
     world.kill(other)

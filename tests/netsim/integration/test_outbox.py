@@ -64,7 +64,7 @@ def test_same_key_on_both_sides_of_partition_creates_one_task() -> None:
         world.run(5.0)
         local = accept(world, island, key="order-1", digest=b"1")
         again = accept(world, island, key="order-1", digest=b"1")
-        assert again.outcome == local.outcome, "the same request is the same letter"
+        assert again.outcome == local.outcome, "a duplicate request must return the same outbox entry"
         other = accept(world, island, key="order-2", digest=b"2")
         majority = ReplyRecorder()
         peer = running(world, leader)

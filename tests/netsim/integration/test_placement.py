@@ -69,7 +69,7 @@ class PlacementObserver:
             peer = self._world.running(peer_id)
             for at, session in peer.machine.sessions.items() if peer is not None else ():
                 held = peer.machine.held_by(at).get("gpu", 0) if peer is not None else 0
-                assert held <= session.info.resources.get("gpu", 0), f"{at} was given more than it has"
+                assert held <= session.info.resources.get("gpu", 0), f"{at} is over capacity"
 
 
 def test_placement_respects_constraints_and_capacity() -> None:
@@ -87,9 +87,9 @@ def test_placement_respects_constraints_and_capacity() -> None:
     describe_with_gpus(world, "b")
     assert world.run_until(lambda: all(ended_everywhere(world, task)() for task in tasks + free), 240.0)
     for task in tasks:
-        assert observer.started_on[task] <= {"a", "b"}, "it ran outside its region"
+        assert observer.started_on[task] <= {"a", "b"}, "the task ran outside its region"
     for task in free:
-        assert observer.started_on[task] <= {"b", "c"}, "it ran where there is not enough"
+        assert observer.started_on[task] <= {"b", "c"}, "the task ran on a peer with too few resources"
     assert all(not replica.machine.held_by(peer) for replica in peers(world) for peer in world.ids)
 
 
@@ -118,7 +118,7 @@ def last_name(_wanted: PlacementRequest, candidates: Sequence[Candidate], _weigh
 
 
 def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    raise RuntimeError("a bug of a plug-in")
+    raise RuntimeError("plugin bug")
 
 
 def test_different_placement_plugins_do_not_cause_divergence() -> None:
@@ -157,4 +157,6 @@ def test_large_task_is_not_starved_by_small_tasks() -> None:
         if missing:
             submit(world, "c", missing, requires={"gpu": 1_000})
         world.run(0.5)
-    assert any(task.attempt for peer in peers(world) if (task := peer.find(large)) is not None), "it is passed over"
+    assert any(task.attempt for peer in peers(world) if (task := peer.find(large)) is not None), (
+        "the large task was starved"
+    )

@@ -23,7 +23,7 @@ class LastFirst:
 
 class BrokenPolicy:
     def priority_offset_ms(self, facts: PriorityInputs) -> int:
-        raise RuntimeError(f"no idea about {facts.handler}")
+        raise RuntimeError(f"plugin bug for {facts.handler}")
 
 
 POLICIES: dict[str, PriorityPolicy | None] = {"a": LastFirst(), "b": None, "c": BrokenPolicy()}
@@ -54,7 +54,7 @@ def test_different_or_failing_priority_policies_do_not_cause_divergence() -> Non
     for peer in world.ids:
         world.start(peer)
     assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
-    propose(world, Pause("cluster", reason="nothing is to run"))
+    propose(world, Pause("cluster", reason="keep tasks queued"))
     replies = []
     for peer in ("a", "b", "c", "a"):
         replies.append(submit(world, peer))
@@ -64,10 +64,10 @@ def test_different_or_failing_priority_policies_do_not_cause_divergence() -> Non
     propose(world, SetPriority(replies[1].task, 7))
     world.run(2.0)
     assert [priority_offsets(world, peer) for peer in world.ids] == [priority_offsets(world, "a")] * 3
-    assert priority_offsets(world, "a")[1] is not None, "the policy of the peer that was asked"
+    assert priority_offsets(world, "a")[1] is not None, "the receiving peer's policy must apply"
     order = [[task.id for task in running(world, peer).machine.ready_head(("sim.work",), 9)] for peer in world.ids]
     assert order[0] == order[1] == order[2]
-    assert order[0][0] in (replies[1].task, replies[3].task), "what came last goes first"
+    assert order[0][0] in (replies[1].task, replies[3].task), "the newest task must be first"
     machines = [running(world, peer).machine for peer in world.ids]
     assert world.run_until(lambda: len({machine.index for machine in machines}) == 1, 10.0)
     assert len({machine.state_hash for machine in machines}) == 1
@@ -77,7 +77,7 @@ def test_priority_policy_applies_to_group_members_and_scheduled_tasks() -> None:
     world = MixedPolicyWorld(1, 1)
     world.start("a")
     assert world.run_until(lambda: has_session(world, "a"), 15.0)
-    propose(world, Pause("cluster", reason="nothing is to run"))
+    propose(world, Pause("cluster", reason="keep tasks queued"))
     peer, reply = running(world, "a"), ReplyRecorder()
     group = peer.new_id()
     member = NewTask(peer.new_id(), "sim.work", b"{}", options=TaskOptions(group=group, stage="step"))

@@ -40,4 +40,4 @@ def test_no_task_overtakes_urgent_task() -> None:
         assert not [
             other for other in all_tasks(peer) if record.ready_stamp < other.started_stamp < record.started_stamp
         ]
-    assert peer.machine.ready_count, "the crowd outlasts it"
+    assert peer.machine.ready_count, "invalid test setup: the backlog ran out"

@@ -68,7 +68,7 @@ def test_restart_from_snapshot_reports_no_false_divergence(
         world.run(1.5)
         world.start(world.ids[n % 3])
     world.run(10.0)
-    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), "no mark was crossed"
+    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), "no state hash was compared"
     assert [running(world, peer).replica.divergence.quarantined for peer in world.ids] == ["", "", ""]
 
 
@@ -79,7 +79,7 @@ def test_idle_cluster_claims_task_together_with_its_submission() -> None:
         reply = submit(world, peer_id)
         assert world.run_until(reply.is_answered, 5.0)
         assert running(world, peer_id).execution.attempts.held == 1, (
-            f"{peer_id} was told of its task before it had claimed it"
+            f"{peer_id} replied before it had claimed the task"
         )
         world.run(2.0)
 
@@ -93,7 +93,7 @@ def test_duplicate_answered_from_history_returns_index_that_includes_task() -> N
     world.run(1.0)
     world.kill("a")
     world.start("a")
-    assert running(world, "a").find(first.task) is not None, "only history answers here, and it does not"
+    assert running(world, "a").find(first.task) is not None, "the task must be available from history"
     again = submit(world, "a", key="k", digest=b"d" * 16)
     assert wait_for_reply(world, again)
     assert again.task == first.task
@@ -110,13 +110,13 @@ class RecordingWorkers:
         self.tasks.append(attempt.task)
 
     def cancel(self, task: TaskId, fence: int) -> None:
-        raise AssertionError(f"task {task} was taken away from fence {fence}")
+        raise AssertionError(f"unexpected cancellation of task {task} with fence {fence}")
 
     def slots_for(self, _handler: str) -> int:
-        raise AssertionError("nothing is planned")
+        raise AssertionError("unexpected request for slots")
 
     def notify_lease_lost(self) -> None:
-        raise AssertionError("the session was never in doubt")
+        raise AssertionError("unexpected session loss")
 
 
 class NoIsland:
@@ -124,7 +124,7 @@ class NoIsland:
         return ()
 
     def on_lease_lost(self, _held: Mapping[TaskId, int]) -> None:
-        raise AssertionError("the session was never in doubt")
+        raise AssertionError("unexpected session loss")
 
     def is_continued(self, _task: TaskId, _fence: int) -> bool:
         return False
@@ -159,7 +159,7 @@ class FakePeer:
         return self.machine.tasks.get(task)
 
     def read(self, _deadline: float, _reply: ReadReply) -> None:
-        raise AssertionError("nothing was staged")
+        raise AssertionError("unexpected read")
 
 
 def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManager, FakePeer]:
@@ -293,7 +293,7 @@ def test_lagging_peer_deduplicates_after_leader_dropped_tombstone() -> None:
         world.run(0.1)
         offline_task = NewTask(TaskId("z" * 26), "sim.work", b"{}", key="k", digest=b"1")
         found = find_finished(running(world, lagging).replica, offline_task.id, offline_task)
-        assert found is not None, "what an island has done under that key would be new to the cluster"
+        assert found is not None, "an offline result with this key must map to the existing task"
         assert found.id == first.task
     assert wait_for_reply(world, again, 20.0)
     assert again.task == first.task
@@ -350,4 +350,4 @@ def test_short_keepalive_deadline_does_not_abort_batched_keepalives() -> None:
         world.run(0.1)
     world.run(3.0)
     assert len(answered_at) == 25
-    assert all(answered_at), "each by an entry of the log"
+    assert all(answered_at), "every keepalive with a long deadline must commit"

@@ -22,7 +22,7 @@ TIMEOUTS_S = (2.0, 0.7, 4.0)
 Reply = Callable[..., None]
 REQUESTS: dict[str, Callable[[Peer, float, Reply], object]] = {
     "submit": lambda peer, deadline, reply: peer.submit([NewTask(peer.new_id(), "sim.work", b"{}")], deadline, reply),
-    "submit after an unknown one": lambda peer, deadline, reply: peer.submit(
+    "submit with an unknown dependency": lambda peer, deadline, reply: peer.submit(
         [NewTask(peer.new_id(), "sim.work", b"{}", after=(UNKNOWN_TASK,))], deadline, reply
     ),
     "cancel": lambda peer, deadline, reply: peer.propose(Cancel(UNKNOWN_TASK), deadline, reply),
@@ -32,8 +32,8 @@ REQUESTS: dict[str, Callable[[Peer, float, Reply], object]] = {
     "change a member": lambda peer, deadline, reply: peer.admin.membership.change(
         ConfChange("c", "nonvoter"), deadline, reply
     ),
-    "hand on": lambda peer, deadline, reply: peer.leadership.transfers.request("", deadline, reply),
-    "raise the level": lambda peer, deadline, reply: peer.admin.upgrades.raise_level(0, deadline, reply),
+    "transfer leadership": lambda peer, deadline, reply: peer.leadership.transfers.request("", deadline, reply),
+    "raise the feature level": lambda peer, deadline, reply: peer.admin.upgrades.raise_level(0, deadline, reply),
 }
 
 
@@ -56,7 +56,7 @@ def test_requests_meet_deadline_without_busy_loop(fault: str, role: str) -> None
     max_steps = world.steps + STEPS_PER_S * (max(TIMEOUTS_S) + 1.5)
 
     def check_steps(host: SimHost) -> None:
-        assert world.steps < max_steps, f"{host.id} does not sleep"
+        assert world.steps < max_steps, f"{host.id} is busy-looping"
 
     world.watchers.append(check_steps)
     for batch, timeout_s in enumerate(TIMEOUTS_S):

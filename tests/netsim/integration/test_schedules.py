@@ -108,7 +108,7 @@ def test_guarantee_8_occurrence_fires_once_despite_leader_crashes(seed: int) -> 
     seen = occurrences(world, leader_id(world))
     assert len(seen) >= 6
     assert [count for count in Counter(seen).values() if count > 1] == []
-    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
 
 
 @pytest.mark.parametrize("jump_ms", [45_000, -45_000])
@@ -126,7 +126,7 @@ def test_guarantee_8_occurrence_fires_once_despite_clock_jumps(jump_ms: int) -> 
     seen = occurrences(world, leader_id(world))
     assert [count for count in Counter(seen).values() if count > 1] == []
     assert len(seen) >= 8
-    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
 
 
 def test_guarantee_8_occurrence_fires_once_despite_full_restart() -> None:
@@ -216,13 +216,13 @@ def test_new_leader_that_knows_time_zone_catches_up() -> None:
         world.start(peer)
         assert world.run_until(lambda: all_up(world), 15.0)
     world.run(130.0)
-    assert leader_id(world) == leader, "the same leader does not know it still"
+    assert leader_id(world) == leader, "the leader changed unexpectedly"
     assert len(occurrences(world, leader)) == 1
     world.kill(leader)
     successor = others(world, leader)[0]
     assert world.run_until(lambda: len(occurrences(world, successor)) >= 4, 100.0)
     seen = occurrences(world, successor)
-    assert seen == list(range(seen[0], seen[-1] + 1, 60_000)), "what was missed meanwhile is caught up, each once"
+    assert seen == list(range(seen[0], seen[-1] + 1, 60_000)), "each missed occurrence must fire once"
     assert schedule_at(world, successor).problem == ""
 
 
@@ -256,7 +256,7 @@ def test_jitter_delays_task_and_never_starts_it_early() -> None:
             late_ms = (task.started_stamp >> 16) - task.options.occurrence_ms
             assert 0 <= late_ms < 7_000
             waits.add(late_ms // 1000)
-    assert len(waits) > 1, "all began at once: there is no jitter"
+    assert len(waits) > 1, "all tasks started with the same delay"
 
 
 def test_queued_occurrences_run_sequentially() -> None:
@@ -287,7 +287,7 @@ def test_rejected_schedules_do_not_block_other_schedules() -> None:
     world.run(65.0)
     seen = occurrences(world, leader_id(world))
     assert len(seen) >= 4
-    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "none was lost"
+    assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
     schedules = running(world, leader_id(world)).machine.schedules
     assert {schedule.fired for schedule in schedules.in_namespace("shut")} == {0}
     propose(world, leader_id(world), SetNamespace("shut"))

@@ -58,7 +58,7 @@ def test_unreachable_leader_causes_no_busy_loop() -> None:
         stage.run(1.9)
         assert not reply.answered()
         assert steps.count(isolated) < 50
-    stage.run_until(reply.answered, 5.0, "it is answered")
+    stage.run_until(reply.answered, 5.0, "the submission is answered")
 
 
 def ignore(_outcome: Outcome, _index: int) -> None:
@@ -102,13 +102,11 @@ def test_skipping_idle_components_does_not_change_long_outages(name: str, monkey
 
 
 RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
-    "other handlers": lambda peer: peer.describe(PeerDescriptor("", 1, ("another",))),
-    "more places": lambda peer: peer.set_slots(99),
-    "a wish for another leader": lambda peer: peer.leadership.transfers.request("", peer.now() + 9.0, ignore),
-    "a wish for another member": lambda peer: peer.admin.membership.change(
-        ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore
-    ),
-    "a wish for a copy": lambda peer: peer.admin.backups.request(peer.now() + 9.0, lambda _backup: None),
+    "new handlers": lambda peer: peer.describe(PeerDescriptor("", 1, ("another",))),
+    "more slots": lambda peer: peer.set_slots(99),
+    "leadership transfer": lambda peer: peer.leadership.transfers.request("", peer.now() + 9.0, ignore),
+    "membership change": lambda peer: peer.admin.membership.change(ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore),
+    "backup": lambda peer: peer.admin.backups.request(peer.now() + 9.0, lambda _backup: None),
 }
 
 
@@ -117,7 +115,7 @@ def test_rare_input_wakes_its_component(name: str) -> None:
     """The profiles do not generate these inputs. A missing wake-up would delay them by up to one second."""
     stage = ScenarioCluster(101)
     peer = stage.peer(stage.others(stage.leader())[0])
-    stage.run_until(lambda: peer.replica.ticker.due > peer.now(), 5.0, "none of the parts has anything to do")
+    stage.run_until(lambda: peer.replica.ticker.due > peer.now(), 5.0, "all components are idle")
     RARE_INPUTS[name](peer)
     assert peer.replica.ticker.due <= peer.now()
 

@@ -41,7 +41,7 @@ class Outline(HTMLParser):
 
     def handle_endtag(self, tag: str) -> None:
         last = self.open.pop()
-        assert last == tag or (last == "data" and tag == "script"), f"<{last}> is ended by </{tag}>"
+        assert last == tag or (last == "data" and tag == "script"), f"<{last}> is closed by </{tag}>"
 
     def handle_data(self, data: str) -> None:
         if self.open and self.open[-1] == "data":
@@ -52,18 +52,18 @@ def outline(text: str) -> Outline:
     parsed = Outline()
     parsed.feed(text)
     parsed.close()
-    assert not parsed.open, f"never ended: {parsed.open}"
+    assert not parsed.open, f"unclosed tags: {parsed.open}"
     return parsed
 
 
 @pytest.fixture(scope="module")
-def told() -> RecordedRun:
+def run() -> RecordedRun:
     return record_run(loader.load_scenario(SCENARIOS / "old_leader_returns.yaml"), messages=True)
 
 
 @pytest.fixture(scope="module")
-def text(told: RecordedRun) -> str:
-    return render_page("old leader", ["a", "b", "c"], told.events, {"seed": "4"}, told.transcript)
+def text(run: RecordedRun) -> str:
+    return render_page("old leader", ["a", "b", "c"], run.events, {"seed": "4"}, run.transcript)
 
 
 def test_page_is_well_formed_and_self_contained(text: str) -> None:
@@ -79,12 +79,12 @@ def test_page_has_every_element_that_its_script_uses(text: str) -> None:
     assert referenced <= set(outline(text).ids)
 
 
-def test_page_includes_transcript(text: str, told: RecordedRun) -> None:
-    assert told.transcript.splitlines()[3].strip() in text
+def test_page_includes_transcript(text: str, run: RecordedRun) -> None:
+    assert run.transcript.splitlines()[3].strip() in text
     assert "<noscript>" in text
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="nothing here can read JavaScript")
+@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 def test_script_is_valid_javascript(text: str, tmp_path: Path) -> None:
     script = tmp_path / "page.js"
     script.write_text(text.rpartition("<script>")[2].partition("</script>")[0])
@@ -103,8 +103,8 @@ def test_page_escapes_text_from_the_run() -> None:
     assert json.loads(parsed.data)["title"] == EVIL
 
 
-def test_chart_matches_trace(told: RecordedRun) -> None:
-    chart = build_chart("t", ["a", "b", "c"], told.events, {})
+def test_chart_matches_trace(run: RecordedRun) -> None:
+    chart = build_chart("t", ["a", "b", "c"], run.events, {})
     leaders = [(span.peer, span.term) for span in chart.spans if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]
     (partition,) = chart.faults

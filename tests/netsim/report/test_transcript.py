@@ -28,7 +28,7 @@ def lines(*events: TraceEvent) -> list[str]:
 def test_request_and_response_share_one_line() -> None:
     assert lines(request(1.0, 1), response(1.012, 1)) == ["1.000  a client asks c to submit k7 → accepted"]
     assert lines(request(1.0, 1), response(3.5, 1, "refused", "no_quorum")) == [
-        "1.000  a client asks c to submit k7 → refused (no_quorum) after 2.500 s"
+        "1.000  a client asks c to submit k7 → rejected (no_quorum) after 2.500 s"
     ]
 
 
@@ -37,17 +37,17 @@ def test_major_event_splits_request_and_response() -> None:
     assert lines(request(1.0, 1), killed, response(7.0, 1, "unknown", "")) == [
         "1.000  a client asks c to submit k7",
         "1.500  c is killed (kill -9)",
-        "7.000  the client that asked c to submit k7 is told: unknown",
+        "7.000  the request to c to submit k7 returns: unknown",
     ]
 
 
 def test_unanswered_request_is_marked() -> None:
-    assert lines(request(1.0, 1)) == ["1.000  a client asks c to submit k7 → no answer"]
+    assert lines(request(1.0, 1)) == ["1.000  a client asks c to submit k7 → no response"]
 
 
 def test_many_requests_are_summarized() -> None:
     many = [event for n in range(MAX_LISTED_REQUESTS + 1) for event in (request(n / 10, n), response(n / 10 + 0.01, n))]
-    assert lines(*many) == [f"{many[-1].at:.3f}  requests meanwhile: {MAX_LISTED_REQUESTS + 1} accepted"]
+    assert lines(*many) == [f"{many[-1].at:.3f}  request summary: {MAX_LISTED_REQUESTS + 1} accepted"]
 
 
 def test_task_is_named_by_its_key() -> None:
@@ -75,9 +75,9 @@ def test_fault_role_resolves_to_peer_at_injection_time() -> None:
     other = TraceEvent(2.5, "role", "a", {"role": "leader", "term": 4})
     assert lines(LEADS, partition, other, healed) == [
         "1.000  b becomes leader of term 3",
-        "2.000  fault: b cut off from a, c, both ways",
+        "2.000  fault: b partitioned from a, c",
         "2.500  a becomes leader of term 4",
-        "3.000  over: b cut off from a, c, both ways",
+        "3.000  fault ends: b partitioned from a, c",
     ]
 
 
@@ -120,7 +120,7 @@ def test_truncated_trace_keeps_beginning_and_violations(
         trace.record(float(n), "message", "a", n=n)
     trace.record(9.0, "violation", check="one_leader", text="two")
     assert [(event.at, event.kind) for event in trace.events[3:]] == [(3.0, "truncated"), (9.0, "violation")]
-    assert "from here on only violations are told" in format_transcript([*STARTS, *trace.events])
+    assert "only violations follow" in format_transcript([*STARTS, *trace.events])
 
 
 @pytest.mark.parametrize("do", [*CONTROL_OPERATIONS, *OUTBOX_OPERATIONS])

@@ -48,7 +48,7 @@ def test_closing_generator_stops_campaign() -> None:
 def test_result_contains_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "play", fake_play.play)
     result = run_job(CampaignJob("mine", 0, BAD))
-    assert (result.check, result.text, result.at, result.failed) == ("kept", "somebody was killed", 1.0, True)
+    assert (result.check, result.text, result.at, result.failed) == ("kept", "a peer was killed", 1.0, True)
 
 
 def test_job_fails_when_expected_violation_does_not_occur(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,7 +71,7 @@ def test_stats_accumulate_and_report_coverage_gaps() -> None:
     stats: CampaignStats = empty_stats()
     points = {*FAILPOINTS, *DISK_FAILPOINTS.values()}
     assert set(stats.coverage_gaps()) == {f"fault {kind}" for kind in FAULT_KINDS} | {
-        f"point {point}" for point in points
+        f"failpoint {point}" for point in points
     }
     stats.add(
         JobResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"kept": 5}, virtual_s=2.0)
@@ -81,5 +81,5 @@ def test_stats_accumulate_and_report_coverage_gaps() -> None:
     row = stats.profiles["p"]
     assert (row.seeds, row.failed, row.first_failed, row.virtual_s) == (3, 2, 4, 5.0)
     assert (stats.faults["kill"], stats.checks["kept"], stats.violations) == (3, 6, {"kept": 2})
-    assert not {"fault kill", "point flush.done"} & set(stats.coverage_gaps())
+    assert not {"fault kill", "failpoint flush.done"} & set(stats.coverage_gaps())
     assert stats.faults["freeze"] == 0

@@ -29,15 +29,15 @@ def test_combined_profile_merges_parents_and_prefers_the_first() -> None:
 
 
 FALSE_ALARMS = {
-    "a removed peer is no island": 60,
-    "a schedule is set by a clock that is behind": 218,
-    "a voter is out and in again between two commits": 264,
-    "an attempt begins in the step in which trust ends": 659,
-    "a worker of a pool reaches no majority": 1151,
-    "a process dies behind the syncs of its first batch": 1175,
-    "the favourites of a task are frozen": 2426,
+    "a removed peer has no quorum": 60,
+    "a peer with a slow clock creates a schedule": 218,
+    "a voter is removed and added between two commits": 264,
+    "an attempt starts in the step in which its lease expires": 659,
+    "a pool worker loses the quorum": 1151,
+    "a process crashes after syncing its first batch": 1175,
+    "the preferred peers of a task are frozen": 2426,
     "a region lacks a version": 3014,
-    "five peers die with one task": 3024,
+    "five peers crash while running the same task": 3024,
 }
 """Situations that are prone to false positives in the checkers, each with a seed that produces it."""
 

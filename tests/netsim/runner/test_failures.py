@@ -36,7 +36,7 @@ def test_minimized_file_reproduces_failure(tmp_path: Path) -> None:
     run = record_run(loaded)
     assert (run.check, run.failed, run.digest) == ("kept", True, found.run.digest)
     head = found.file.read_text().splitlines()[:3]
-    assert "kept: somebody was killed" in head[0]
+    assert "kept: a peer was killed" in head[0]
     assert f"quorate netsim replay {found.file}" in head[2]
     assert "VIOLATION of kept" in run.transcript
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from quorate.netsim.runner import loader, plain_yaml
+from quorate.netsim.runner import loader
 from quorate.netsim.runner.loader import ScenarioError, dump_scenario, load_scenario, parse_scenario
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
@@ -79,16 +79,16 @@ def test_on_and_no_are_strings_not_booleans() -> None:
     [
         ("", 1, "", "an empty file"),
         ("- 1", 1, "", "no mapping at the top"),
-        ("seed: 1\nseed: [", 2, "", "not YAML"),
-        ("seed: x", 1, "seed", "expected `int`, got `str`. Write a whole number."),
-        ("faults:\n  - {at: 1, do: kill, on: leader}", 2, "faults[0].on", "Write a list, as in [leader]"),
-        ("seconds: 8\nfaults:\n  - {at: 9, do: kill}", 3, "faults[0].at", "from 0 to 8, the `seconds` of this"),
+        ("seed: 1\nseed: [", 2, "", "invalid YAML"),
+        ("seed: x", 1, "seed", "expected `int`, got `str`. Use an integer."),
+        ("faults:\n  - {at: 1, do: kill, on: leader}", 2, "faults[0].on", "Use a list, such as [leader]"),
+        ("seconds: 8\nfaults:\n  - {at: 9, do: kill}", 3, "faults[0].at", "from 0 to 8, the duration of this"),
         ("seconds: 8\noperations:\n  - {at: 8.1, do: read}", 3, "operations[0].at", "from 0 to 8"),
-        ("seed: 1\nname: b\nseed: 2", 3, "", "already given in line 1"),
-        ("seed: 1\nspeed: 2", 2, "speed", "no such field"),
+        ("seed: 1\nname: b\nseed: 2", 3, "seed", "first defined on line 1"),
+        ("seed: 1\nspeed: 2", 2, "speed", "unknown field"),
         ("faults:\n  - at: 1\n    do: kill\n    om: [a]", 4, "faults[0].om", "at, do, on, to, for_s, amount"),
         ("faults:\n  - {at: 1, do: kill}\n  - {do: kill}", 3, "faults[1]", "missing required field `at`"),
-        ("faults:\n  - {at: 1, do: kill, on: [d]}", 2, "faults[0].on", "a, b, c or of the roles leader"),
+        ("faults:\n  - {at: 1, do: kill, on: [d]}", 2, "faults[0].on", "(a, b, c) or a role (leader"),
         ("faults:\n  - {at: -1, do: kill}", 2, "faults[0].at", "from 0 to"),
         ("faults:\n  - {at: 1, do: explode}", 2, "faults[0].do", "explode"),
         ("faults:\n  - {at: 1, do: kill_at}", 2, "faults[0].amount", "got none, expected one of"),
@@ -105,29 +105,29 @@ def test_on_and_no_are_strings_not_booleans() -> None:
             "conditions:\n  regions: {east: [a], west: [a, b]}",
             2,
             "conditions.regions.west",
-            "a, which is in east already",
+            "a is already in region east",
         ),
-        ("conditions: {region_delay_s: {east-west: 1}}", 1, "conditions.region_delay_s.east-west", "Name them in"),
+        ("conditions: {region_delay_s: {east-west: 1}}", 1, "conditions.region_delay_s.east-west", "Define the regions in"),
         (
             "conditions:\n  regions: {east: [a], west: [b]}\n  region_delay_s: {west-east: 1}",
             3,
             "conditions.region_delay_s.west-east",
-            "Write some of east-east, east-west, west-west",
+            "Use one of east-east, east-west, west-west",
         ),
-        ("conditions:\n  resources: {z: {gpu: 1}}", 2, "conditions.resources.z", "no such peer"),
+        ("conditions:\n  resources: {z: {gpu: 1}}", 2, "conditions.resources.z", "unknown peer"),
         ("conditions:\n  leader_regions: [north]", 2, "conditions.leader_regions", "'north'"),
         ("conditions:\n  initial_level: 99", 2, "conditions.initial_level", "from 1 to"),
-        ("faults:\n  - {at: 1, do: kill, on: [a], to: [b]}", 2, "faults[0].to", "no other side"),
-        ("faults:\n  - {at: 1, do: kill_all, on: [a]}", 2, "faults[0].on", "does not ask whom"),
-        ("faults:\n  - {at: 1, do: drop, on: [a], for_s: 1}", 2, "faults[0].for_s", "over at once"),
+        ("faults:\n  - {at: 1, do: kill, on: [a], to: [b]}", 2, "faults[0].to", "does not use `to`"),
+        ("faults:\n  - {at: 1, do: kill_all, on: [a]}", 2, "faults[0].on", "does not use `on`"),
+        ("faults:\n  - {at: 1, do: drop, on: [a], for_s: 1}", 2, "faults[0].for_s", "has no duration"),
         ("operations:\n - {at: 1, do: roll_out, key: h}", 1, "conditions.versions", "no peer has it"),
         ("operations:\n - {at: 1, do: submit, via: a}", 2, "operations[0].key", "as in key: k1"),
-        ("operations:\n - {at: 1, do: get, key: k, flow: {type: task}}", 2, "operations[0].flow", "submits nothing"),
+        ("operations:\n - {at: 1, do: get, key: k, flow: {type: task}}", 2, "operations[0].flow", "does not take a flow"),
         (
             "operations:\n - {at: 1, do: submit, key: k, flow: {type: task, options: {regions: [north]}}}",
             2,
             "operations[0].flow",
-            "that no peer has",
+            "no peer satisfies",
         ),
         (
             "operations:\n - {at: 1, do: acquire, key: k, params: {type: lock, kidn: x}}",
@@ -139,7 +139,7 @@ def test_on_and_no_are_strings_not_booleans() -> None:
             "operations:\n - {at: 1, do: submit, key: k, flow: {type: sequence, part: []}}",
             2,
             "operations[0].flow.part",
-            "There are parts",
+            "Valid fields: parts",
         ),
         (
             "operations:\n - {at: 1, do: set_schedule, key: k, params: {type: schedule, every_s: 0}}",
@@ -164,15 +164,18 @@ def test_on_and_no_are_strings_not_booleans() -> None:
             "operations:\n - {at: 1, do: submit, flow: {type: loop}}",
             2,
             "operations[0].flow.type",
-            "'loop'. Write one of task, sequence",
+            "'loop'. Use one of task, sequence",
         ),
         ("load: {rate: 0}", 1, "load.rate", "got 0"),
-        ("seconds: 3000\nload: {rate: 1000}", 2, "load.rate", "at most 200000 operations in all"),
+        ("seconds: 3000\nload: {rate: 1000}", 2, "load.rate", "at most 200000 operations in total"),
         ("seconds: 1e999", 1, "seconds", "inf"),
         ("seconds: 4000", 1, "seconds", "3600"),
-        ("name: !!python/object/apply:os.system [ls]", 1, "", "tag"),
-        ("name: &n x\nexpect: *n", 1, "", "anchor"),
-        ("? [a]\n: 1", 1, "", "expected a word"),
+        ("name: !!python/object/apply:os.system [ls]", 1, "name", "tag"),
+        ("name: &n x\nexpect: *n", 2, "expect", "alias"),
+("name: &n seed\n*n : 1", 1, "seed", "alias"),
+("seed: !!int x", 1, "seed", "not a valid int"),
+("operations:\n - {at: 1, do: acquire, params: {type: x}}", 2, "operations[0].params.type", "lock, barrier"),
+        ("? [a]\n: 1", 1, "", "expected a string"),
     ],
 )
 def test_invalid_scenario_reports_line_and_field(text: str, line: int, field: str, message: str) -> None:
@@ -193,7 +196,7 @@ def test_deep_nesting_is_rejected() -> None:
 
 def test_oversized_or_non_utf8_file_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "big.yaml"
-    monkeypatch.setattr(plain_yaml, "MAX_TEXT_BYTES", 100)
+    monkeypatch.setattr(loader, "MAX_FILE_BYTES", 100)
     file.write_bytes(b"#" * 101)
     with pytest.raises(ScenarioError, match="longer than 100 bytes"):
         load_scenario(file)

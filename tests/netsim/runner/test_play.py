@@ -21,8 +21,8 @@ from quorate.netsim.world.world import World
 SHORT = with_duration(PROFILES["all-faults"], 3.0)
 PROGRAM = """
 from quorate.netsim.runner.play import run
-from quorate.netsim.runner.profiles import PROFILES, shorter
-print(run(7, shorter(PROFILES["all-faults"], 3.0)).digest)
+from quorate.netsim.runner.profiles import PROFILES, with_duration
+print(run(7, with_duration(PROFILES["all-faults"], 3.0)).digest)
 """
 OTHERS = [f"python3.{minor}" for minor in range(11, 16) if minor != sys.version_info.minor]
 
@@ -92,13 +92,13 @@ def test_watcher_violation_stops_run_and_is_returned() -> None:
     def observe(world: World) -> None:
         def watch(host: SimHost) -> None:
             if world.now > 1.0:
-                raise Violation("planted", f"{host.id} was looked at")
+                raise Violation("injected", f"injected failure on {host.id}")
 
         world.watchers.append(watch)
 
     outcome = play(generate_scenario(1, SHORT), observers=(observe,))
     assert outcome.violation is not None
-    assert outcome.violation.check == "planted"
+    assert outcome.violation.check == "injected"
     assert outcome.violation.at > 1.0
     assert outcome.report.virtual_s < 2.0
 

@@ -27,7 +27,7 @@ def test_revision_changes_only_with_simulated_code(tmp_path: Path) -> None:
     (tmp_path / "consensus/new.py").touch()
     changed = code_revision(tmp_path)
     assert changed.startswith(f"{first}+")
-    (tmp_path / "consensus/peer.py").write_text("mended")
+    (tmp_path / "consensus/peer.py").write_text("changed")
     assert code_revision(tmp_path) != changed
     assert not committed(tmp_path, "consensus/new.py").startswith(first)
 

@@ -45,7 +45,7 @@ def run_seed(profile: str, seed: int) -> JobResult:
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)
     assert result.check == OK, f"{result.text}\nquorate netsim replay {seed} --profile {profile}"
-    assert result.failpoints["claim.grant"] > 0, "no task was ever begun"
+    assert result.failpoints["claim.grant"] > 0, "no task was started"
 
 
 @pytest.mark.parametrize("profile", [profile_param(profile) for profile in SEEDS])

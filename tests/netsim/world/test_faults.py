@@ -121,7 +121,7 @@ def test_stale_frames_arrive_after_reconnect(
     world.inject(Fault(at=0.0, do="stale_frames", on=(leader,), to=(follower,), amount=0.5))
     world.run(2.0)
     assert link.connection is not old
-    assert True in arrived[arrived.index(False) :], "nothing of the old connection came after the new one was in use"
+    assert True in arrived[arrived.index(False) :], "no stale frame arrived after the reconnect"
 
 
 @pytest.mark.parametrize("point", ["flush.submit", "journal.append", "apply.before", "disk.write", "send.append"])

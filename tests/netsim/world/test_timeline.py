@@ -41,7 +41,7 @@ def test_earlier_timeout_does_not_end_later_run() -> None:
     assert timeline.run_until(lambda: len(timeline.happened) == 1, 2.0)
     assert timeline.now == 0.5
     assert timeline.run_until(lambda: timeline.now > 1.0, 4.0), "time passed"
-    assert timeline.now == 3.0, "it goes on from call to call"
+    assert timeline.now == 3.0, "time must jump to the next callback"
     assert not timeline.run_until(lambda: len(timeline.happened) == 3, 1.0)
     assert timeline.now == 4.0
 

@@ -77,7 +77,7 @@ def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
 def test_violation_exits_7_and_saves_reproducing_scenario(here: Workspace) -> None:
     result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1")
     assert result.code == 7
-    assert "1 of 1 runs violated an invariant. The first was mine-3: kept: somebody was killed" in result.error
+    assert "1 of 1 runs violated an invariant. The first was mine-3: kept: a peer was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
     assert "VIOLATION of kept" in result.out
@@ -115,7 +115,7 @@ def test_violation_is_printed_immediately(here: Workspace, monkeypatch: pytest.M
 
     monkeypatch.setattr(campaign, "run", slow)
     result = here.run("run", "--scenario", here.scenario(BAD), "--seeds", "9", "--jobs", "1")
-    assert result.error.splitlines()[0] == "mine-3 violated kept: somebody was killed"
+    assert result.error.splitlines()[0] == "mine-3 violated kept: a peer was killed"
 
 
 @pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no violations"), (BAD, "violations in mine-3 (kept)")])
@@ -162,7 +162,7 @@ def test_missing_expected_violation_exits_7(here: Workspace) -> None:
 
 def test_html_option_writes_report(here: Workspace) -> None:
     assert here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "--html", "run.html").code == 7
-    assert "somebody was killed" in Path("run.html").read_text()
+    assert "a peer was killed" in Path("run.html").read_text()
     here.run("replay", "mine.yaml", "--html", "replay.html")
     assert Path("replay.html").read_text().startswith("<!doctype html>")
 
@@ -222,7 +222,7 @@ def test_soak_stops_at_first_violation_and_saves_scenario(here: Workspace, monke
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
     result = here.run(*SOAK, "--seconds", "1000")
     assert result.code == 7
-    assert "single-0 violated kept: somebody was killed" in result.error
+    assert "single-0 violated kept: a peer was killed" in result.error
     assert "quorate netsim replay netsim-failures/single-0.yaml" in result.error
     assert Path("netsim-failures/single-0.yaml").exists()
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
