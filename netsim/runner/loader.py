@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.runner import plain_yaml
+from quorate.strict_yaml import StrictYamlError, dump_inline, find_line, parse, read_text
 from quorate.netsim.runner.validation import PARAMS_TYPES, ScenarioProblem, find_problems, join_names
 from quorate.netsim.scenario.operations import GroupStepParams, HandlerScript, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import (
@@ -26,6 +26,8 @@ from quorate.netsim.scenario.scenario import (
 )
 from quorate.scheduling.model.breaker import BreakerRule
 
+MAX_FILE_BYTES = 16 * 1024 * 1024
+"""Large enough for a scenario with 200,000 operations."""
 MAX_NOTE_LENGTH = 2_000
 FLOWS = ("task", "sequence", "parallel")
 TYPE_HINTS = {
@@ -70,28 +72,20 @@ class ScenarioError(ValueError):
 
 def load_scenario(path: Path) -> Scenario:
     """Load a scenario file. Raises `ScenarioError` if it is invalid and `OSError` if it cannot be read."""
-    with path.open("rb") as stream:
-        raw = stream.read(plain_yaml.MAX_TEXT_BYTES + 1)
     name = str(path)
-    if len(raw) > plain_yaml.MAX_TEXT_BYTES:
-        message = f"longer than {plain_yaml.MAX_TEXT_BYTES:,} bytes, which no scenario is"
-        raise ScenarioError(name, 0, "", message, "check that it is the right file")
     try:
-        text = raw.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = raw.count(b"\n", 0, error.start) + 1
-        raise ScenarioError(
-            name, line, "", f"got byte 0x{raw[error.start]:02x}, expected UTF-8 text", "save it as UTF-8"
-        ) from error
+        text = read_text(path, MAX_FILE_BYTES)
+    except StrictYamlError as error:
+        raise ScenarioError(name, *error.problems[0]) from error
     return parse_scenario(text, name)
 
 
 def parse_scenario(text: str, name: str = "scenario") -> Scenario:
     """Parse a scenario. Raises `ScenarioError`, whose message uses `name` as the file name."""
     try:
-        plain, lines = plain_yaml.parse(text)
-    except plain_yaml.NotPlain as error:
-        raise ScenarioError(name, error.line, "", error.message, error.to_do) from error
+        plain, lines = parse(text, example="`seed: 1`")
+    except StrictYamlError as error:
+        raise ScenarioError(name, *error.problems[0]) from error
     try:
         scenario = msgspec.convert(plain, Scenario)
     except msgspec.ValidationError as error:
@@ -101,7 +95,7 @@ def parse_scenario(text: str, name: str = "scenario") -> Scenario:
         if found is None:
             return scenario
         problem = found
-    raise ScenarioError(name, plain_yaml.line_of(lines, problem.field), *problem)
+    raise ScenarioError(name, find_line(lines, problem.field), *problem)
 
 
 def _to_problem(error: str, plain: Any) -> ScenarioProblem:
@@ -138,9 +132,9 @@ def dump_scenario(scenario: Scenario, notes: tuple[str, ...] = ()) -> str:
     for name, value in plain.items():
         if isinstance(value, list | tuple):
             out.append(f"{name}:")
-            out += [f"  - {plain_yaml.on_one_line(item)}" for item in value]
+            out += [f"  - {dump_inline(item)}" for item in value]
         else:
-            out.append(f"{name}: {plain_yaml.on_one_line(value)}")
+            out.append(f"{name}: {dump_inline(value)}")
     return "\n".join(out) + "\n"
 
 

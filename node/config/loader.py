@@ -17,7 +17,8 @@ from msgspec import structs
 from quorate.node.config import files, validation
 from quorate.node.config.errors import ConfigError, ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
-from quorate.node.config.source import ConfigSource, Plain, read
+from quorate.node.config.source import ConfigSource, read
+from quorate.strict_yaml import YamlValue
 
 INTERNAL_FIELDS = frozenset({"source", "warnings"})
 """Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""
@@ -113,7 +114,7 @@ class _Converter:
         self._source = source
         self._directory = directory
 
-    def convert_struct(self, kind: type[msgspec.Struct], data: Plain, key_path: str) -> object:
+    def convert_struct(self, kind: type[msgspec.Struct], data: YamlValue, key_path: str) -> object:
         if not isinstance(data, dict):
             return self._report(
                 key_path, f"got {_format_value(data)}, expected `key: value` lines", f"give {_format_keys(kind)}"
@@ -137,7 +138,7 @@ class _Converter:
                 del values[name]
         return _INVALID if _INVALID in values.values() else kind(**values)
 
-    def _convert(self, kind: object, data: Plain, key: str) -> object:
+    def _convert(self, kind: object, data: YamlValue, key: str) -> object:
         kind = _without_none(kind)
         if kind is Address:
             return self._convert_address(data, key)
@@ -157,7 +158,7 @@ class _Converter:
                 key, f"got {_format_value(data)}, expected {_describe_type(kind)}", f"write {_describe_type(kind)}"
             )
 
-    def _convert_list(self, kind: object, data: Plain, key: str) -> object:
+    def _convert_list(self, kind: object, data: YamlValue, key: str) -> object:
         if not isinstance(data, list):
             return self._report(
                 key, f"got {_format_value(data)}, expected a list", "write one item a line, each after `- `"
@@ -167,7 +168,7 @@ class _Converter:
             self.valid_peers = [index for index, item in enumerate(items) if item is not _INVALID]
         return tuple(item for item in items if item is not _INVALID)
 
-    def _convert_mapping(self, name_kind: object, kind: object, data: Plain, key: str) -> object:
+    def _convert_mapping(self, name_kind: object, kind: object, data: YamlValue, key: str) -> object:
         if not isinstance(data, dict):
             return self._report(
                 key, f"got {_format_value(data)}, expected `name: value` lines", "write one name a line"
@@ -180,7 +181,7 @@ class _Converter:
             )
         return {name: item for name, item in items.items() if name is not _INVALID and item is not _INVALID}
 
-    def _convert_address(self, data: Plain, key: str) -> object:
+    def _convert_address(self, data: YamlValue, key: str) -> object:
         match = (
             re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", data) if isinstance(data, str) else None
         )
@@ -189,7 +190,7 @@ class _Converter:
             return self._report(key, f"got {_format_value(data)}, expected host:port", fix)
         return Address(match[1].strip("[]"), int(match[2]))
 
-    def _convert_path(self, data: Plain, key: str) -> object:
+    def _convert_path(self, data: YamlValue, key: str) -> object:
         try:
             if isinstance(data, str) and data and b"\0" not in os.fsencode(data):
                 return self._directory / Path(data).expanduser()
@@ -228,7 +229,7 @@ def _format_keys(kind: type[msgspec.Struct]) -> str:
     return ", ".join(f"`{field.name}`" for field in structs.fields(kind) if field.name not in INTERNAL_FIELDS)
 
 
-def _format_value(data: Plain) -> str:
+def _format_value(data: YamlValue) -> str:
     """Format a value for an error message, abbreviated and in YAML notation."""
     if data is None:
         return "nothing"

@@ -7,7 +7,8 @@ import re
 from pathlib import Path
 
 from quorate.node.config.errors import ConfigError, ConfigProblem
-from quorate.node.config.source import ConfigSource, Plain, read
+from quorate.node.config.source import ConfigSource, read
+from quorate.strict_yaml import YamlValue
 
 NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,30}")
 _HASH = re.compile(r"[0-9a-f]{64}")
@@ -28,7 +29,7 @@ def load(file: Path) -> dict[str, str]:
     return tokens
 
 
-def _check_entry(name: str, value: Plain, source: ConfigSource) -> ConfigProblem | None:
+def _check_entry(name: str, value: YamlValue, source: ConfigSource) -> ConfigProblem | None:
     if not NAME_PATTERN.fullmatch(name):
         fix = "choose another name"
         return source.problem(name, f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`", fix)
