@@ -156,7 +156,9 @@ class SagaModel:
         self.stuck = None
 
     def _check_end(self, index: int, event: GroupEvent) -> None:
-        self._require(event.outcome in ("done", "compensated"), index, f"ended with the invalid outcome {event.outcome!r}")
+        self._require(
+            event.outcome in ("done", "compensated"), index, f"ended with the invalid outcome {event.outcome!r}"
+        )
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
         self._require(not live, index, f"ended before its step {live}")
         self._require(self.compensating is None, index, "ended while a compensation was in progress")

@@ -68,7 +68,9 @@ def test_restart_from_snapshot_reports_no_false_divergence(
         world.run(1.5)
         world.start(world.ids[n % 3])
     world.run(10.0)
-    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), "no state hash was compared"
+    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), (
+        "no state hash was compared"
+    )
     assert [running(world, peer).replica.divergence.quarantined for peer in world.ids] == ["", "", ""]
 
 
@@ -78,9 +80,7 @@ def test_idle_cluster_claims_task_together_with_its_submission() -> None:
     for peer_id in world.ids:
         reply = submit(world, peer_id)
         assert world.run_until(reply.is_answered, 5.0)
-        assert running(world, peer_id).execution.attempts.held == 1, (
-            f"{peer_id} replied before it had claimed the task"
-        )
+        assert running(world, peer_id).execution.attempts.held == 1, f"{peer_id} replied before it had claimed the task"
         world.run(2.0)
 
 

@@ -105,7 +105,9 @@ RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
     "new handlers": lambda peer: peer.describe(PeerDescriptor("", 1, ("another",))),
     "more slots": lambda peer: peer.set_slots(99),
     "leadership transfer": lambda peer: peer.leadership.transfers.request("", peer.now() + 9.0, ignore),
-    "membership change": lambda peer: peer.admin.membership.change(ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore),
+    "membership change": lambda peer: peer.admin.membership.change(
+        ConfChange("z", "nonvoter"), peer.now() + 9.0, ignore
+    ),
     "backup": lambda peer: peer.admin.backups.request(peer.now() + 9.0, lambda _backup: None),
 }
 

@@ -107,7 +107,12 @@ def test_on_and_no_are_strings_not_booleans() -> None:
             "conditions.regions.west",
             "a is already in region east",
         ),
-        ("conditions: {region_delay_s: {east-west: 1}}", 1, "conditions.region_delay_s.east-west", "Define the regions in"),
+        (
+            "conditions: {region_delay_s: {east-west: 1}}",
+            1,
+            "conditions.region_delay_s.east-west",
+            "Define the regions in",
+        ),
         (
             "conditions:\n  regions: {east: [a], west: [b]}\n  region_delay_s: {west-east: 1}",
             3,
@@ -122,7 +127,12 @@ def test_on_and_no_are_strings_not_booleans() -> None:
         ("faults:\n  - {at: 1, do: drop, on: [a], for_s: 1}", 2, "faults[0].for_s", "has no duration"),
         ("operations:\n - {at: 1, do: roll_out, key: h}", 1, "conditions.versions", "no peer has it"),
         ("operations:\n - {at: 1, do: submit, via: a}", 2, "operations[0].key", "as in key: k1"),
-        ("operations:\n - {at: 1, do: get, key: k, flow: {type: task}}", 2, "operations[0].flow", "does not take a flow"),
+        (
+            "operations:\n - {at: 1, do: get, key: k, flow: {type: task}}",
+            2,
+            "operations[0].flow",
+            "does not take a flow",
+        ),
         (
             "operations:\n - {at: 1, do: submit, key: k, flow: {type: task, options: {regions: [north]}}}",
             2,
@@ -172,9 +182,9 @@ def test_on_and_no_are_strings_not_booleans() -> None:
         ("seconds: 4000", 1, "seconds", "3600"),
         ("name: !!python/object/apply:os.system [ls]", 1, "name", "tag"),
         ("name: &n x\nexpect: *n", 2, "expect", "alias"),
-("name: &n seed\n*n : 1", 1, "seed", "alias"),
-("seed: !!int x", 1, "seed", "not a valid int"),
-("operations:\n - {at: 1, do: acquire, params: {type: x}}", 2, "operations[0].params.type", "lock, barrier"),
+        ("name: &n seed\n*n : 1", 1, "seed", "alias"),
+        ("seed: !!int x", 1, "seed", "not a valid int"),
+        ("operations:\n - {at: 1, do: acquire, params: {type: x}}", 2, "operations[0].params.type", "lock, barrier"),
         ("? [a]\n: 1", 1, "", "expected a string"),
     ],
 )
