@@ -32,13 +32,13 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     RaiseLevel,
     Reconcile,
-    Refused,
     RenewSession,
     ResetBreaker,
     ResolveConflict,
     RetryTask,
     SetLimits,
     Submit,
+    reject,
 )
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
 
@@ -50,7 +50,7 @@ _ORDER_COMMANDS: dict[type, Callable[[Store, Any], Applied]] = {
 }
 
 
-MALFORMED = Refused("malformed", "not a command of this version")
+MALFORMED = reject("malformed")
 """Omits the decoder's error message, which would become replicated state and can differ between versions."""
 
 

@@ -12,7 +12,7 @@ import msgspec
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused, RetryTask
+from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
 from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
 from quorate.consensus.protocol.levels import Since
 
@@ -28,7 +28,7 @@ def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable
     if known is not None:
         if known.digest == digest:
             return known.result
-        return Refused("key_reused", "this key was used for something else", "Idempotency-Key")
+        return reject("key_reused", field="Idempotency-Key")
     outcome = apply_command(command.command)
     if isinstance(outcome, Done):
         _store_result(store, command.key, digest, outcome)

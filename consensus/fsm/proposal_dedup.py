@@ -11,13 +11,13 @@ from collections.abc import Callable
 
 from quorate.consensus.fsm.records.core import PeerSession, ProposalResults, ProposerRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Op, Refused
+from quorate.consensus.protocol.commands import Applied, Op, Refused, reject
 
 WINDOW = 8192
 """A proposer may use operation numbers up to this far above its floor."""
 MAX_PROPOSERS = 4096
 
-ACKNOWLEDGED = Refused("answered", "the client has had its answer")
+ACKNOWLEDGED = reject("acknowledged")
 """Sentinel for an operation below the floor. It is not applied, and no result is reported because none is retained."""
 
 ResultsKey = tuple[str, int, int]
@@ -81,7 +81,7 @@ class ProposalDedup:
         if number < proposer.floor:
             return ACKNOWLEDGED
         if number >= proposer.floor + WINDOW:
-            return Refused("window", f"number {number} is {WINDOW} or more above the lowest unanswered one")
+            return reject("window", number=number, limit=WINDOW)
         outcome = cache.by_number[number] = apply_op(op)
         cache.pending.append((number, outcome))
         self._dirty[peer] = cache
@@ -102,9 +102,9 @@ class ProposalDedup:
         store = self._store
         newest = max(cache.record.incarnation if cache else 0, session.incarnation if session else 0)
         if op.incarnation < newest:
-            return Refused("superseded", f"peer {op.peer} lives on as incarnation {newest}, this is {op.incarnation}")
+            return reject("superseded", incarnation=op.incarnation, peer=op.peer, current=newest)
         if cache is None and len(store.proposers.records) >= MAX_PROPOSERS:
-            return Refused("too_many_clients", f"there are {MAX_PROPOSERS} clients already")
+            return reject("too_many_proposers", limit=MAX_PROPOSERS)
         if cache is not None:
             self._dirty.pop(op.peer, None)
             for _, key in cache.batches:

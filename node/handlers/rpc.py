@@ -91,11 +91,11 @@ def expect_success(response: RpcResponse) -> list[str]:
 
 def to_error(response: RpcResponse) -> OperationFailedError:
     match response:
-        case Refused("stale_fence", detail):
+        case Refused("stale_fence", detail=detail):
             return StaleFenceError("stale_fence", detail)
-        case Refused(reason, detail) if reason in _TRANSIENT_REASONS:
+        case Refused(reason, detail=detail) if reason in _TRANSIENT_REASONS:
             return OperationTimeoutError(reason, detail)
-        case Refused(reason, detail):
+        case Refused(reason, detail=detail):
             return OperationFailedError(reason, detail)
         case Unknown(detail):
             return OperationTimeoutError("unknown", detail or "no answer from the cluster in time")

@@ -16,9 +16,8 @@ import msgspec
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
 from quorate.consensus.fsm.records.locks import Address
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
 from quorate.consensus.protocol.events import BarrierEvent
 from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
@@ -33,7 +32,7 @@ KEYS_KEPT = 8
 def arrive(store: Store, command: Arrive) -> Applied:
     """Record a party's arrival, opening a new generation if necessary."""
     if command.lease and not is_alive(store, command.lease):
-        return Refused("no_session", f"there is no session {command.lease} (any more)", "session")
+        return reject("no_session.client", field="session", session=command.lease)
     address = (command.kind, command.namespace, command.name)
     known, current = _arrival_of(store, address, command.party), _current(store, address)
     if known is not None and command.key in known.keys and not _is_rejoining(store, known):
@@ -71,20 +70,19 @@ def result_of(generation: BarrierGeneration) -> Done:
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Applied:
     if key == known.keys[-1]:
         return result_of(store.generations.records[known.generation])
-    detail = f"{quoted(known.party)} has arrived again since; two that arrive beside each other need names of their own"
-    return Refused("arrived_since", detail, "party")
+    return reject("arrival_superseded", field="party", party=known.party)
 
 
 def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) -> Refused | None:
     if "." in command.lease and len(store.lock_index.by_lease.get(command.lease, ())) >= MAX_PER_ATTEMPT:
-        return Refused("too_many_held", f"an attempt is at {MAX_PER_ATTEMPT} locks and barriers at most", "party")
+        return reject("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.arrivals.records) >= MAX_ARRIVALS:
-        return Refused("too_many_arrivals", f"{MAX_ARRIVALS:,} parties are at barriers already")
+        return reject("too_many_arrivals", limit=MAX_ARRIVALS)
     if current is None:
         return _check_capacity(store)
     if current.entry_generation:
         inside = current.parties - current.lost - current.present
-        return Refused("occupied", f"{inside} who entered {quoted(command.name)} have not left yet", "name")
+        return reject("occupied", field="name", name=command.name, count=inside)
     for field in ("parties", "on_death", "style"):
         if getattr(current, field) != getattr(command, field):
             return _reject_mismatch(field, getattr(current, field), getattr(command, field), command.name)
@@ -92,13 +90,13 @@ def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) 
 
 
 def _reject_mismatch(field: str, expected: object, actual: object, name: str) -> Refused:
-    return Refused("differs", f"whoever came to {quoted(name)} first said {field} {expected}, not {actual}", field)
+    return reject("settings_mismatch", field=field, name=name, setting=field, expected=expected, actual=actual)
 
 
 def _check_capacity(store: Store) -> Refused | None:
     if len(store.generations.records) < MAX_GENERATIONS:
         return None
-    return Refused("too_many_barriers", f"there are {MAX_GENERATIONS:,} barriers and latches already")
+    return reject("too_many_barriers", limit=MAX_GENERATIONS)
 
 
 def _open(store: Store, command: Arrive | CreateLatch) -> BarrierGeneration:
@@ -185,9 +183,7 @@ def depart(store: Store, command: Depart) -> Applied:
         return result_of(entered)
     leaving = None if entered is None else store.generations.records.get(entered.exit_generation or entered.number)
     if known is None or known.is_lost or leaving is None or not leaving.entry_generation:
-        party, name = quoted(command.party), quoted(command.name)
-        detail = f"{party} has not entered {name}; a barrier with two doors has the style `double`"
-        return Refused("not_inside", detail, "party")
+        return reject("not_inside", field="party", party=command.party, name=command.name)
     if leaving.state == "open" and known.generation != leaving.number:
         _shorten_timeout(store, leaving, command.timeout_ms)
         _add_arrival(store, leaving, known, msgspec.structs.replace(known, keys=[command.key]))
@@ -252,7 +248,7 @@ def force_end(store: Store, command: ResolveBarrier) -> Applied:
     """End the current generation at an operator's request, and return its number."""
     current = _current(store, (command.kind, command.namespace, command.name))
     if current is None:
-        return Refused("not_found", f"nobody waits at {command.kind} {quoted(command.name)}", "name")
+        return reject("not_found.barrier", field="name", kind=command.kind, name=command.name)
     by = f" by {command.principal}" if command.principal else ""
     state: GenerationState = command.outcome if current.state == "open" else "cleared"
     _end(store, current, state, f"ended{by}: {command.reason}" if command.reason else f"ended{by or ' by a person'}")

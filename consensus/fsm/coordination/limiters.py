@@ -9,7 +9,7 @@ from typing import Any
 
 from quorate.consensus.fsm.records.locks import LimiterRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.rate_limiters import ReservePermits
 
 MAX_LIMITERS = 100_000
@@ -22,17 +22,16 @@ def reserve_permits(store: Store, command: ReservePermits) -> Applied:
     address = (command.namespace, command.name)
     known = store.limiters.records.get(address)
     if known is None and len(store.limiters.records) >= MAX_LIMITERS:
-        return Refused("too_many_limiters", f"there are {MAX_LIMITERS:,} busy rate limiters already")
+        return reject("too_many_limiters", limit=MAX_LIMITERS)
     if command.count > command.burst:
-        detail = f"{command.count} at once never fit into a burst of {command.burst}; ask for fewer, or allow more"
-        return Refused("too_much", detail, "count")
+        return reject("too_many_permits.limiter", field="count", count=command.count, burst=command.burst)
     interval = -(-command.per_ms * US_PER_MS // command.rate)
     now = store.now.elapsed * US_PER_MS
     busy_until = max(now, 0 if known is None else known.busy_until) + command.count * interval
     wait = max(0, busy_until - command.burst * interval - now)
     wait_ms = -(-wait // US_PER_MS)
     if wait_ms > command.wait_ms:
-        return Refused("too_fast", str(wait_ms), "wait")
+        return reject("rate_limited", field="wait", name=command.name, wait_ms=wait_ms)
     if known is not None:
         store.limiters.drop(address)
         store.limiter_expiry.discard((known.busy_until, address))

@@ -29,9 +29,8 @@ from quorate.consensus.fsm.coordination.wait_queues import (
     set_lock_delay,
 )
 from quorate.consensus.fsm.records.locks import Address, ForcedRelease, LockTicket
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.coordination import (
     Acquire,
     CloseClientSession,
@@ -56,7 +55,7 @@ DONE = Done()
 def acquire(store: Store, command: Acquire) -> Applied:
     """Grant the requested locks if they are free, and otherwise add the request to the wait queue."""
     if not is_alive(store, command.lease):
-        return Refused("no_session", f"there is no session {command.lease} (any more)", "session")
+        return reject("no_session.client", field="session", session=command.lease)
     known = _find_ticket(store, command, command.names[0], command.key)
     if known is not None:
         return _reacquire(store, command, known)
@@ -108,19 +107,14 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Applied:
     """Handle a repeated request or a reentrant acquisition."""
     if command.key in ticket.keys:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
-            detail = "the same request was made with other contents; give this one an Idempotency-Key of its own"
-            return Refused("key_reused", detail, "Idempotency-Key")
+            return reject("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
     if not ticket.fence or ticket.hold_ms or ticket.first in store.lock_index.by_request or len(command.names) > 1:
-        detail = f"{command.owner or command.lease} has asked for {quoted(ticket.name)} already, and does one thing at a time"
-        return Refused("already_asked", detail, "owner")
+        return reject("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
     if command.share != ticket.share and ticket.share:
-        detail = (
-            f"you hold {quoted(ticket.name)} to read; release it before you ask for more, or two readers wait for ever"
-        )
-        return Refused("cannot_upgrade", detail, "shared")
+        return reject("cannot_upgrade", field="shared", name=ticket.name)
     if len(ticket.keys) >= MAX_REENTRANCY:
-        return Refused("held_too_often", f"{quoted(ticket.name)} is held {MAX_REENTRANCY} times by this owner already")
+        return reject("reentrancy_limit", name=ticket.name, limit=MAX_REENTRANCY)
     store.tickets.touch(ticket.number)
     ticket.keys = [*ticket.keys, command.key]
     return result_of(store, ticket)
@@ -145,18 +139,18 @@ def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool
 def _validate(store: Store, command: Acquire) -> Refused | None:
     records = store.primitives.records
     if len(set(command.names)) < len(command.names):
-        return Refused("malformed", "expected each name once", "names")
+        return reject("malformed.duplicate_names", field="names")
     if command.hold_ms and len(command.names) > 1:
-        return Refused("malformed", "what may be held only so long is taken by itself", "names")
+        return reject("malformed.hold_limit", field="names")
     if (
         "." in command.lease
         and len(store.lock_index.by_lease.get(command.lease, ())) + len(command.names) > sessions.MAX_PER_ATTEMPT
     ):
-        return Refused("too_many_held", f"an attempt holds at most {sessions.MAX_PER_ATTEMPT} locks", "names")
+        return reject("too_many_held", field="names", limit=sessions.MAX_PER_ATTEMPT)
     if len(records) + len(command.names) > MAX_PRIMITIVES or len(store.tickets.records) >= MAX_TICKETS:
-        return Refused("too_many_locks", f"there are {len(records):,} locks already, at most {MAX_PRIMITIVES:,}")
+        return reject("too_many_locks", locks=MAX_PRIMITIVES, tickets=MAX_TICKETS)
     if store.live_bytes + len(command.data) * len(command.names) > store.bounds.live_bytes:
-        return Refused("too_many_bytes", f"it would be over the limit of {store.bounds.live_bytes} bytes", "data")
+        return reject("too_many_bytes", field="data", limit=store.bounds.live_bytes)
     for name in command.names:
         rejection = _validate_name(store, command, name)
         if rejection is not None:
@@ -170,7 +164,7 @@ def _check_deadlock(store: Store, command: Acquire) -> Refused | None:
     for number, address in enumerate(addresses):
         if not is_free_for(store, address, command.share, command.priority):
             cycle = describe_deadlock(store, (command.lease, command.owner), address, addresses[:number])
-            return Refused("deadlock", f"waiting would never end: {cycle}", "name") if cycle else None
+            return reject("deadlock", field="name", cycle=cycle) if cycle else None
     return None
 
 
@@ -178,28 +172,31 @@ def _validate_name(store: Store, command: Acquire, name: str) -> Refused | None:
     address = _address(command, name)
     primitive, queue = store.primitives.records.get(address), store.lock_index.queues.get(address)
     if len(command.names) > 1 and _find_ticket(store, command, name, command.key) is not None:
-        return Refused("already_held", f"you have {quoted(name)} already; ask for the others without it", "names")
+        return reject("already_held", field="names", name=name)
     if primitive is not None and queue is not None and primitive.limit != command.limit:
-        detail = (
-            f"{command.kind} {quoted(name)} has a limit of {primitive.limit}, not {command.limit}, while it is in use"
+        return reject(
+            "limit_mismatch",
+            field="limit",
+            kind=command.kind,
+            name=name,
+            actual=primitive.limit,
+            requested=command.limit,
         )
-        return Refused("limit_differs", detail, "limit")
     if command.share > command.limit:
-        return Refused("too_much", f"{command.share} of {command.limit} cannot be had", "permits")
+        return reject("too_many_permits.semaphore", field="permits", count=command.share, limit=command.limit)
     if not command.wait_ms and not is_free_for(store, address, command.share, command.priority):
-        return Refused("held", _who_holds(store, address))
+        return _reject_unavailable(store, address)
     if queue is not None and queue.waiting is not None and len(queue.waiting) >= MAX_WAITING:
-        return Refused("too_many_waiting", f"{MAX_WAITING:,} wait for {quoted(name)} already")
+        return reject("too_many_waiting", name=name, limit=MAX_WAITING)
     return None
 
 
-def _who_holds(store: Store, address: Address) -> str:
-    names = [_holder_name(store, ticket) for ticket in holders_of(store, address, 3)]
-    return (
-        f"{address[0]} {quoted(address[2])} is held by {', '.join(names)}"
-        if names
-        else f"{quoted(address[2])} is not free yet"
-    )
+def _reject_unavailable(store: Store, address: Address) -> Refused:
+    kind, _, name = address
+    holders = [_holder_name(store, ticket) for ticket in holders_of(store, address, 3)]
+    if not holders:
+        return reject("held.delayed", kind=kind, name=name)
+    return reject("held", kind=kind, name=name, holders=", ".join(holders))
 
 
 def _holder_name(store: Store, ticket: LockTicket) -> str:
@@ -249,7 +246,7 @@ def proclaim(store: Store, command: Proclaim) -> Applied:
     if isinstance(ticket, Refused):
         return ticket
     if store.live_bytes + len(command.data) - len(ticket.data) > store.bounds.live_bytes:
-        return Refused("too_many_bytes", f"it would be over the limit of {store.bounds.live_bytes} bytes", "data")
+        return reject("too_many_bytes", field="data", limit=store.bounds.live_bytes)
     store.tickets.touch(ticket.number)
     store.detach_ticket(ticket)
     ticket.data = command.data
@@ -264,8 +261,8 @@ def force_release(store: Store, command: ForceRelease) -> Applied:
     holders = [ticket for ticket in holders_of(store, address, MAX_TICKETS) if command.fence in (0, ticket.fence)]
     if not holders:
         if not command.fence:
-            return Refused("not_held", f"nobody holds {command.kind} {quoted(command.name)}", "name")
-        return Refused("not_held", f"nobody holds {command.kind} {quoted(command.name)} with that fence", "fence")
+            return reject("not_held.lock", field="name", kind=command.kind, name=command.name)
+        return reject("not_held.fence", field="fence", kind=command.kind, name=command.name, fence=command.fence)
     fences = [str(ticket.fence) for ticket in holders[:MAX_REENTRANCY]]
     for ticket in holders[:MAX_REENTRANCY]:
         if ticket.number in store.tickets.records:
@@ -283,8 +280,7 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket | Refu
     ticket = find_holder(store, address, command.fence, store.lock_index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket
-    detail = f"{command.kind} {quoted(command.name)} is not held by you with fence {command.fence} (any more)"
-    return Refused("not_held", detail, "fence")
+    return reject("not_held.owner", field="fence", kind=command.kind, name=command.name, fence=command.fence)
 
 
 def _find_ticket(store: Store, command: Acquire | Withdraw, name: str, key: str) -> LockTicket | None:

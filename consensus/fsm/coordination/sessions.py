@@ -12,7 +12,7 @@ from quorate.consensus.fsm.coordination.barriers import remove_party
 from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
 from quorate.consensus.fsm.records.locks import ClientSession, SessionState, attempt_lease
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.events import ClientSessionEvent
 from quorate.consensus.protocol.levels import Since
@@ -28,10 +28,10 @@ DONE = Done()
 def begin(store: Store, command: OpenClientSession) -> Applied:
     session = store.client_sessions.records.get(command.id)
     if session is not None and session.state != "live":
-        return Refused("ending", f"session {command.id} has {session.state}, and what it held is still being let go")
+        return reject("session_closing", session=command.id, state=session.state)
     if session is None:
         if len(store.client_sessions.records) >= MAX_CLIENT_SESSIONS:
-            return Refused("too_many_sessions", f"there are {MAX_CLIENT_SESSIONS:,} sessions of clients already")
+            return reject("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
         now = store.now
         session = ClientSession(command.id, command.ttl_ms, 0, command.label, command.principal, now.stamp)
         store.client_sessions.put(session.id, session)

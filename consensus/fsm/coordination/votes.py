@@ -10,9 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
 from quorate.consensus.protocol.events import BarrierEvent
 from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_quorum
@@ -32,18 +31,15 @@ def propose(store: Store, command: OpenVote) -> Applied:
     known = _find(store, command.namespace, command.name)
     if known is not None:
         is_same = all(getattr(known, field) == getattr(vote, field) for field in ("value", "voters", "rule", "quorum"))
-        detail = f"another vote has the name {quoted(vote.name)}; it is {known.state}, and remembered for a while"
-        return result_of(known) if is_same else Refused("exists", detail, "name")
+        return result_of(known) if is_same else reject("exists", field="name", name=vote.name, state=known.state)
     if len({voter.name for voter in vote.voters}) < len(vote.voters):
-        return Refused("malformed", "expected each voter once", "voters")
+        return reject("malformed.duplicate_voters", field="voters")
     if vote.quorum > total:
-        return Refused(
-            "malformed", f"a quorum of {vote.quorum} is more than all voters have together, {total}", "quorum"
-        )
+        return reject("malformed.quorum", field="quorum", quorum=vote.quorum, total=total)
     if len(store.votes.records) >= MAX_VOTES:
-        return Refused("too_many_votes", f"there are {MAX_VOTES:,} votes already")
+        return reject("too_many_votes", limit=MAX_VOTES)
     if store.live_bytes + vote.size > store.bounds.live_bytes:
-        return Refused("too_many_bytes", f"it would be over the limit of {store.bounds.live_bytes} bytes", "value")
+        return reject("too_many_bytes", field="value", limit=store.bounds.live_bytes)
     now.tickets += 1
     vote.number = now.tickets
     store.votes.put(vote.number, vote)
@@ -57,14 +53,14 @@ def cast(store: Store, command: CastVote) -> Applied:
         return _not_found(command.name)
     voter = next((candidate for candidate in vote.voters if candidate.name == command.voter), None)
     if voter is None:
-        return Refused("no_voter", f"{quoted(command.voter)} is not among the voters of {quoted(vote.name)}", "voter")
+        return reject("unknown_voter", field="voter", voter=command.voter, name=vote.name)
     before = vote.cast.get(voter.name)
     if before is not None:
         if before == command.choice:
             return result_of(vote)
-        return Refused("voted", f"{quoted(voter.name)} has voted {before} already", "choice")
+        return reject("already_voted", field="choice", voter=voter.name, choice=before)
     if vote.state != OPEN:
-        return Refused("decided", f"it was {vote.state} before {quoted(voter.name)} voted", "name")
+        return reject("decided.vote", field="name", name=vote.name, state=vote.state)
     store.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
@@ -131,7 +127,7 @@ def _find(store: Store, namespace: str, name: str) -> VoteRecord | None:
 
 
 def _not_found(name: str) -> Refused:
-    return Refused("not_found", f"there is no vote {quoted(name)} (any more)", "name")
+    return reject("not_found.vote", field="name", name=name)
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {OpenVote: propose, CastVote: cast, CloseVote: close}

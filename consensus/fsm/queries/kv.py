@@ -21,7 +21,7 @@ from quorate.scheduling.model.task import TaskId
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     ChangeValue: kv.change,
     SaveCheckpoint: checkpoints.save,
-    RejectCheckpoint: checkpoints.reject,
+    RejectCheckpoint: checkpoints.reject_checkpoint,
     RestoreCheckpoint: checkpoints.restore_from,
 }
 

@@ -69,11 +69,11 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         task.runtime.island_stamp = 0
 
 
-def check_effects(store: Store, offline_result: OfflineResult) -> str:
-    """Return why the staged effects of an offline result cannot be committed, or "" if they can."""
+def check_effects(store: Store, offline_result: OfflineResult) -> Refused | None:
+    """Return why the staged effects of an offline result cannot be committed, or None if they can."""
     staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
-    rejection = effects.validate_all(store, "", staged) if staged else None
-    return effects.error_of(rejection).message if isinstance(rejection, effects.RejectedEffect) else ""
+    result = effects.validate_all(store, "", staged) if staged else None
+    return result.rejection if isinstance(result, effects.RejectedEffect) else None
 
 
 def revive(store: Store, task: Task) -> None:

@@ -13,9 +13,10 @@ from quorate.consensus.fsm.reconciliation import adoption, conflicts, resolution
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Outcome
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.purged import is_purged
+from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.group_members import AMBIGUOUS_ERRORS, validate_member_retry
-from quorate.consensus.protocol.commands import SetResult
+from quorate.consensus.protocol.commands import Refused, SetResult, reject
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.model.options import OnConflict
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
@@ -93,25 +94,28 @@ def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
 
 def _replace_result(store: Store, conflict: ConflictRecord, offline_result: OfflineResult, outcome: Outcome) -> None:
     """Replace the task's outcome with an offline result if possible, and settle the conflict."""
-    task, problem = current_task(store, conflict), check_replaceable(store, conflict, offline_result)
-    if task is None or problem:
-        conflicts.settle(store, conflict, "cluster", f"the cluster's word had to stand: {problem}")
+    rejection = check_replaceable(store, conflict, offline_result)
+    if rejection is not None:
+        conflicts.settle(store, conflict, "cluster", f"the cluster's result was kept: {summarize(rejection)}")
         return
+    task = current_task(store, conflict)
+    assert task is not None
     if task.state in TERMINAL_STATES:
         adoption.revive(store, task)
     adoption.adopt(store, task, offline_result)
     conflicts.settle(store, conflict, outcome)
 
 
-def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> str:
-    """Return why an offline result cannot replace the task's outcome, or "" if it can."""
+def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Refused | None:
+    """Return why an offline result cannot replace the task's outcome, or None if it can."""
     task = current_task(store, conflict)
     if task is None:
-        return "the task was forgotten"
+        return reject("impossible.purged")
     if conflict.cause == "key_reused":
-        return "the key is that of another task"
+        return reject("impossible.key_reused")
     rejection = validate_member_retry(store, task) if task.state in TERMINAL_STATES else None
-    return adoption.check_effects(store, offline_result) if rejection is None else rejection.detail
+    rejection = rejection or adoption.check_effects(store, offline_result)
+    return None if rejection is None else reject("impossible.replace", cause=summarize(rejection))
 
 
 def advance_one(store: Store) -> bool:

@@ -6,7 +6,7 @@ there are too many.
 
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import PartitionEpisode, Refused
+from quorate.consensus.protocol.commands import PartitionEpisode, Refused, reject
 
 MAX_EPISODES = 1_000
 
@@ -15,7 +15,7 @@ def check_capacity(store: Store) -> Refused | None:
     """Return a rejection if too many episodes are still being reconciled."""
     if len(store.reconciliations.records) - len(store.conflict_index.closed_episodes) < MAX_EPISODES:
         return None
-    return Refused("too_many_branches", f"{MAX_EPISODES:,} branches are being reconciled already")
+    return reject("too_many_episodes", limit=MAX_EPISODES)
 
 
 def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:

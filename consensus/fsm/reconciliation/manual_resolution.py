@@ -4,10 +4,12 @@ Invariant: a settled conflict cannot be changed, and a conflict cannot be resolv
 is live.
 """
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, resolution_tasks
 from quorate.consensus.fsm.records.conflicts import ConflictRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveConflict
+from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveConflict, reject
 from quorate.scheduling.model.task import State
 
 OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo": "compensated"}
@@ -17,17 +19,16 @@ OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo":
 def resolve(store: Store, command: ResolveConflict) -> Applied:
     conflict = store.conflicts.records.get(command.conflict)
     if conflict is None:
-        return Refused("not_found", f"there is no conflict {command.conflict}, or it was settled long ago")
+        return reject("not_found.conflict", conflict=command.conflict)
     if conflict.phase == "settled":
         if conflict.outcome == OUTCOMES[command.resolution]:
             return _result_of(conflict)
-        return Refused("already_settled", f"conflict {conflict.number} is settled: {conflict.outcome}", "verdict")
+        return reject("already_settled", field="verdict", conflict=conflict.number, outcome=conflict.outcome)
     if conflict.phase in ("merging", "compensating"):
-        detail = f"task {conflict.awaits} is {conflict.phase} it; cancel that task to decide otherwise"
-        return Refused("in_progress", detail)
-    rejection = _check_verdict(store, conflict, command)
-    if rejection:
-        return Refused("impossible", rejection, "verdict")
+        return reject("in_progress", task=conflict.awaits)
+    rejection = _check_resolution(store, conflict, command)
+    if rejection is not None:
+        return replace(rejection, field="verdict")
     store.conflicts.touch(conflict.number)
     conflict.by = command.principal
     match command.resolution:
@@ -42,19 +43,19 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
     return _result_of(conflict)
 
 
-def _check_verdict(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> str:
+def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> Refused | None:
     options, offline_result = conflict.options, conflict.offline_result
     if command.resolution == "island":
-        return "" if offline_result is None else conflict_policies.check_replaceable(store, conflict, offline_result)
+        return None if offline_result is None else conflict_policies.check_replaceable(store, conflict, offline_result)
     if command.resolution == "undo" and (options is None or options.compensation is None):
-        return "the task does not say how it is undone; undo it yourself and say `cluster`"
+        return reject("impossible.no_compensation")
     if command.resolution == "merge":
         if options is None or not options.merge:
-            return "the task names no handler that merges"
+            return reject("impossible.no_merge_handler")
         task = conflict_policies.current_task(store, conflict)
         if task is None or task.state is not State.SUCCEEDED or conflict.island.state is not State.SUCCEEDED:
-            return "there are no two results to merge"
-    return ""
+            return reject("impossible.merge")
+    return None
 
 
 def _result_of(conflict: ConflictRecord) -> Done:

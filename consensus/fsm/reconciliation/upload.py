@@ -15,7 +15,7 @@ from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Reconcile
 
 
@@ -23,14 +23,12 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
     episode = store.reconciliations.records.get((command.episode.peer, command.episode.started_ms))
     uploaded = 0 if episode is None else episode.uploaded
     if command.first > uploaded:
-        return Refused(
-            "gap", f"{uploaded} deeds of this branch were heard, and these begin with {command.first}", "first"
-        )
+        return reject("gap", field="first", first=command.first, received=uploaded)
     fresh = command.results[uploaded - command.first :]
     if any(outcome_of(offline_result) is None for offline_result in fresh):
-        return Refused("malformed", "a deed ends with a result and what was staged with it, or with an error", "deeds")
+        return reject("malformed.offline_outcome", field="deeds")
     if any(offline_result.new is not None and offline_result.new.id != offline_result.task for offline_result in fresh):
-        return Refused("malformed", "a deed is of the task that it brings along", "deeds")
+        return reject("malformed.offline_task", field="deeds")
     rejection = episodes.check_capacity(store) if episode is None else None
     if rejection is None and fresh:
         rejection = _check_admissible(store, command, fresh[0])
@@ -54,8 +52,7 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
 
 def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> Refused | None:
     if conflicts.is_full(store):
-        detail = f"{conflicts.CONFLICTS_MAX:,} conflicts are open; settle some, for none is dropped"
-        return Refused("too_many_conflicts", detail)
+        return reject("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
     is_stale = command.lookup_index < store.now.lookup_floor and not is_in_state(store, offline_result)
     return STALE_LOOKUP if is_stale or has_stale_submission(store, offline_result) else None
 

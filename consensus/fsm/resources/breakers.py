@@ -12,9 +12,8 @@ Invariants:
 
 from quorate.consensus.fsm.records.breakers import Breaker, BreakerKind, BreakerState
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused, ResetBreaker
+from quorate.consensus.protocol.commands import Applied, Done, ResetBreaker, reject
 from quorate.consensus.protocol.events import BreakerEvent
 from quorate.scheduling.model.breaker import BreakerRule, WindowTotals, record_outcomes, should_trip, window_totals
 from quorate.scheduling.model.task import Task
@@ -211,7 +210,7 @@ def reset(store: Store, command: ResetBreaker) -> Applied:
         _close(store, breaker, "reset")
         return Done()
     if rule_of(store, command.kind, command.name) is None:
-        return Refused("not_found", f"there is no breaker of {command.kind} {quoted(command.name)}", "name")
+        return reject("not_found.breaker", field="name", kind=command.kind, name=command.name)
     return Done()
 
 

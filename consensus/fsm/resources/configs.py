@@ -7,9 +7,8 @@ is current.
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.configs import DeleteConfig, PutConfig
 from quorate.scheduling.model.configs import CONFIGS_MAX, NAME_CHARS_MAX, TaskConfigRecord
 from quorate.scheduling.model.task import NewTask
@@ -19,11 +18,13 @@ def put(store: Store, command: PutConfig) -> Applied:
     known = store.configs.records.get(command.name)
     version = known.version if known is not None else 0
     if command.expect is not None and command.expect != version:
-        return Refused("version_mismatch", f"configuration {quoted(command.name)} has version {version}", "expect")
+        return reject(
+            "version_mismatch.config", field="expect", name=command.name, actual=version, expected=command.expect
+        )
     if not 0 < len(command.name) <= NAME_CHARS_MAX:
-        return Refused("malformed", f"the name of a configuration has 1 to {NAME_CHARS_MAX} characters", "name")
+        return reject("malformed.config_name", field="name", limit=NAME_CHARS_MAX)
     if known is None and len(store.configs.records) >= CONFIGS_MAX:
-        return Refused("too_many_configurations", f"there are {CONFIGS_MAX:,} already; delete some", "name")
+        return reject("too_many_configs", field="name", limit=CONFIGS_MAX)
     if known is not None and known.config == command.config:
         return Done([str(version)])  # An unchanged config keeps its version.
     now = store.now
@@ -34,7 +35,7 @@ def put(store: Store, command: PutConfig) -> Applied:
 
 def drop(store: Store, command: DeleteConfig) -> Applied:
     if command.name not in store.configs.records:
-        return Refused("not_found", f"there is no configuration {quoted(command.name)}")
+        return reject("not_found.config", name=command.name)
     store.configs.drop(command.name)
     return Done()
 
@@ -53,11 +54,11 @@ def validate_config_reference(store: Store, reference: str) -> Refused | None:
     name, _, version = reference.rpartition("@")
     known = store.configs.records.get(name)
     if known is None:
-        return Refused("unknown_config", f"there is no configuration {quoted(name)}", "config")
+        return reject("unknown_config", field="config", name=name)
     if str(known.version) != version:
-        return Refused("stale_config", f"configuration {quoted(name)} has changed meanwhile; ask again", "config")
+        return reject("stale_config", field="config", name=name)
     if not known.config.active:
-        return Refused("inactive_config", f"configuration {quoted(name)} is not active", "config")
+        return reject("inactive_config", field="config", name=name)
     return None
 
 

@@ -13,9 +13,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, CreateJoinToken, Done, Join, Refused, RevokeJoinToken
+from quorate.consensus.protocol.commands import Applied, CreateJoinToken, Done, Join, RevokeJoinToken, reject
 from quorate.consensus.protocol.commands.join_tokens import DIGEST_BYTES
 
 MAX_TOKENS = 256
@@ -25,21 +24,17 @@ RETENTION_MS = 24 * 3_600_000
 REVOKED_DIGEST = bytes(DIGEST_BYTES)
 """Replaces the digest of a peer that may not rejoin. No known secret hashes to this value."""
 
-UNKNOWN_TOKEN = Refused(
-    "no_invitation",
-    "no such invitation; it may have been revoked: ask for another with `quorate members invite`",
-    "token",
-)
+UNKNOWN_TOKEN = reject("unknown_join_token", field="token")
 
 
 def create(store: Store, command: CreateJoinToken) -> Applied:
     if command.name in store.join_tokens.records:
-        return Refused("invitation_exists", "there is an invitation of this name", "name")
+        return reject("join_token_exists", field="name", name=command.name)
     expired = [
         name for name, known in store.join_tokens.records.items() if known.until_ms + RETENTION_MS <= store.wall_ms
     ]
     if len(store.join_tokens.records) - len(expired) >= MAX_TOKENS:
-        return Refused("too_many_invitations", f"there are {MAX_TOKENS} invitations; revoke some of them")
+        return reject("too_many_join_tokens", limit=MAX_TOKENS)
     for name in sorted(expired):
         store.join_tokens.drop(name)
     until = store.wall_ms + command.ttl_ms
@@ -66,11 +61,11 @@ def join(store: Store, command: Join) -> Applied:
     if (peer := joined_peer_id(token, command.joiner)) and token.until_ms + RETENTION_MS > store.wall_ms:
         return Done([peer, token.role])
     if token.until_ms <= store.wall_ms:
-        return Refused("invitation_over", "the time of this invitation is over; ask for another", "token")
+        return reject("join_token_expired", field="token")
     if len(token.joined) >= token.uses:
-        return Refused("invitation_used_up", "as many have come with this invitation as may; ask for another", "token")
+        return reject("join_token_exhausted", field="token")
     if _is_taken(store, command.peer):
-        return Refused("peer_exists", f"another peer is called {quoted(command.peer)}; choose another id", "id")
+        return reject("peer_exists", field="id", peer=command.peer)
     joined = {**token.joined, command.peer: command.joiner}
     store.join_tokens.put(token.name, replace(token, joined=joined))
     return Done([command.peer, token.role])

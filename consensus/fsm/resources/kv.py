@@ -11,9 +11,8 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused
+from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused, reject
 from quorate.consensus.protocol.events import ValueEvent
 from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
 
@@ -123,11 +122,16 @@ def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: 
 def _put(store: Store, change: PutValue) -> KvRecord | Refused:
     limit = store.bounds.value_bytes
     if len(change.value) > limit:
-        key, namespace = quoted(change.key), quoted(change.namespace)
-        detail = f"the value {key} of namespace {namespace} has {len(change.value)} bytes, at most {limit}"
-        return Refused("value_too_large", detail, "value")
+        return reject(
+            "value_too_large",
+            field="value",
+            key=change.key,
+            namespace=change.namespace,
+            size=len(change.value),
+            limit=limit,
+        )
     if change.session and not is_alive(store, change.session):
-        return Refused("no_session", f"there is no session {change.session} (any more)", "session")
+        return reject("no_session.client", field="session", session=change.session)
     until = store.now.elapsed + change.ttl_ms if change.ttl_ms else 0
     return KvRecord(*_key(change), change.value, 0, 0, "", "", until, change.session, change.keep_versions)
 
@@ -135,12 +139,10 @@ def _put(store: Store, change: PutValue) -> KvRecord | Refused:
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord | Refused:
     number = _number_in(old)
     if number is None:
-        return Refused("not_a_number", f"what is kept under {quoted(change.key)} is no whole number", "key")
+        return reject("not_a_number", field="key", key=change.key)
     number += change.delta
     if abs(number) > COUNTER_MAX:
-        return Refused(
-            "out_of_range", f"{quoted(change.key)} would be {number}, beyond what JSON can tell exactly", "delta"
-        )
+        return reject("out_of_range", field="delta", key=change.key, value=number)
     if old is None:
         return KvRecord(*_key(change), b"%d" % number, 0, 0, "", "")
     return msgspec.structs.replace(old, value=b"%d" % number, previous=())
@@ -160,10 +162,14 @@ def _check_version(store: Store, change: Change) -> Refused | None:
     version = 0 if record is None else record.version
     if version == change.expect:
         return None
-    stands = f"has version {version}" if version else "is not there"
-    wanted = f"version {change.expect} was expected" if change.expect else "it was expected not to be there"
-    detail = f"the value {quoted(change.key)} of namespace {quoted(change.namespace)} {stands}, {wanted}"
-    return Refused("version_mismatch", detail, "expect")
+    return reject(
+        "version_mismatch",
+        field="expect",
+        key=change.key,
+        namespace=change.namespace,
+        actual=version,
+        expected=change.expect,
+    )
 
 
 def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
@@ -176,11 +182,9 @@ def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
         more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
     for namespace, more in sorted(more_keys.items()):
         if more > 0 and store.value_index.keys_in(namespace) + more > bounds.value_keys:
-            detail = f"{more} more would be over the limit of {bounds.value_keys} kept values in {quoted(namespace)}"
-            return Refused("too_many_values", detail, "key")
+            return reject("too_many_values", field="key", namespace=namespace, limit=bounds.value_keys)
     if more_bytes > 0 and store.value_index.size + more_bytes > bounds.values_bytes:
-        detail = f"{more_bytes} more would be over the limit of {bounds.values_bytes} bytes of kept values"
-        return Refused("too_many_bytes", detail, "value")
+        return reject("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.values_bytes)
     return None
 
 

@@ -9,10 +9,9 @@ from collections.abc import Iterable
 
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.namespaces import MAX_NAMESPACES, MAX_QUEUE_WEIGHTS, SetNamespace
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
 from quorate.scheduling.model.task import NewTask, Task
 
 TOKEN = 1_000
@@ -23,17 +22,16 @@ DONE = Done()
 def set_namespace(store: Store, command: SetNamespace) -> Applied:
     """Replace a namespace's settings. A namespace with only default settings has no record."""
     if not command.name:
-        return Refused("malformed", "a namespace has a name", "name")
+        return reject("malformed.namespace_name", field="name")
     if len(command.queues) > MAX_QUEUE_WEIGHTS:
-        detail = f"got weights for {len(command.queues)} queues, expected at most {MAX_QUEUE_WEIGHTS}"
-        return Refused("too_many_queues", detail, "queues")
+        return reject("too_many_queues", field="queues", count=len(command.queues), limit=MAX_QUEUE_WEIGHTS)
     known = store.namespaces.records.get(command.name)
     if command == SetNamespace(command.name):
         if known is not None:
             store.namespaces.drop(command.name)
         return DONE
     if known is None and len(store.namespaces.records) >= MAX_NAMESPACES:
-        return Refused("too_many_namespaces", f"there are {MAX_NAMESPACES} namespaces with settings already")
+        return reject("too_many_namespaces", limit=MAX_NAMESPACES)
     changed = NamespaceRecord(
         command.name,
         command.weight,
@@ -74,22 +72,20 @@ def check_quotas(store: Store, tasks: Iterable[NewTask]) -> Refused | None:
 
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int) -> Refused | None:
     if namespace.closed:
-        return Refused(
-            "namespace_closed", f"namespace {quoted(namespace.name)} is closed: it takes no submissions", "namespace"
-        )
+        return reject("namespace_closed", field="namespace", namespace=namespace.name)
     if namespace.live and count > namespace.live:
-        detail = f"namespace {quoted(namespace.name)} may have {namespace.live} live tasks, got {count}; send fewer at a time"
-        return Refused("quota_burst", detail, "namespace")
+        return reject(
+            "quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=namespace.name
+        )
     live = store.live_in(namespace.name)
     if namespace.live and live + count > namespace.live:
-        detail = f"namespace {quoted(namespace.name)} has {live} live tasks of {namespace.live} it may have, and {count} are asked"
-        return Refused("quota", detail, "namespace")
+        return reject(
+            "quota", field="namespace", namespace=namespace.name, live=live, count=count, limit=namespace.live
+        )
     if namespace.rate and count > namespace.burst:
-        detail = f"namespace {quoted(namespace.name)} may submit {namespace.burst} tasks at once, got {count}; send fewer at a time"
-        return Refused("quota_burst", detail, "namespace")
+        return reject("quota_burst", field="namespace", count=count, limit=namespace.burst, namespace=namespace.name)
     if namespace.rate and _tokens(store, namespace) < count * TOKEN:
-        detail = f"namespace {quoted(namespace.name)} may submit {namespace.rate} tasks per second; wait a little"
-        return Refused("quota_rate", detail, "namespace")
+        return reject("quota_rate", field="namespace", namespace=namespace.name, rate=namespace.rate)
     return None
 
 

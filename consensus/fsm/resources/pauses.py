@@ -8,8 +8,8 @@ from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.namespaces import PauseRecord
 from quorate.consensus.fsm.store.capacity import is_suitable
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.namespaces import MAX_PAUSES, Pause, Resume
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
 from quorate.scheduling.model.task import Task
 
 TEXT_CHARS = 500
@@ -19,13 +19,13 @@ DONE = Done()
 def pause(store: Store, command: Pause) -> Applied:
     """Create a pause, or update the reason of an existing one. A drain request also resets the drain deadline."""
     if bool(command.name) == (command.kind == "cluster"):
-        return Refused("malformed", "a pause has a name, but for that of the cluster", "name")
+        return reject("malformed.pause_name", field="name")
     if command.drain_ms is not None and command.kind != "peer":
-        return Refused("malformed", "only a peer can be drained", "kind")
+        return reject("malformed.drain", field="kind")
     key = (command.kind, command.name)
     known = store.pauses.records.get(key)
     if known is None and len(store.pauses.records) >= MAX_PAUSES:
-        return Refused("too_many_pauses", f"there are {MAX_PAUSES} pauses already")
+        return reject("too_many_pauses", limit=MAX_PAUSES)
     since = store.now.stamp if known is None else known.since_stamp
     reason, principal = command.reason[:TEXT_CHARS], command.principal[:TEXT_CHARS]
     drain_deadline = None if known is None else known.drain_deadline
@@ -38,7 +38,7 @@ def pause(store: Store, command: Pause) -> Applied:
 def resume(store: Store, command: Resume) -> Applied:
     key = (command.kind, command.name)
     if key not in store.pauses.records:
-        return Refused("not_paused", f"{' '.join(filter(None, key))} is not paused", "name")
+        return reject("not_paused", field="name", target=" ".join(filter(None, key)))
     store.pauses.drop(key)
     return DONE
 

@@ -14,10 +14,9 @@ from typing import Any, Literal
 
 from quorate.consensus.fsm.records.rollouts import MAX_HISTORY, RolloutRecord, RolloutStep, VariantStats
 from quorate.consensus.fsm.resources.priority import attempt_duration_ms
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import version_for
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.rollouts import MAX_ROLLOUTS, DeleteRollout, FinishRollout, SetRollout
 from quorate.consensus.protocol.events import RolloutEvent
 from quorate.scheduling.model.breaker import record_outcomes, should_trip, window_totals
@@ -63,18 +62,17 @@ def set_rollout(store: Store, command: SetRollout) -> Applied:
 def _validate(store: Store, command: SetRollout, known: RolloutRecord | None) -> Refused | None:
     records = store.rollouts.records
     if command.old == command.new:
-        return Refused("malformed", f"the old and the new are both {quoted(command.new)}", "new")
+        return reject("malformed.same_variants", field="new", variant=command.new)
     if command.peers and command.kind not in PER_PEER_KINDS:
-        return Refused("malformed", f"a {command.kind} decides before a task is on any peer", "peers")
+        return reject("malformed.rollout_peers", field="peers", kind=command.kind)
     if known is not None and known.kind != command.kind:
-        return Refused("rollout_exists", f"{quoted(command.name)} is the name of a rollout of a {known.kind}", "name")
+        return reject("rollout_exists.name", field="name", name=command.name, kind=known.kind)
     if known is None and len(records) >= MAX_ROLLOUTS:
-        return Refused("too_many_rollouts", f"there are {MAX_ROLLOUTS} rollouts already; delete those that are over")
+        return reject("too_many_rollouts", limit=MAX_ROLLOUTS)
     if command.kind in EXCLUSIVE_KINDS:
         others = sorted([other.name for other in records.values() if other.kind == command.kind and other is not known])
         if others:
-            detail = f"{quoted(others[0])} is a rollout of a {command.kind} already; delete it first"
-            return Refused("rollout_exists", detail, "name")
+            return reject("rollout_exists.kind", field="name", kind=command.kind, name=others[0])
     return None
 
 
@@ -202,4 +200,4 @@ def _describe(command: SetRollout) -> str:
 
 
 def _not_found(name: str) -> Refused:
-    return Refused("not_found", f"there is no rollout {quoted(name[:128])}", "name")
+    return reject("not_found.rollout", field="name", name=name[:128])

@@ -15,7 +15,7 @@ from quorate.consensus.fsm.records.sort_keys import SortedInts, order_key, seq_i
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import StateTable
-from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.commands import Refused, reject
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Task
 
@@ -66,10 +66,7 @@ class ThrottleIndex:
         new_count = sum([key not in known for key in named])
         if not new_count or len(known) + new_count <= THROTTLES_MAX:
             return None
-        detail = (
-            f"{new_count} more would be over the limit of {THROTTLES_MAX:,} throttles; name fewer, or shorter spans"
-        )
-        return Refused("too_many_throttles", detail, "throttle")
+        return reject("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def attach(self, task: Task) -> None:
         """Register a live task. A newly accepted task also sets its throttle's limits."""

@@ -13,9 +13,8 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import record_event
-from quorate.consensus.protocol.commands import PurgeTasks
+from quorate.consensus.protocol.commands import Applied, Done, PurgeTasks, reject
 from quorate.consensus.protocol.commands.namespaces import SetPriority
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Refused
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, TaskId
 
@@ -53,8 +52,8 @@ def set_priority(store: Store, command: SetPriority) -> Applied:
     if task is None:
         tombstone = store.tombstones.records.get(command.task)
         if tombstone is None:
-            return Refused("not_found", f"there is no task {command.task}")
-        return Refused("already_ended", f"task {command.task} has ended; its state is {tombstone.state}")
+            return reject("not_found.task", task=command.task)
+        return reject("already_ended.task", task=command.task, state=tombstone.state)
     store.tasks.touch(task.id)
     is_ready = task.state is State.READY
     if is_ready:

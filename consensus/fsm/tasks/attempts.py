@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetResult,
     SnoozeAttempt,
+    reject,
 )
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId
 
@@ -35,7 +36,7 @@ def claim(store: Store, command: Claim) -> Applied:
     """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
     session = store.sessions.records.get(command.peer)
     if session is None or session.incarnation != command.incarnation or session.expires_elapsed <= store.now.elapsed:
-        return Refused("no_session", f"peer {command.peer} has no session of incarnation {command.incarnation}")
+        return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)
     tasks = store.tasks.records
     fences = []
     for task_id, attempts in command.tasks:
@@ -55,12 +56,10 @@ def finish(store: Store, command: Finish) -> Applied:
     """Commit the outcome of an attempt if its fencing token is still current."""
     task = store.tasks.records.get(command.task)
     if task is None or task.state is not RUNNING or task.fence != command.fence:
-        return Refused(
-            "stale_fence", f"fence {command.fence} is not that of a running attempt of {command.task}", "fence"
-        )
+        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
     if len(outcomes) != 1:
-        return Refused("malformed", f"an attempt has one ending, got {len(outcomes)}", "ops")
+        return reject("malformed.outcome_count", field="ops", count=len(outcomes))
     outcome = outcomes[0]
     if len(command.ops) > 1:
         return _finish_staged(store, task, outcome, [op for op in command.ops if not isinstance(op, OutcomeOp)])
@@ -80,7 +79,7 @@ def finish(store: Store, command: Finish) -> Applied:
 def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[effects.Operation]) -> Applied:
     """Commit a result and its staged effects atomically."""
     if not isinstance(outcome, SetResult):
-        return Refused("malformed", "only a result is committed together with what was staged", "ops")
+        return reject("malformed.effects_without_result", field="ops")
     failure = effects.commit(store, task, staged)
     if isinstance(failure, Refused):
         return failure
@@ -111,7 +110,7 @@ def release(store: Store, command: MakeReady) -> Applied:
     if task is None:
         return _reject_not_live(store, command.task)
     if task.state is not HELD:
-        return Refused("not_held", f"task {task.id} is {task.state}, not held")
+        return reject("not_held.task", task=task.id, state=task.state)
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0
@@ -127,5 +126,5 @@ def release(store: Store, command: MakeReady) -> Applied:
 def _reject_not_live(store: Store, task: TaskId) -> Refused:
     tombstone = store.tombstones.records.get(task)
     if tombstone is None:
-        return Refused("not_found", f"there is no task {task}")
-    return Refused("already_ended", f"task {task} has ended; its state is {tombstone.state}")
+        return reject("not_found.task", task=task)
+    return reject("already_ended.task", task=task, state=tombstone.state)

@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands import (
     RejectCheckpoint,
     RestoreCheckpoint,
     SaveCheckpoint,
+    reject,
 )
 from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import State, Task, TaskId
@@ -43,14 +44,12 @@ def validate(store: Store, checkpoint: Checkpoint) -> Refused | None:
     """Check a checkpoint's size and checksum without changing the state."""
     bounds, size = store.bounds, len(checkpoint.state)
     if size > bounds.checkpoint_bytes:
-        detail = f"the checkpoint has {size} bytes, at most {bounds.checkpoint_bytes}"
-        return Refused("checkpoint_too_large", detail, "state")
+        return reject("checkpoint_too_large", field="state", size=size, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
-        return Refused("checksum", "the checkpoint was damaged on its way: its checksum is another", "state")
+        return reject("checksum", field="state")
     missing = store.checkpoint_index.size + size - bounds.checkpoints_bytes
     if missing > 0 and missing > store.checkpoint_index.evictable_bytes(EVICTED_MAX):
-        detail = f"{size} more would be over the limit of {bounds.checkpoints_bytes} bytes in checkpoints"
-        return Refused("too_many_bytes", detail, "state")
+        return reject("too_many_bytes.checkpoints", field="state", size=size, limit=bounds.checkpoints_bytes)
     return None
 
 
@@ -92,7 +91,7 @@ def _evict(store: Store, size: int) -> None:
         drop(store, store.checkpoints.records[index.ended[0][1]])
 
 
-def reject(store: Store, command: RejectCheckpoint) -> Applied:
+def reject_checkpoint(store: Store, command: RejectCheckpoint) -> Applied:
     """Exclude a checkpoint from future resumes, and record the reason in the task's timeline."""
     task = _running(store, command.task, command.fence)
     if isinstance(task, Refused):
@@ -115,7 +114,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
     if record is None or saved is None:
         return _reject_unknown(command.task, command.number, record)
     if not record.resumable:
-        return Refused("already_ended", f"task {command.task} has succeeded: there is nothing to begin again")
+        return reject("already_ended.checkpoint", task=command.task)
     store.checkpoints.touch(command.task)
     saved.rejected = ""
     record.chosen, record.chosen_at = saved.number, store.now.fence
@@ -129,7 +128,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
 def _running(store: Store, task_id: TaskId, fence: int) -> Task | Refused:
     task = store.tasks.records.get(task_id)
     if task is None or task.state is not RUNNING or task.fence != fence:
-        return Refused("stale_fence", f"fence {fence} is not that of a running attempt of {task_id}", "fence")
+        return reject("stale_fence", field="fence", fence=fence, task=task_id)
     return task
 
 
@@ -139,5 +138,4 @@ def _find(record: TaskCheckpoints | None, number: int) -> SavedCheckpoint | None
 
 def _reject_unknown(task: TaskId, number: int, record: TaskCheckpoints | None) -> Refused:
     numbers = ", ".join([str(saved.number) for saved in record.saved]) if record is not None else ""
-    there = f"there are {numbers}" if numbers else "it has none"
-    return Refused("unknown_checkpoint", f"task {task} has no checkpoint {number}; {there}", "checkpoint")
+    return reject("unknown_checkpoint", field="checkpoint", task=task, number=number, available=numbers)

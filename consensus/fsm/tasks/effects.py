@@ -13,11 +13,11 @@ from quorate.consensus.fsm.coordination.barriers import arrive, validate_arrival
 from quorate.consensus.fsm.coordination.wait_queues import find_holder, remove_ticket
 from quorate.consensus.fsm.records.locks import LockTicket, attempt_lease
 from quorate.consensus.fsm.resources import kv
-from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import checkpoints, transitions
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
-from quorate.consensus.protocol.commands import Arrive, Refused, StageTasks
+from quorate.consensus.protocol.commands import Arrive, Refused, StageTasks, reject
 from quorate.scheduling.model.effects import (
     Checkpoint,
     CustomEvent,
@@ -118,7 +118,7 @@ def _validate_releases(store: Store, staged: list[Operation], validated: Validat
             numbers = store.lock_index.by_lease.get(validated.lease, [])
             ticket = find_holder(store, (op.kind, op.namespace, op.name), op.fence, numbers)
             if ticket is None or ticket.lease != validated.lease:
-                return Refused("not_held", f"{op.kind} {quoted(op.name)} is not held under fence {op.fence} any more")
+                return reject("not_held.owner", kind=op.kind, name=op.name, fence=op.fence)
             validated.releases.append(ticket)
     return None
 
@@ -131,7 +131,7 @@ def _validate_arrivals(store: Store, staged: list[Operation], validated: Validat
             (op.kind, op.namespace, op.name) == (arrival.kind, arrival.namespace, arrival.name)
             for arrival in validated.arrivals
         ):
-            return Refused("arrived_twice", f"an attempt arrives at {op.kind} {quoted(op.name)} once")
+            return reject("arrived_twice", kind=op.kind, name=op.name)
         command = Arrive(
             op.kind, op.namespace, op.name, op.party, validated.lease, "", op.parties, op.timeout_ms,
             op.on_death, op.style, op.retention_ms,
@@ -172,6 +172,4 @@ def _apply_all(store: Store, task: Task, validated: ValidatedEffects) -> None:
 
 def error_of(effect: RejectedEffect) -> TaskError:
     reason = effect.rejection.reason
-    return TaskError(
-        "StagedRefused", f"a staged {effect.kind} was refused: {reason}: {effect.rejection.detail}", reason
-    )
+    return TaskError("StagedRefused", f"a staged {effect.kind} was rejected: {summarize(effect.rejection)}", reason)

@@ -11,7 +11,7 @@ import msgspec
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.consensus.fsm.resources.priority import attempt_end_stamp
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.commands import Refused, reject
 from quorate.consensus.protocol.events import GroupEvent
 from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, MemberOutcome, exceeds_tolerance
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -37,16 +37,14 @@ def validate_members(store: Store, tasks: Iterable[NewTask], opening: TaskId) ->
             continue
         group = store.groups.records.get(TaskId(options.group))
         if group is None:
-            return Refused("unknown_group", f"there is no group {options.group}", "group")
+            return reject("unknown_group", field="group", group=options.group)
         if not _accepts(group, options.stage):
-            detail = f"group {group.id} takes no more tasks; submit it with `open: true` to add some later"
-            return Refused("group_closed", detail, "group")
+            return reject("group_closed", field="group", group=group.id)
         if group.max_parallel and options.throttle is not None:
-            detail = f"group {group.id} has max_parallel, which limits its members: they have no throttles of their own"
-            return Refused("malformed", detail, "throttle")
+            return reject("malformed.group_throttle", field="throttle")
         joining[group.id] = joining.get(group.id, 0) + 1
         if group.last + joining[group.id] > MEMBERS_MAX:
-            return Refused("too_many_members", f"a group has at most {MEMBERS_MAX:,} members", "group")
+            return reject("too_many_members", field="group", limit=MEMBERS_MAX)
     return None
 
 
@@ -211,11 +209,11 @@ def validate_member_retry(store: Store, task: Task) -> Refused | None:
     if group is None:
         return None
     if group.mode == "saga":
-        return Refused("in_saga", f"task {task.id} belongs to saga {group.id}, which decides what is tried again")
+        return reject("in_saga.task", task=task.id, group=group.id)
     if group.phase == "cancelling":
-        return Refused("group_cancelling", f"group {group.id} is being cancelled; retry it when it has ended")
+        return reject("group_cancelling", group=group.id)
     if is_being_evicted(group):
-        return Refused("group_forgotten", f"group {group.id} of task {task.id} is being forgotten; submit it anew")
+        return reject("group_purged.member", task=task.id, group=group.id)
     return None
 
 

@@ -12,7 +12,6 @@ from typing import Any
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK
 from quorate.consensus.fsm.resources.configs import validate_config_reference
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.fsm.tasks.group_members import emit, is_being_evicted, settle_step
@@ -24,7 +23,7 @@ from quorate.consensus.fsm.tasks.submit import (
     retry_in_group,
 )
 from quorate.consensus.fsm.tasks.work_queues import drop_one, enqueue_items, validate_items
-from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused
+from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, reject
 from quorate.consensus.protocol.commands.groups import CancelGroup, CloseGroup, ResumeSaga, RetryGroup, SubmitGroup
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, NewGroup, exceeds_tolerance, first_task_key
@@ -49,7 +48,7 @@ def submit_group(store: Store, command: SubmitGroup) -> Applied:
     known = store.group_index.keys.get((new.namespace, new.key)) if new.key else None
     if known is not None:
         if store.groups.records[known].digest != new.digest:
-            return Refused("key_reused", f"key {quoted(new.key)} belongs to group {known} with other contents", "key")
+            return reject("key_reused.group", field="key", key=new.key, group=known)
         return Done([known])
     rejection = _validate(store, command) or _check_purged_key(store, new) or _check_capacity(store, len(command.tasks))
     if rejection is not None:
@@ -72,22 +71,22 @@ def submit_group(store: Store, command: SubmitGroup) -> Applied:
 def _validate(store: Store, command: SubmitGroup) -> Refused | None:
     new = command.group
     if not ulid.is_task_id(new.id):
-        return Refused("malformed", "the id of a group is a ULID", "id")
+        return reject("malformed.group_id", field="id")
     if new.id in store.groups.records:
-        return Refused("duplicate_id", f"there is a group {new.id} already", "id")
+        return reject("duplicate_id.group", field="id", group=new.id)
     if not 0 < len(command.tasks) <= MEMBERS_MAX:
-        return Refused("malformed", f"a group has 1 to {MEMBERS_MAX:,} tasks", "tasks")
+        return reject("malformed.group_size", field="tasks", limit=MEMBERS_MAX)
     if any(task.options is None or task.options.group != new.id for task in command.tasks):
-        return Refused("malformed", "the tasks of a group name it", "tasks")
+        return reject("malformed.group_reference", field="tasks")
     if new.max_parallel and any(task.options is not None and task.options.throttle for task in command.tasks):
-        return Refused("malformed", "the tasks of a group with max_parallel have no throttles of their own", "tasks")
+        return reject("malformed.group_throttle", field="tasks")
     first, rest = command.tasks[0], command.tasks[1:]
     if first.key != first_task_key(new.key) or any(task.key for task in rest):
-        return Refused("malformed", "tasks of a group have no keys, but for that of the group in the first", "tasks")
+        return reject("malformed.group_keys", field="tasks")
     if first.key and (first.digest, first.namespace) != (new.digest, new.namespace):
-        return Refused("malformed", "the first task of a group with a key has its digest and namespace", "tasks")
+        return reject("malformed.group_digest", field="tasks")
     if command.items and new.mode != "worker_pool":
-        return Refused("malformed", "only a worker pool has a bag of items", "items")
+        return reject("malformed.group_items", field="items")
     return None
 
 
@@ -103,26 +102,16 @@ def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
 def reject_purged_key(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
     """Build the rejection for the key of a purged group. `first` and `digest` describe the group's first task."""
     if digest != new.digest:
-        detail = (
-            f"key {quoted(new.key)} belongs to a group that has ended, with other contents; its first task was {first}"
-        )
-        return Refused("key_reused", detail, "key")
-    detail = (
-        f"key {quoted(new.key)} belongs to a group that has ended and is no longer told; its first task was {first}"
-    )
-    return Refused("group_forgotten", f"{detail}; nothing was done", "key")
+        return reject("key_reused.purged_group", field="key", key=new.key, task=first)
+    return reject("group_purged", field="key", key=new.key, task=first)
 
 
 def _check_capacity(store: Store, members: int) -> Refused | None:
     index = store.group_index
     if len(store.groups.records) - len(index.ended) >= MAX_LIVE_GROUPS:
-        detail = f"{MAX_LIVE_GROUPS:,} groups have not ended; close those that are open, resolve those that are parked"
-        return Refused("too_many_groups", detail)
+        return reject("too_many_groups", limit=MAX_LIVE_GROUPS)
     if len(store.members.records) - index.ended_members + members > MAX_LIVE_MEMBERS:
-        detail = (
-            f"groups that have not ended would have more than {MAX_LIVE_MEMBERS:,} members; close those that are open"
-        )
-        return Refused("too_many_groups", detail)
+        return reject("too_many_groups.members", limit=MAX_LIVE_MEMBERS)
     return None
 
 
@@ -155,7 +144,7 @@ def cancel_group(store: Store, command: CancelGroup) -> Applied:
     if group is None:
         return _not_found(command.group)
     if group.phase == "ended" and group.outcome not in ("cancelled", "compensated"):
-        return Refused("already_ended", f"group {group.id} has ended; its outcome is {group.outcome}")
+        return reject("already_ended.group", group=group.id, outcome=group.outcome)
     if group.phase != "running":
         return DONE
     store.groups.touch(group.id)
@@ -184,9 +173,9 @@ def retry_group(store: Store, command: RetryGroup) -> Applied:
     if group is None:
         return _not_found(command.group)
     if group.mode == "saga":
-        return Refused("in_saga", "a saga that was undone is not run again: submit it anew")
+        return reject("in_saga.group")
     if group.phase == "cancelling":
-        return Refused("group_cancelling", f"group {group.id} is being cancelled; retry it when it has ended")
+        return reject("group_cancelling", group=group.id)
     if is_being_evicted(group):
         return _not_found(group.id)
     results = []
@@ -205,7 +194,7 @@ def resume_saga(store: Store, command: ResumeSaga) -> Applied:
     if group is None:
         return _not_found(command.group)
     if group.phase != "parked":
-        return Refused("not_parked", f"group {group.id} does not wait for a person; it is {group.phase}")
+        return reject("not_parked", group=group.id, phase=group.phase)
     store.groups.touch(group.id)
     compensation = store.members.records[group.compensation_task]
     if command.resolved:
@@ -218,7 +207,7 @@ def resume_saga(store: Store, command: ResumeSaga) -> Applied:
 
 
 def _not_found(group: TaskId) -> Refused:
-    return Refused("not_found", f"there is no group {group}")
+    return reject("not_found.group", group=group)
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {

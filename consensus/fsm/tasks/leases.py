@@ -25,6 +25,7 @@ from quorate.consensus.protocol.commands import (
     PeerDescriptor,
     Refused,
     RenewSession,
+    reject,
 )
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.scheduling.model.task import Task
@@ -38,12 +39,12 @@ DONE = Done()
 def open_session(store: Store, command: OpenSession) -> Applied:
     session = store.sessions.records.get(command.peer)
     if session is not None and session.incarnation > command.incarnation:
-        return Refused("superseded", f"peer {command.peer} has a session of incarnation {session.incarnation}")
+        return reject("superseded", incarnation=command.incarnation, peer=command.peer, current=session.incarnation)
     if session is None and len(store.sessions.records) >= MAX_SESSIONS:
-        return Refused("too_many_sessions", f"there are {MAX_SESSIONS} sessions already")
+        return reject("too_many_sessions.peer", limit=MAX_SESSIONS)
     new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
     if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
-        return Refused("too_many_handlers", f"more than {MAX_HANDLERS} handler names", "handlers")
+        return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
     info = _extract_declarations(store, command.info)
@@ -160,4 +161,4 @@ def _emit(store: Store, kind: str, peer: str, incarnation: int) -> None:
 
 
 def _no_session(command: RenewSession | CloseSession) -> Refused:
-    return Refused("no_session", f"peer {command.peer} has no session of incarnation {command.incarnation}")
+    return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)

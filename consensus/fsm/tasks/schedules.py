@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, TriggerRecord
+from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.fsm.tasks.submit import apply_submission, plan_submission
@@ -24,6 +25,7 @@ from quorate.consensus.protocol.commands import (
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
+    reject,
 )
 from quorate.consensus.protocol.events import OccurrenceEvent
 from quorate.scheduling.cron.schedule import QueuedOccurrence
@@ -45,10 +47,10 @@ def set_schedule(store: Store, command: SetSchedule) -> Applied:
     address = (command.namespace, command.name)
     old = store.schedules.records.get(address)
     if old is None and len(store.schedules.records) >= MAX_SCHEDULES:
-        return Refused("too_many_schedules", f"there are {MAX_SCHEDULES} schedules already")
+        return reject("too_many_schedules", limit=MAX_SCHEDULES)
     size = len(command.spec.task.args) - (len(old.spec.task.args) if old is not None else 0)
     if size > 0 and store.live_bytes + size > store.bounds.live_bytes:
-        return Refused("too_many_bytes", f"{size} more would be over the limit of {store.bounds.live_bytes} bytes")
+        return reject("too_many_bytes", limit=store.bounds.live_bytes)
     if old is None:
         new = ScheduleRecord(*address, command.spec, store.now.index, command.next_ms, store.now.stamp)
         store.schedules.put(address, new)
@@ -91,7 +93,7 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> Applied:
     if not schedule.paused:
         return DONE
     if schedule.generation != command.generation:
-        return Refused("conflict", f"the schedule {schedule.full_name} was changed meanwhile; ask again")
+        return reject("conflict", schedule=schedule.full_name)
     _begin_update(store, schedule)
     schedule.paused, schedule.generation, schedule.next_ms = False, store.now.index, command.next_ms
     schedule.problem = ""
@@ -105,11 +107,11 @@ def fire(store: Store, command: FireSchedule) -> Applied:
     if schedule is None:
         return _not_found(command.namespace, command.name)
     if schedule.paused or schedule.generation != command.generation or schedule.next_ms != command.due_ms:
-        return Refused("decided", f"the next occasion of {schedule.full_name} is {schedule.next_ms}")
+        return reject("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
     if not _is_in_order(command):
-        return Refused("malformed", "expected due_ms <= fires_ms < next_ms", "next_ms")
+        return reject("malformed.occurrence_order", field="next_ms")
     if max(command.due_ms, command.fires_ms) > store.wall_ms:
-        return Refused("too_early", f"it is {store.wall_ms}, the occasion comes at {command.fires_ms}")
+        return reject("too_early", fires_ms=command.fires_ms, now_ms=store.wall_ms)
     if command.fires_ms > schedule.last_ms:  # A rule change can repeat an occurrence that already fired.
         occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
         rejection = _apply_occurrence(store, schedule, occurrence, forced=False)
@@ -154,9 +156,9 @@ def _check_overlap(store: Store, schedule: ScheduleRecord) -> Refused | None:
     live = store.schedule_index.live.get(schedule.full_name, {})
     if schedule.spec.overlap == "skip" and live:
         oldest = _oldest_first(store, live)[0]
-        return Refused("overlaps", f"task {oldest} of {schedule.full_name} is live; force another to run beside it")
+        return reject("overlaps", task=oldest, schedule=schedule.full_name)
     if len(schedule.waiting) >= MAX_WAITING:
-        return Refused("overlaps", f"{MAX_WAITING} occasions of {schedule.full_name} wait already")
+        return reject("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
     return _check_live_limit(store, schedule) if schedule.spec.overlap == "allow" else None
 
 
@@ -164,7 +166,7 @@ def _check_live_limit(store: Store, schedule: ScheduleRecord) -> Refused | None:
     live = store.schedule_index.live.get(schedule.full_name, {})
     if len(live) < MAX_LIVE:
         return None
-    return Refused("overlaps", f"{len(live)} tasks of {schedule.full_name} are live; no more are created")
+    return reject("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
 
 
 def _apply_occurrence(
@@ -260,7 +262,7 @@ def release_one(store: Store) -> bool:
     if rejection is not None:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
-        schedule.problem = f"{rejection.reason}: {rejection.detail}"[:500]
+        schedule.problem = summarize(rejection)[:500]
     return True
 
 
@@ -281,7 +283,7 @@ def _is_in_order(command: FireSchedule) -> bool:
 
 
 def _not_found(namespace: str, name: str) -> Refused:
-    return Refused("not_found", f"there is no schedule {name} in the namespace {namespace}")
+    return reject("not_found.schedule", name=name, namespace=namespace)
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {

@@ -11,7 +11,6 @@ from quorate.consensus.fsm.resources.configs import validate_task_configs as ref
 from quorate.consensus.fsm.resources.priority import propagate_urgency
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_total_timeout
@@ -20,7 +19,7 @@ from quorate.consensus.fsm.tasks.failures import reset_for_retry
 from quorate.consensus.fsm.tasks.group_members import activate_member, join, revive_member, validate_member_retry
 from quorate.consensus.fsm.tasks.group_members import validate_members as refusal_of_groups
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
-from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit
+from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
 from quorate.consensus.protocol.levels import Since
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, Task, TaskId, total_args_bytes
 from quorate.scheduling.policy.graph import find_cycle
@@ -32,7 +31,7 @@ NO_GROUP = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
 """Upper bound on a plausible task's event count, used to validate records supplied in commands."""
-STALE_LOOKUP = Refused("stale_lookup", "history has moved on since it was looked up; look again")
+STALE_LOOKUP = reject("stale_lookup")
 
 
 class SubmissionPlan(msgspec.Struct):
@@ -85,14 +84,12 @@ def _deduplicate(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...],
         first = _first_with_key(store, keys, task) if task.key else None
         if first is not None:
             if first.digest != task.digest:
-                return Refused(
-                    "key_reused", f"key {quoted(task.key)} belongs to task {first.id} with other contents", "key"
-                )
+                return reject("key_reused.task", field="key", key=task.key, task=first.id)
             plan.aliases[task.id] = first.id
             plan.ids.append(first.id)
             continue
         if task.id in plan.new or task.id in store.tasks.records or task.id in store.tombstones.records:
-            return Refused("duplicate_id", f"there is a task {task.id} already", "id")
+            return reject("duplicate_id.task", field="id", task=task.id)
         if task.key:
             if stale:
                 return STALE_LOOKUP
@@ -131,7 +128,7 @@ def _resolve_dependencies(
             plan.after[task.id] = after
         earlier.add(task.id)
     cycle = find_cycle(plan.after) if forward else []
-    return Refused("cycle", "these wait for each other: " + " -> ".join(cycle[:8]), "after") if cycle else None
+    return reject("cycle", field="after", cycle=" -> ".join(cycle[:8])) if cycle else None
 
 
 def _resolve_dependency(
@@ -147,7 +144,7 @@ def _resolve_dependency(
         return STALE_LOOKUP
     known = found.get(dependency)
     if known is None or known.state not in TERMINAL_STATES:
-        return Refused("unknown_dependency", f"there is no task {dependency}", "after")
+        return reject("unknown_dependency", field="after", task=dependency)
     plan.found[dependency] = known
     return None
 
@@ -155,15 +152,11 @@ def _resolve_dependency(
 def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
     bounds = store.bounds
     if len(store.tasks.records) + len(plan.new) > bounds.live_tasks and plan.new:
-        return Refused(
-            "too_many_tasks", f"{len(plan.new)} more would be over the limit of {bounds.live_tasks} live tasks"
-        )
+        return reject("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([len(task.args) if task.options is None else total_args_bytes(task) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
     if size and store.live_bytes + size > bounds.live_bytes:
-        return Refused(
-            "too_many_bytes", f"{size} more would be over the limit of {bounds.live_bytes} bytes in live tasks"
-        )
+        return reject("too_many_bytes", limit=bounds.live_bytes)
     rejection = store.throttle_index.check_capacity(plan.with_options) if plan.with_options else None
     if rejection is None and store.namespaces.records:
         rejection = namespaces.check_quotas(store, plan.new.values())
@@ -280,29 +273,29 @@ def retry_in_group(store: Store, command: RetryTask) -> Applied:
 
 def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Applied:
     if command.task in store.tasks.records:
-        return Refused("not_ended", f"task {command.task} has not ended")
+        return reject("not_ended", task=command.task)
     tombstone = store.tombstones.records.get(command.task)
     task = (tombstone.record if tombstone is not None else None) or _from_history(store, command)
     if isinstance(task, Refused):
         return task
     if task.state not in allowed:
-        return Refused("not_failed", f"task {task.id} is not failed but {task.state}; only a failed one is tried again")
+        return reject("not_failed", task=task.id, state=task.state)
     return validate_member_retry(store, task) or _readmit(store, command, task, tombstone)
 
 
 def _from_history(store: Store, command: RetryTask) -> Task | Refused:
     """Decode and validate the history record supplied with a retry command."""
     if not command.record:
-        return Refused("not_found", f"there is no task {command.task}")
+        return reject("not_found.task", task=command.task)
     if command.lookup_index < store.now.lookup_floor:
         return STALE_LOOKUP
     task = unpack_untrusted(command.record)
     if task is not None and is_purged(store, task.end_seq):
-        return Refused("not_found", f"task {command.task} was forgotten")
+        return reject("not_found.purged", task=command.task)
     if task is None or task.id != command.task or not is_plausible(store, task):
-        return Refused("malformed", f"the record is not that of task {command.task} here", "record")
+        return reject("malformed.history_record", field="record", task=command.task)
     if task.key and (task.namespace, task.key) in store.keys:
-        return Refused("key_reused", f"key {quoted(task.key)} belongs to another task by now", "key")
+        return reject("key_reused.retry", field="key", key=task.key)
     return task
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from quorate.consensus.fsm.records.groups import GroupRecord, WorkItem
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Applied, Done, Refused
+from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 from quorate.scheduling.model.task import State, Task, TaskId
 
@@ -24,11 +24,11 @@ WAIT, CLOSED = Done(["", "wait"]), Done(["", "closed"])
 def add_items(store: Store, command: AddItems) -> Applied:
     group = store.groups.records.get(command.group)
     if group is None:
-        return Refused("not_found", f"there is no group {command.group}")
+        return reject("not_found.group", group=command.group)
     if group.mode != "worker_pool":
-        return Refused("no_bag", f"group {group.id} is of mode {group.mode}: only a worker pool has a bag", "id")
+        return reject("no_work_queue.group", field="id", group=group.id, mode=group.mode)
     if not group.open or group.phase != "running":
-        return Refused("group_closed", f"group {group.id} takes no more items", "id")
+        return reject("group_closed.items", field="id", group=group.id)
     return validate_items(store, command.items, group.items - group.items_done) or enqueue_items(
         store, group, command.items
     )
@@ -36,12 +36,12 @@ def add_items(store: Store, command: AddItems) -> Applied:
 
 def validate_items(store: Store, items: tuple[bytes, ...], queued: int) -> Refused | None:
     if queued + len(items) > ITEMS_MAX:
-        return Refused("too_many_items", f"a bag holds at most {ITEMS_MAX:,} items; {queued:,} are there", "items")
+        return reject("too_many_items", field="items", limit=ITEMS_MAX, queued=queued)
     size = sum(map(len, items))
     if max(map(len, items), default=0) > ITEM_BYTES_MAX:
-        return Refused("too_large", f"an item has at most {ITEM_BYTES_MAX:,} bytes", "items")
+        return reject("too_large.item", field="items", limit=ITEM_BYTES_MAX)
     if store.live_bytes + size > store.bounds.live_bytes:
-        return Refused("too_many_bytes", f"{size} more would be over the limit of {store.bounds.live_bytes} bytes")
+        return reject("too_many_bytes", limit=store.bounds.live_bytes)
     return None
 
 
@@ -60,10 +60,10 @@ def take_item(store: Store, command: TakeItem) -> Applied:
     """Complete the worker's previous item and give it the next one. A repeated request returns the same item."""
     task = store.tasks.records.get(command.task)
     if task is None or task.state is not RUNNING or task.fence != command.fence:
-        return Refused("stale_fence", f"fence {command.fence} is not that of a running attempt", "fence")
+        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
     group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
     if group is None or group.mode != "worker_pool":
-        return Refused("no_bag", f"task {task.id} belongs to no worker pool", "task")
+        return reject("no_work_queue.task", field="task", task=task.id)
     held = store.group_index.taken.get(task.id)
     if held is not None and held == command.done:
         finish_item(store, task)

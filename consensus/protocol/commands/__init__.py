@@ -30,7 +30,7 @@ from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
 from quorate.consensus.protocol.commands.join_tokens import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.commands.kv import ChangeValue, RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
-from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands.outcomes import Applied, Done, Outcome, Refused, Unknown, reject
 from quorate.consensus.protocol.commands.rate_limiters import ReservePermits
 from quorate.consensus.protocol.commands.reconciliation import (
     OfflineResult,
@@ -182,4 +182,5 @@ __all__ = [
     "TriggerSchedule",
     "Unknown",
     "Withdraw",
+    "reject",
 ]

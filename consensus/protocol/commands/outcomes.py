@@ -2,6 +2,8 @@
 
 import msgspec
 
+from quorate.consensus.protocol.rejections import format_rejection
+
 
 class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
     """The command was applied. The meaning of `value` depends on the command."""
@@ -10,12 +12,32 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
-    """Surely not applied. `reason`: a stable word (`not_found`, `key_reused`, `stale_lookup`, `too_many_tasks`,
-    `already_ended` ...)."""
+    """The command was definitely not applied.
+
+    The state machine builds rejections with `reject`, because they become replicated state. A rejection that a peer
+    produces locally is never stored, so it carries its message in `text`.
+    """
 
     reason: str
-    detail: str = ""
+    """A stable identifier, such as `not_found` or `key_reused`."""
+    text: str = ""
+    """The message of a local rejection. Read `detail` to get the message of any rejection."""
     field: str = ""
+    """The request field that caused the rejection, if any."""
+    code: str = ""
+    """The key of the message in `rejections.MESSAGES`, or "" for a local rejection."""
+    arguments: dict[str, str] = {}
+
+    @property
+    def detail(self) -> str:
+        """The English message. The state machine must not store it, because its wording can change."""
+        return format_rejection(self.code, self.arguments) if self.code else self.text
+
+
+def reject(code: str, *, field: str = "", **arguments: str | int) -> Refused:
+    """Build a rejection from a code in `rejections.MESSAGES` and the arguments of its message."""
+    reason = code.partition(".")[0]
+    return Refused(reason, "", field, code, {name: str(arguments[name]) for name in sorted(arguments)})
 
 
 class Unknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown"):

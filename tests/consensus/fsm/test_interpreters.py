@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm.snapshot import schema_hash
-from quorate.consensus.fsm.store.quotes import quoted
+from quorate.consensus.fsm.store.quotes import quoted, summarize
 from quorate.consensus.protocol.commands import CastVote, Refused
 from tests.consensus.fsm.harness import LogHarness
 
@@ -16,7 +16,9 @@ from tests.consensus.fsm.harness import LogHarness
 def test_quoting_is_independent_of_unicode_version(name: str) -> None:
     """The characters are known to all Python versions, since 3.12, since 3.14, and to none."""
     rejection = LogHarness().do(CastVote("default", name, "x", "yes", ""))
-    assert rejection == Refused("not_found", f"there is no vote '{name}' (any more)", "name")
+    assert isinstance(rejection, Refused)
+    assert (rejection.text, rejection.arguments) == ("", {"name": name})
+    assert summarize(rejection) == f"not_found.vote (name='{name}')"
 
 
 @given(st.text() | st.text("'\"\\\n\u202eü"))

@@ -8,7 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.protocol.commands import Claim, Command, Done, Finish, LogEntry, Op, Refused, SetResult, Submit
+from quorate.consensus.protocol.commands import (
+    Claim,
+    Command,
+    Done,
+    Finish,
+    LogEntry,
+    Op,
+    SetResult,
+    Submit,
+    reject,
+)
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, content, encode, id_of, new
 
 
@@ -33,7 +43,7 @@ def test_invalid_command_is_rejected(data: bytes) -> None:
     log = busy()
     before = content(log.machine)
     change = log.entry([msgspec.Raw(encode(Op("x", 1, 1, 0, data)))])
-    assert change.results == [("x", 1, 1, Refused("malformed", "not a command of this version"))]
+    assert change.results == [("x", 1, 1, reject("malformed"))]
     assert content(log.machine) == before
 
 

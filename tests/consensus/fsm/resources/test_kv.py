@@ -148,7 +148,7 @@ def test_size_rejection_reports_size_and_limit() -> None:
     log = LogHarness()
     log.done(SetLimits(LIMITS))
     rejection: Any = log.rejected(ChangeValue(PutValue("default", "k", b'"123456789"')), "value_too_large", "value")
-    assert "11 bytes, at most 8" in rejection.detail
+    assert "11 bytes, but the limit is 8" in rejection.detail
 
 
 @pytest.fixture

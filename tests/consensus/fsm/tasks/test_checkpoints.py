@@ -103,11 +103,11 @@ def test_restored_checkpoint_overrides_later_saves_of_running_attempt() -> None:
 def test_unknown_checkpoint_rejection_lists_available_ones() -> None:
     log = running()
     rejection = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
-    assert "it has none" in rejection.detail
+    assert "available: []" in rejection.detail
     save(log, 1)
     save(log, 2)
     rejection = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
-    assert "there are 1, 2" in rejection.detail
+    assert "available: [1, 2]" in rejection.detail
 
 
 def test_manual_retry_resumes_from_last_checkpoint() -> None:

@@ -327,7 +327,7 @@ def test_scheduled_task_uses_current_config() -> None:
     log, next_ms = driver.log, driver.schedule.next_ms
     spec = ScheduleSpec("every 1s", "UTC", TEMPLATE, overlap="allow", config="c", overrides=("retry",))
     log.rejected(driver.fire_of(spec), "unknown_config", "config")
-    assert "there is no configuration 'c'" in log.machine.schedules.problem_of(driver.schedule)
+    assert "config 'c' does not exist" in log.machine.schedules.problem_of(driver.schedule)
     for timeout_ms in (60_000, 90_000):
         (version,) = log.done(PutConfig("c", TaskConfig(timeout_ms=timeout_ms, retries=3)))
         assert log.machine.schedules.problem_of(driver.schedule) == ""

@@ -1,0 +1,234 @@
+"""English messages for the rejections that the state machine returns.
+
+The state machine stores only a code and its arguments. The message is formatted when a rejection is reported, so it can
+be reworded without changing the replicated state. Codes and argument names are replicated and must stay stable.
+
+A code has the form `reason` or `reason.variant`. Clients see only the reason.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+MESSAGES: Final[Mapping[str, str]] = {
+    "acknowledged": "the proposer has already acknowledged the result of this operation",
+    "already_ended.checkpoint": "cannot restore a checkpoint of task {task}, which has already succeeded",
+    "already_ended.group": "group {group} has already ended with outcome {outcome}",
+    "already_ended.task": "task {task} has already ended with state {state}",
+    "already_held": "this owner already holds or waits for {name!r}; remove it from the request",
+    "already_settled": "conflict {conflict} is already resolved with outcome {outcome}",
+    "already_voted": "{voter!r} has already voted {choice}",
+    "arrival_superseded": (
+        "party {party!r} has arrived again since this request; concurrent parties need distinct names"
+    ),
+    "arrived_twice": "an attempt can arrive at {kind} {name!r} only once",
+    "cannot_upgrade": (
+        "cannot upgrade the shared lock {name!r} to exclusive, because that could deadlock; release it first"
+    ),
+    "checkpoint_too_large": "the checkpoint is {size} bytes, but the limit is {limit}",
+    "checksum": "the checkpoint does not match its checksum; save it again",
+    "conflict": "schedule {schedule} changed during the request; retry the request",
+    "cycle": "the dependencies form a cycle: {cycle}",
+    "deadlock": "waiting would cause a deadlock: {cycle}",
+    "decided.occurrence": "the occurrence is outdated; the next occurrence of {schedule} is at {next_ms} (Unix ms)",
+    "decided.vote": "vote {name!r} is already closed with the result {state}",
+    "duplicate_id.group": "group {group} already exists",
+    "duplicate_id.task": "task {task} already exists",
+    "exists": "a different vote named {name!r} already exists (state: {state}); use another name",
+    "gap": "the upload starts at result {first}, but only {received} earlier results were received",
+    "group_cancelling": "group {group} is being cancelled; retry it after it has ended",
+    "group_closed": "group {group} is closed; to add tasks later, create a group with `open: true`",
+    "group_closed.items": "group {group} is closed and accepts no more items",
+    "group_purged": (
+        "the group with idempotency key {key!r} has ended and was purged (first task: {task}); use a new key to run it "
+        "again"
+    ),
+    "group_purged.member": "cannot retry task {task} because its group {group} is being purged; submit a new task",
+    "held": "{kind} {name!r} is held by {holders}",
+    "held.delayed": "{kind} {name!r} is not available yet because of a lock delay or earlier waiters",
+    "impossible.key_reused": "cannot use the offline result because its idempotency key belongs to a different task",
+    "impossible.merge": "merging requires a successful result on both sides",
+    "impossible.no_compensation": (
+        "the task has no compensation; reverse its effects manually and resolve with `cluster`"
+    ),
+    "impossible.no_merge_handler": "the task has no merge handler; resolve with `cluster` or `island`",
+    "impossible.purged": "cannot use the offline result because the task was purged",
+    "impossible.replace": "the offline result cannot replace the cluster's result: {cause}",
+    "in_progress": "task {task} is already resolving this conflict; cancel it to choose another resolution",
+    "in_saga.group": "a saga cannot be retried; submit a new one",
+    "in_saga.task": "task {task} belongs to saga {group} and cannot be retried individually",
+    "inactive_config": "config {name!r} is not active; activate it or use another",
+    "join_token_exhausted": "the join token has reached its use limit; create a new one",
+    "join_token_exists": "a join token named {name!r} already exists",
+    "join_token_expired": "the join token has expired; create a new one",
+    "key_reused": "the idempotency key was already used for a different request; use a new key",
+    "key_reused.group": (
+        "idempotency key {key!r} was already used for group {group} with a different body; use a new key"
+    ),
+    "key_reused.purged_group": (
+        "idempotency key {key!r} was already used for a purged group (first task: {task}) with a different body; use a "
+        "new key"
+    ),
+    "key_reused.retry": "cannot retry the task because its idempotency key {key!r} now belongs to another task",
+    "key_reused.task": "idempotency key {key!r} was already used for task {task} with a different body; use a new key",
+    "limit_mismatch": "{kind} {name!r} is in use with a limit of {actual}, not {requested}",
+    "malformed": "the command is invalid or unknown to this version of Quorate",
+    "malformed.config_name": "a config name must have 1 to {limit} characters",
+    "malformed.drain": "only a peer can be drained",
+    "malformed.duplicate_names": "each lock name may appear only once",
+    "malformed.duplicate_voters": "each voter may appear only once",
+    "malformed.effects_without_result": "staged effects can be committed only with a successful result",
+    "malformed.group_digest": (
+        "the first task of a group with an idempotency key must have the group's digest and namespace"
+    ),
+    "malformed.group_id": "a group ID must be a ULID",
+    "malformed.group_items": "only a worker_pool group can have work items",
+    "malformed.group_keys": "members of a group cannot have their own idempotency keys",
+    "malformed.group_reference": "every task of a group must reference that group",
+    "malformed.group_size": "a group must have 1 to {limit} tasks",
+    "malformed.group_throttle": "members of a group with max_parallel cannot have their own throttle",
+    "malformed.history_record": "the supplied history record is not a valid record of task {task}",
+    "malformed.hold_limit": "a lock with a hold time limit cannot be acquired together with other locks",
+    "malformed.namespace_name": "the namespace name must not be empty",
+    "malformed.occurrence_order": "expected due_ms <= fires_ms < next_ms",
+    "malformed.offline_outcome": (
+        "an offline result must contain either one error, or one result with its staged effects"
+    ),
+    "malformed.offline_task": "an offline result must have the same ID as the task that it includes",
+    "malformed.outcome_count": "an attempt must have exactly one outcome, got {count}",
+    "malformed.pause_name": "a pause requires a name, except for a cluster pause, which must not have one",
+    "malformed.quorum": "the quorum of {quorum} exceeds the total of {total} votes",
+    "malformed.rollout_peers": (
+        "a {kind} rollout cannot be limited to peers, because it applies before a task has a peer"
+    ),
+    "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
+    "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",
+    "no_session.client": "session {session} does not exist or has expired; open a new session",
+    "no_session.peer": "peer {peer} has no live session for incarnation {incarnation}",
+    "no_work_queue.group": "group {group} has mode {mode}; only a worker_pool group has a work queue",
+    "no_work_queue.task": "task {task} has no work queue because it is not a member of a worker pool",
+    "not_a_number": "cannot increment {key!r} because its value is not an integer",
+    "not_ended": "task {task} has not ended; only a failed task can be retried",
+    "not_failed": "task {task} has state {state}; only a failed task can be retried",
+    "not_found.barrier": "{kind} {name!r} has no waiting parties",
+    "not_found.breaker": "no circuit breaker is configured for {kind} {name!r}",
+    "not_found.config": "config {name!r} does not exist",
+    "not_found.conflict": "conflict {conflict} does not exist or has expired",
+    "not_found.group": "group {group} does not exist",
+    "not_found.purged": "task {task} was purged",
+    "not_found.rollout": "rollout {name!r} does not exist",
+    "not_found.schedule": "schedule {name!r} does not exist in namespace {namespace!r}",
+    "not_found.task": "task {task} does not exist",
+    "not_found.vote": "vote {name!r} does not exist or has expired",
+    "not_held.fence": "{kind} {name!r} is not held with fencing token {fence}",
+    "not_held.lock": "{kind} {name!r} is not held",
+    "not_held.owner": "{kind} {name!r} is not held by this owner with fencing token {fence}",
+    "not_held.task": "cannot release task {task}: it is {state}, not held",
+    "not_inside": (
+        "party {party!r} has not entered barrier {name!r}; only a barrier with style `double` can be left after it "
+        "passes"
+    ),
+    "not_parked": "group {group} does not need intervention; its phase is {phase}",
+    "not_paused": "{target} is not paused",
+    "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
+    "out_of_range": "incrementing {key!r} would give {value}, which JSON cannot represent exactly",
+    "overlaps": "task {task} of schedule {schedule} has not finished; use force to start another run anyway",
+    "overlaps.live": "schedule {schedule} has reached the limit of {limit} unfinished tasks",
+    "overlaps.queued": "schedule {schedule} has reached the limit of {limit} queued runs",
+    "peer_exists": "peer ID {peer!r} is already in use; choose another",
+    "quota": (
+        "namespace {namespace!r} has {live} live tasks, and {count} more would exceed its quota of {limit}; retry later"
+    ),
+    "quota_burst": "{count} tasks exceed the burst limit of {limit} in namespace {namespace!r}; submit fewer at a time",
+    "quota_burst.live": (
+        "{count} tasks exceed the quota of {limit} live tasks in namespace {namespace!r}; submit fewer at a time"
+    ),
+    "quota_rate": "namespace {namespace!r} is limited to {rate} tasks per second; retry later",
+    "rate_limited": "rate limiter {name!r} can grant the permits in {wait_ms} ms; retry then or allow a longer wait",
+    "reentrancy_limit": "this owner has already acquired {name!r} {limit} times, which is the limit",
+    "request_pending": "{owner} already has a request for {name!r}; release or withdraw it first",
+    "rollout_exists.kind": "only one {kind} rollout can exist at a time; delete {name!r} first",
+    "rollout_exists.name": "the name {name!r} is already used by a {kind} rollout",
+    "session_closing": "session {session} has {state} and its locks are still being released; retry shortly",
+    "settings_mismatch": (
+        "{name!r} was created with {setting} {expected}, not {actual}; all parties must use the same settings"
+    ),
+    "stale_config": "config {name!r} changed during the request; retry the request",
+    "stale_fence": "fencing token {fence} is stale: it does not belong to a running attempt of task {task}",
+    "stale_lookup": "task history changed during the request; retry the request",
+    "superseded": "incarnation {incarnation} of peer {peer} has been replaced by incarnation {current}",
+    "too_early": "the occurrence at {fires_ms} is not due yet; the time is {now_ms} (Unix ms)",
+    "too_large.item": "a work item exceeds the limit of {limit} bytes; store large data externally",
+    "too_many_arrivals": "the limit of {limit} barrier arrivals is reached; retry later",
+    "too_many_barriers": "the limit of {limit} barriers and latches is reached; retry later",
+    "too_many_bytes": (
+        "the request would exceed the cluster's limit of {limit} bytes of live data; retry later or raise "
+        "limits.live_bytes"
+    ),
+    "too_many_bytes.checkpoints": (
+        "a checkpoint of {size} bytes would exceed the limit of {limit} bytes for all checkpoints"
+    ),
+    "too_many_bytes.kv": (
+        "{size} more bytes would exceed the key-value store's limit of {limit} bytes; delete unused keys"
+    ),
+    "too_many_configs": "the limit of {limit} configs is reached; delete unused configs",
+    "too_many_conflicts": (
+        "conflict storage is full (at most {limit} open conflicts); resolve some to continue the upload"
+    ),
+    "too_many_episodes": "the limit of {limit} unfinished reconciliations is reached; resolve their open conflicts",
+    "too_many_groups": (
+        "the limit of {limit} unfinished groups is reached; close open groups and resolve sagas that need intervention"
+    ),
+    "too_many_groups.members": "unfinished groups would exceed the limit of {limit} members; close open groups",
+    "too_many_handlers": "the peer's handlers would exceed the cluster's limit of {limit} handler names",
+    "too_many_held": "an attempt can use at most {limit} locks and barriers at once",
+    "too_many_items": (
+        "the work queue would exceed its limit of {limit} items ({queued} are queued); retry when workers have taken "
+        "some"
+    ),
+    "too_many_join_tokens": "the limit of {limit} join tokens is reached; revoke unused tokens",
+    "too_many_limiters": "the limit of {limit} active rate limiters is reached; retry later",
+    "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
+    "too_many_members": "a group can have at most {limit} members",
+    "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
+    "too_many_pauses": "the limit of {limit} pauses is reached; resume some first",
+    "too_many_permits.limiter": (
+        "cannot acquire {count} permits with a burst of {burst}; request fewer or increase the burst"
+    ),
+    "too_many_permits.semaphore": "cannot acquire {count} permits when the limit is {limit}",
+    "too_many_proposers": "the limit of {limit} proposing peers is reached",
+    "too_many_queues": "got weights for {count} queues, but the limit is {limit}",
+    "too_many_rollouts": "the limit of {limit} rollouts is reached; delete finished rollouts",
+    "too_many_schedules": "the limit of {limit} schedules is reached; delete unused schedules",
+    "too_many_sessions.client": "the limit of {limit} client sessions is reached; close unused sessions",
+    "too_many_sessions.peer": "the limit of {limit} peer sessions is reached",
+    "too_many_tasks": "{count} more tasks would exceed the limit of {limit} live tasks; retry later",
+    "too_many_throttles": (
+        "{count} more throttles would exceed the limit of {limit}; use fewer keys or shorter rate windows"
+    ),
+    "too_many_values": "namespace {namespace!r} would exceed the limit of {limit} keys; delete unused keys",
+    "too_many_votes": "the limit of {limit} votes is reached; retry later",
+    "too_many_waiting": "{name!r} has reached the limit of {limit} waiters; retry later",
+    "unknown_checkpoint": "task {task} has no checkpoint {number} (available: [{available}])",
+    "unknown_config": "config {name!r} does not exist; create it with `quorate config set`",
+    "unknown_dependency": "dependency {task} does not exist",
+    "unknown_group": "group {group} does not exist",
+    "unknown_join_token": (
+        "the join token is unknown or was revoked; create one with `quorate member join-token create`"
+    ),
+    "unknown_voter": "{voter!r} is not a voter in vote {name!r}",
+    "value_too_large": "the value of {key!r} in namespace {namespace!r} is {size} bytes, but the limit is {limit}",
+    "version_mismatch": (
+        "key {key!r} in namespace {namespace!r} has version {actual}, expected {expected} (0 means that the key does "
+        "not exist)"
+    ),
+    "version_mismatch.config": "config {name!r} has version {actual}, expected {expected}",
+    "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
+}
+
+
+def format_rejection(code: str, arguments: Mapping[str, str]) -> str:
+    """Return the message for a rejection, or the code itself if this version has no matching message."""
+    try:
+        return MESSAGES[code].format_map(arguments)
+    except KeyError:
+        return code

@@ -1,0 +1,58 @@
+"""Checks that the state machine stores rejections as codes and arguments, and that each code has a message."""
+
+import ast
+from pathlib import Path
+from string import Formatter
+
+import pytest
+
+from quorate.consensus import fsm
+from quorate.consensus.protocol import rejections
+from quorate.consensus.protocol.commands import Refused, reject
+from tests.consensus.fsm.traffic.generator import Traffic
+
+
+def calls_to(name: str) -> list[ast.Call]:
+    """Return all calls to a function in the source code of the state machine."""
+    trees = [ast.parse(path.read_text("utf-8")) for path in Path(fsm.__file__).parent.rglob("*.py")]
+    calls = [node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    return [call for call in calls if isinstance(call.func, ast.Name) and call.func.id == name]
+
+
+def state_hashes() -> list[bytes]:
+    """Return the state hash after each entry of a fixed random log."""
+    traffic, hashes = Traffic(1), []
+    for _ in range(300):
+        traffic.step()
+        hashes.append(traffic.log.machine.state_hash)
+    return hashes
+
+
+def test_codes_and_arguments_match_message_table() -> None:
+    used = {
+        (ast.literal_eval(call.args[0]), frozenset(keyword.arg for keyword in call.keywords if keyword.arg != "field"))
+        for call in calls_to("reject")
+    }
+    defined = {
+        (code, frozenset(name for _, name, _, _ in Formatter().parse(message) if name))
+        for code, message in rejections.MESSAGES.items()
+    }
+    assert used == defined
+
+
+def test_state_machine_builds_no_text_rejections() -> None:
+    assert not calls_to("Refused")
+
+
+def test_rewording_messages_does_not_change_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    expected = state_hashes()
+    monkeypatch.setattr(rejections, "MESSAGES", dict.fromkeys(rejections.MESSAGES, "reworded"))
+    assert reject("malformed").detail == "reworded"
+    assert state_hashes() == expected
+
+
+def test_detail_uses_message_table_then_code_or_local_text() -> None:
+    rejection = reject("not_found.config", name="{nightly}")
+    assert (rejection.reason, rejection.detail) == ("not_found", "config '{nightly}' does not exist")
+    assert reject("not_found.from_newer_version").detail == "not_found.from_newer_version"
+    assert Refused("no_quorum", "no leader").detail == "no leader"
