@@ -99,7 +99,7 @@ class StateMachine:
         store = self._store
         now = store.now
         if index <= now.index:
-            raise ValueError(f"entry {index} after {now.index}: every entry is applied once, in order")
+            raise ValueError(f"cannot apply entry {index} after {now.index}: entries must be applied in order")
         store.counters.touch("")
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
@@ -322,7 +322,7 @@ class StateMachine:
     def begin_snapshot(self) -> IncrementalSnapshot:
         """Start an incremental snapshot of the current state. Raise RuntimeError if another is in progress."""
         if self._snapshot is not None and self._snapshot.is_open:
-            raise RuntimeError("a walk is under way: finish or close it first")
+            raise RuntimeError("a snapshot is already in progress; finish or close it first")
         self._snapshot = IncrementalSnapshot(self._store)
         return self._snapshot
 

@@ -138,7 +138,7 @@ class IncrementalSnapshot:
 
 
 _decode = msgspec.msgpack.Decoder(StateChunk).decode
-NEWER = "a newer version of Quorate wrote it, start that one"
+NEWER = "a newer version of Quorate wrote it, so upgrade this peer"
 
 
 def _name_of(table: str | int) -> str:
@@ -172,28 +172,28 @@ class StoreLoader:
             for at, images in chunk.slices:
                 name = _name_of(at)
                 if name not in self._tables:
-                    raise CorruptStateError(f"it has a table {name!a}, which this version does not know: {NEWER}")
+                    raise CorruptStateError(f"the snapshot has an unknown table {name!a}; {NEWER}")
                 self._load(self._tables[name], [self._decoders[name].decode(image) for image in images])
         except (msgspec.MsgspecError, ValueError, RecursionError, LookupError) as error:
-            raise CorruptStateError(f"a chunk of {len(data)} bytes cannot be read: {error}") from error
+            raise CorruptStateError(f"cannot decode a snapshot chunk of {len(data)} bytes: {error}") from error
         self.store.rehash()
 
     def finish(self) -> Store:
         """Verify the record counts and hash, and return the store. Raise CorruptStateError on a mismatch."""
         header, store = self._header, self.store
         if header is None:
-            raise CorruptStateError("there is no header")
+            raise CorruptStateError("the snapshot has no header")
         counts = {name: len(table.records) for name, table in self._tables.items() if table.records}
         if counts != self._expected_counts:
             raise CorruptStateError(f"expected {self._expected_counts} records in the tables, got {counts}")
         if header.schema == schema_hash() and store.state_hash != header.state_hash:
             raise CorruptStateError(f"expected state hash {header.state_hash.hex()}, got {store.state_hash.hex()}")
         if "" not in store.counters.records or "" not in store.limits.records:
-            raise CorruptStateError("there are no counters or no limits")
+            raise CorruptStateError("the snapshot lacks the counters or limits record")
         store.now, store.bounds = store.counters.records[""], store.limits.records[""]
         if store.now.level > NEWEST:
             raise CorruptStateError(
-                f"it has feature level {store.now.level}, this version knows up to {NEWEST}: {NEWER}"
+                f"the snapshot has feature level {store.now.level}, but the maximum is {NEWEST}; {NEWER}"
             )
         store.sort_queues()
         store.throttle_index.end_loading()
@@ -203,16 +203,16 @@ class StoreLoader:
 
     def _open(self, header: StateHeader) -> None:
         if header.version > VERSION:
-            raise CorruptStateError(f"it has version {header.version}, this program reads up to {VERSION}: {NEWER}")
+            raise CorruptStateError(f"the snapshot has version {header.version}, but the maximum is {VERSION}; {NEWER}")
         if self._header is not None:
-            raise CorruptStateError("there is a second header")
+            raise CorruptStateError("the snapshot has more than one header")
         self._expected_counts = header.counts if isinstance(header.counts, dict) else _by_name(header.counts)
         self._header = header
 
     def _load(self, table: AnyTable, records: list[Any]) -> None:
         for record in records:
             if not table.load(record):
-                raise CorruptStateError(f"table {table.name} has {table.key_of(record)!a} twice")
+                raise CorruptStateError(f"table {table.name} has a duplicate key {table.key_of(record)!a}")
             indexer = _INDEXERS.get(type(record))
             if indexer is not None:
                 indexer(self.store, record)

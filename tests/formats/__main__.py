@@ -5,7 +5,7 @@ import sys
 from quorate.node.system.version import VERSION
 from tests.formats.files import GOLDEN_DIR, write
 
-lacking = write(VERSION)
+uncovered = write(VERSION)
 sys.stdout.write(f"{GOLDEN_DIR / VERSION}\n")
-if lacking:
-    sys.stdout.write(f"No traffic of the tests fills {', '.join(sorted(lacking))}\n")
+if uncovered:
+    sys.stdout.write(f"Tables not covered by the golden files: {', '.join(sorted(uncovered))}\n")

@@ -179,7 +179,7 @@ def depart(store: Store, command: Depart) -> Applied:
         and entered.state == "open"
         and not (entered.entry_generation or known.is_lost)
     ):
-        remove_party(store, known, "has left")  # The party withdraws before the barrier is complete.
+        remove_party(store, known, "withdrew")  # The party withdraws before the barrier is complete.
         return result_of(entered)
     leaving = None if entered is None else store.generations.records.get(entered.exit_generation or entered.number)
     if known is None or known.is_lost or leaving is None or not leaving.entry_generation:
@@ -251,11 +251,11 @@ def force_end(store: Store, command: ResolveBarrier) -> Applied:
         return reject("not_found.barrier", field="name", kind=command.kind, name=command.name)
     by = f" by {command.principal}" if command.principal else ""
     state: GenerationState = command.outcome if current.state == "open" else "cleared"
-    _end(store, current, state, f"ended{by}: {command.reason}" if command.reason else f"ended{by or ' by a person'}")
+    _end(store, current, state, f"ended{by}: {command.reason}" if command.reason else f"ended{by or ' by an operator'}")
     return Done([str(current.number)])
 
 
-def remove_party(store: Store, arrival: BarrierArrival, reason: str = "has died") -> None:
+def remove_party(store: Store, arrival: BarrierArrival, reason: str = "lost its session") -> None:
     """Remove a party whose lease has ended or that has stopped waiting."""
     generation, current = store.generations.records[arrival.generation], _current(store, arrival.address)
     if generation.state == "open" and not generation.entry_generation and generation.on_death == "shrink":
@@ -293,7 +293,12 @@ def expire_one_barrier(store: Store) -> bool:
         return False
     generation = store.generations.records[timers[0][1]]
     if generation.state == "open":
-        _end(store, generation, "timed_out", f"{generation.present} of {generation.parties} were there in time")
+        _end(
+            store,
+            generation,
+            "timed_out",
+            f"{generation.present} of {generation.parties} parties arrived before the timeout",
+        )
         return True
     members = store.barrier_index.members.get(generation.number)
     if members is None:

@@ -300,9 +300,9 @@ def time_out_one(store: Store) -> bool:
         return False
     ticket = store.tickets.records[waiting[0][1]]
     if ticket.fence:
-        remove_ticket(store, ticket, "overdue", "it was held for as long as it may be")
+        remove_ticket(store, ticket, "overdue", "the hold time limit was reached")
     else:
-        remove_ticket(store, ticket, "given_up", "its time to wait was over")
+        remove_ticket(store, ticket, "given_up", "the wait timed out")
     return True
 
 

@@ -64,7 +64,7 @@ def cast(store: Store, command: CastVote) -> Applied:
     store.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
-        _decide(store, vote, "rejected", f"{voter.name} has a veto")
+        _decide(store, vote, "rejected", f"vetoed by {voter.name}")
     else:
         _decide_if_clear(store, vote, is_over=False)
     return result_of(vote)
@@ -90,7 +90,7 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
         return
     detail = f"{tally.yes} for, {tally.no} against, {tally.abstained} abstained, of {tally.total}"
     if decision == "undecided":
-        detail += f"; {vote.quorum} had to vote"
+        detail += f"; the quorum is {vote.quorum}"
     _decide(store, vote, decision, detail)
 
 

@@ -97,7 +97,7 @@ def _eligibility_on(store: Store, task: Task, session: PeerSession) -> PeerEligi
     if name:
         return PeerEligibility(session.peer, name, _missing(store, task, session))
     if session.running >= session.slots:
-        return PeerEligibility(session.peer, BUSY, (f"a place: all {session.slots} are taken",))
+        return PeerEligibility(session.peer, BUSY, (f"a free slot: all {session.slots} are in use",))
     return PeerEligibility(session.peer, "")
 
 
@@ -107,7 +107,7 @@ def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
     if not has_version(store, session, task):
         available = ", ".join(versions_of(session.info, task.current_handler))
         missing.append(
-            f"version {version_for(store, task, session.peer)} of {task.current_handler}: it has {available}"
+            f"version {version_for(store, task, session.peer)} of {task.current_handler}: the peer has {available}"
         )
     if task.options is None:
         return tuple(missing)
@@ -120,7 +120,7 @@ def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
         capacity = total.get(name, 0)
         free = capacity - held.get(name, 0)
         if capacity < amount:
-            missing.append(f"{name} {to_units(amount)}: it has {to_units(capacity)}")
+            missing.append(f"{name} {to_units(amount)}: the peer has {to_units(capacity)}")
         elif free < amount:
             missing.append(f"{name} {to_units(amount)}: {to_units(max(0, free))} of {to_units(capacity)} is free")
     return tuple(missing)

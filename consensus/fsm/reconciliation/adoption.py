@@ -105,9 +105,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     task.runtime.island_stamp = max(1, offline_result.ended_stamp)
     store.enter(task)
     transitions.adjust_running(store, task.peer, 1)
-    transitions.record_event(
-        store, task, "reconciled", f"it ended there at {_format_stamp(offline_result.ended_stamp)}"
-    )
+    transitions.record_event(store, task, "reconciled", f"ended offline at {_format_stamp(offline_result.ended_stamp)}")
 
 
 def _format_stamp(stamp: int) -> str:

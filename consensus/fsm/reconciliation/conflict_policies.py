@@ -30,7 +30,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
     elif rule == "ask":
-        conflicts.set_phase(store, conflict, "asked", detail="its rule is to ask")
+        conflicts.set_phase(store, conflict, "asked", detail="the conflict policy requires manual resolution")
     elif rule == "compensate":
         resolution_tasks.compensate(store, conflict)
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
@@ -54,7 +54,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
         else:
             conflicts.settle(store, conflict, "cluster")
     elif cluster.state is CANCELLED:
-        conflicts.settle(store, conflict, "cluster", "it was cancelled: there are no two results to merge")
+        conflicts.settle(store, conflict, "cluster", "cannot merge because the task was cancelled")
     else:
         resolution_tasks.merge(store, conflict, current_task(store, conflict))
 
@@ -128,10 +128,10 @@ def advance_one(store: Store) -> bool:
     if conflict.phase == "waiting":
         _decide_by_end(store, conflict, ended)
     elif ended is None or ended.state is not State.SUCCEEDED:
-        reason = "was lost" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
-        conflicts.set_phase(
-            store, conflict, "asked", detail=f"task {conflict.awaits}, which was {conflict.phase}, {reason}"
+        reason = (
+            "was purged" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
         )
+        conflicts.set_phase(store, conflict, "asked", detail=f"{conflict.phase} task {conflict.awaits} {reason}")
     elif conflict.phase == "compensating":
         conflicts.settle(store, conflict, "compensated")
     else:
@@ -142,7 +142,7 @@ def advance_one(store: Store) -> bool:
 def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -> None:
     """Decide a conflict after the cluster's attempt has ended. `ended` is None if the task was already purged."""
     if ended is None:
-        conflicts.settle(store, conflict, "cluster", "the task has ended and was forgotten")
+        conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
         return
     conflicts.update_cluster_side(store, conflict, ended)
     conflicts.set_phase(store, conflict, "asked")

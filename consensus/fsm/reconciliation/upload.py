@@ -26,9 +26,9 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
         return reject("gap", field="first", first=command.first, received=uploaded)
     fresh = command.results[uploaded - command.first :]
     if any(outcome_of(offline_result) is None for offline_result in fresh):
-        return reject("malformed.offline_outcome", field="deeds")
+        return reject("malformed.offline_outcome", field="results")
     if any(offline_result.new is not None and offline_result.new.id != offline_result.task for offline_result in fresh):
-        return reject("malformed.offline_task", field="deeds")
+        return reject("malformed.offline_task", field="results")
     rejection = episodes.check_capacity(store) if episode is None else None
     if rejection is None and fresh:
         rejection = _check_admissible(store, command, fresh[0])

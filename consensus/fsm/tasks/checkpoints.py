@@ -121,7 +121,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
     task = store.tasks.records.get(command.task)
     if task is not None:
         store.tasks.touch(task.id)
-        record_event(store, task, "restoring", f"the next attempt begins from checkpoint {saved.number}")
+        record_event(store, task, "restoring", f"the next attempt resumes from checkpoint {saved.number}")
     return DONE
 
 

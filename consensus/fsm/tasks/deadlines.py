@@ -41,7 +41,7 @@ def enforce_one_total_timeout(store: Store) -> bool:
         return False
     task = store.by_seq[seq]
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
-    error = TaskError("TotalTimeout", f"it has not ended within {total_ms} ms of its acceptance")
+    error = TaskError("TotalTimeout", f"the task did not finish within {total_ms} ms of submission")
     fail_task(store, task, error, "", "deadline")
     return True
 

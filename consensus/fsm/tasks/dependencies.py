@@ -67,7 +67,7 @@ def fails_dependant(task: Task, ended: Tombstone) -> bool:
 
 def fail_dependant(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
-    message = f"task {ended.id}, which it depends on, {_ENDINGS[ended.state]}"
+    message = f"dependency {ended.id} {_ENDINGS[ended.state]}"
     fail_task(store, task, TaskError("DependencyFailed", message), f"dependency_failed: {ended.id}", "dependency")
 
 

@@ -77,7 +77,7 @@ def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureT
 
 def time_out(store: Store, task: Task) -> None:
     """Revoke an attempt that its peer did not finish within the timeout and grace period."""
-    message = f"attempt {task.attempt} was not ended within its timeout of {task.timeout_ms} ms and a grace"
+    message = f"attempt {task.attempt} exceeded its timeout of {task.timeout_ms} ms and the grace period"
     fail_by_policy(store, task, TaskError(TIMEOUT_ERROR_TYPE, message), "timeout")
 
 
@@ -112,7 +112,7 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
     elif planned.action == "retry":
         transitions.requeue(store, task, "requeued", detail)
     elif planned.action == "hold" and failure == "poison":
-        transitions.quarantine(store, task, f"{detail}; {task.peer_failures} peers were lost with it")
+        transitions.quarantine(store, task, f"{detail}; {task.peer_failures} peers have failed while running this task")
     else:
         _apply_decision(store, task, TaskError("PeerLost", detail), planned)
 
@@ -137,7 +137,9 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
     store.tasks.touch(task.id)
     runtime = _ensure_runtime(task)
     if runtime.snoozes >= SNOOZES_MAX:
-        fail_by_policy(store, task, TaskError("TooManySnoozes", f"it has snoozed {SNOOZES_MAX:,} times"))
+        fail_by_policy(
+            store, task, TaskError("TooManySnoozes", f"the task reached the limit of {SNOOZES_MAX:,} snoozes")
+        )
         return
     runtime.snoozes += 1
     transitions.snooze(store, task, outcome.delay_ms, outcome.reason)
@@ -211,7 +213,7 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
 
 
 def _end_failed(store: Store, task: Task) -> None:
-    error = task.error or TaskError("Failed", "it had failed")
+    error = task.error or TaskError("Failed", "the task failed")
     transitions.fail(store, task, error, "")
 
 

@@ -117,7 +117,7 @@ def _count(store: Store, group: GroupRecord, member: GroupMember, task: Task) ->
         _count_step(store, group, member, task)
     elif group.phase == "running" and exceeds_tolerance(group.failed, group.members, group.tolerance_percent):
         group.phase, group.outcome = "cancelling", "failed"
-        group.cause = f"{group.failed} of {group.members} failed; the last was {member.ref}: {member.error}"
+        group.cause = f"{group.failed} of {group.members} members failed; the last was {member.ref}: {member.error}"
         emit(store, group, "cancelling")
 
 
@@ -163,7 +163,7 @@ def _count_compensation(store: Store, group: GroupRecord, member: GroupMember) -
         group.compensation_task = TaskId("")
         return
     group.phase = "parked"
-    group.cause = f"step {step.ref} could not be undone: {member.error or 'its compensation was cancelled'}"
+    group.cause = f"step {step.ref} could not be compensated: {member.error or 'its compensation was cancelled'}"
     emit(store, group, "parked")
 
 

@@ -247,7 +247,7 @@ def _end(store: Store, group: GroupRecord) -> None:
         left = group.items - group.items_done
         group.outcome = "failed" if too_many_failed or left else "done"
         if left and not too_many_failed:
-            group.cause = f"{left} items are left, and no worker"
+            group.cause = f"{left} items remain, but all workers have ended"
     group.phase = "ended"
     group.ended_stamp, group.ended_elapsed = store.now.stamp, store.now.elapsed
     store.group_index.add_ended(group)

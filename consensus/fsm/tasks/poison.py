@@ -25,7 +25,7 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
     detail = f"peer {session.peer} was lost"
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
-            recover_lost_attempt(store, task, "peer_lost", f"{detail}, and others with it")
+            recover_lost_attempt(store, task, "peer_lost", f"{detail} together with other peers")
         return True
     for task in lost:
         store.tasks.touch(task.id)

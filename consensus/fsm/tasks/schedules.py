@@ -39,7 +39,7 @@ MAX_LIVE = 100
 MAX_WAITING = 100
 KEYS_KEPT = 32
 DONE = Done()
-REPLACED = "replaced by the next occasion"
+REPLACED = "replaced by the next occurrence"
 NO_TASK = TaskId("")
 
 

@@ -238,7 +238,7 @@ def check_invariants(machine: StateMachine) -> None:
     for timers in ("attempts", "retries", "starts", "deadlines", "totals"):
         assert list(getattr(restored.timers, timers)) == list(getattr(store.timers, timers)), timers
     first = machine._housekeeper._earliest_due(machine._housekeeper._tracked)
-    assert first is None or store.timers.quiet_until <= first, "due, and not looked for"
+    assert first is None or store.timers.quiet_until <= first, "a timer is due before quiet_until"
     handlers = sorted({task.current_handler for task in machine.tasks.values()})
     heads = [item.ready_head(handlers, 1 << 20) for item in (machine, rebuilt)]
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]

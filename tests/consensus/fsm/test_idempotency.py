@@ -18,7 +18,7 @@ def test_repeated_key_returns_first_result() -> None:
     first = log.done(put("k", b"1", expect=0))
     assert log.done(put("k", b"1", expect=0)) == first
     assert log.done(put("other", b"2")) != first
-    assert log.done(put("k", b"1", expect=0)) == first, "also when something else has happened since"
+    assert log.done(put("k", b"1", expect=0)) == first, "later writes must not change the result"
     log.rejected(put("k", b"7", expect=0), "key_reused", "Idempotency-Key")
     check_invariants(log.machine)
 

@@ -159,7 +159,7 @@ class ModelComparison(RuleBasedStateMachine):
 
     @rule(
         data=st.data(),
-        outcome=st.sampled_from(("succeed", "succeed", "fail", "give back")),
+        outcome=st.sampled_from(("succeed", "succeed", "fail", "requeue")),
         stale=st.sampled_from((0, 0, 1)),
     )
     def finish(self, data: st.DataObject, outcome: str, stale: int) -> None:
@@ -169,7 +169,7 @@ class ModelComparison(RuleBasedStateMachine):
         endings: dict[str, FinishOp] = {
             "succeed": SetResult(b"1"),
             "fail": SetError(TaskError("Broken", "it broke"), 700),
-            "give back": Requeue("full"),
+            "requeue": Requeue("full"),
         }
         command = Finish(id_of(task.number), task.fence - stale, (endings[outcome],))
         if stale:

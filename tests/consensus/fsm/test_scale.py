@@ -14,7 +14,7 @@ from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
 BUDGET = 1_000
 
 
-@pytest.mark.parametrize("kind", ["retries", "starts", "attempts", "stubs"])
+@pytest.mark.parametrize("kind", ["retries", "starts", "attempts", "tombstones"])
 def test_housekeeping_stays_within_budget_per_entry(kind: str) -> None:
     log = LogHarness()
     count = 2_500
@@ -22,7 +22,7 @@ def test_housekeeping_stays_within_budget_per_entry(kind: str) -> None:
         "starts": lambda: log.submit(*[new(n, not_before_ms=log.wall_ms + 60_000) for n in range(1, count)]),
         "retries": lambda: create_retries(log, count),
         "attempts": lambda: create_attempts(log, count),
-        "stubs": lambda: create_tombstones(log, count),
+        "tombstones": lambda: create_tombstones(log, count),
     }
     prepare[kind]()
     log.wait(60_000)

@@ -75,7 +75,7 @@ def test_only_one_snapshot_runs_and_close_releases_copies() -> None:
     log = LogHarness()
     log.submit(new(1))
     writer = log.machine.begin_snapshot()
-    with pytest.raises(RuntimeError, match="under way"):
+    with pytest.raises(RuntimeError, match="in progress"):
         log.machine.begin_snapshot()
     writer.close()
     assert all(table._saved is None for table in log.machine._store.all())
@@ -129,10 +129,10 @@ def test_restore_rejects_arbitrary_bytes(data: bytes) -> None:
 def test_restore_rejects_newer_format() -> None:
     header, slices = msgspec.msgpack.decode(SNAPSHOT[0])
     header[0] = 99
-    with pytest.raises(CorruptStateError, match=r"version 99, .* newer version of Quorate wrote it, start that"):
+    with pytest.raises(CorruptStateError, match=r"version 99, .* newer version of Quorate wrote it, so upgrade"):
         SnapshotRestore().feed(msgspec.msgpack.encode([header, slices]))
-    with pytest.raises(CorruptStateError, match="a table 'wishes', which this version does not know"):
-        SnapshotRestore().feed(msgspec.msgpack.encode([None, [["wishes", [["a"]]]]]))
+    with pytest.raises(CorruptStateError, match="unknown table 'future'"):
+        SnapshotRestore().feed(msgspec.msgpack.encode([None, [["future", [["a"]]]]]))
 
 
 def test_restore_rejects_unsupported_feature_level() -> None:

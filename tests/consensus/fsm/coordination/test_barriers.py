@@ -88,7 +88,7 @@ def test_restarted_party_takes_over_its_arrival(log: LogHarness) -> None:
     begin(log, "d")
     assert arrive(log, "a", 2, key="again", life="d")[1] == "open"
     end(log, "a")
-    assert present(log) == ["a"], "what it was before is not missed"
+    assert present(log) == ["a"], "closing the old session must not remove the arrival"
     assert arrive(log, "b", 2)[1] == "passed"
     check_invariants(log.machine)
 
@@ -101,7 +101,7 @@ def test_lost_party_breaks_barrier(log: LogHarness) -> None:
     assert arrive(log, "b") == (number, "broken")
     found = log.machine.coordination.generation(number)
     assert found is not None
-    assert found.detail == "a has died"
+    assert found.detail == "a lost its session"
     assert arrive(log, "c")[0] > number
     check_invariants(log.machine)
 
@@ -142,7 +142,7 @@ def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
     log.rejected(arrive_command("b", 4), "differs", "parties")
     log.rejected(arrive_command("b", on_death="shrink"), "differs", "on_death")
     log.rejected(arrive_command("b", style="once"), "differs", "style")
-    log.rejected(arrive_command("b", life="nobody"), "no_session", "session")
+    log.rejected(arrive_command("b", life="unknown"), "no_session", "session")
 
 
 def test_one_shot_barrier_stays_passed_until_cleared(log: LogHarness) -> None:
@@ -201,7 +201,7 @@ def test_party_lost_inside_double_barrier_breaks_exit(log: LogHarness) -> None:
     end(log, "b")
     assert log.kinds()[-1] == "broken"
     assert leave(log, "a") == leave(log, "c") == (exit_generation, "broken")
-    assert arrive(log, "c", style="double") == (number, "passed"), "that they entered stays true"
+    assert arrive(log, "c", style="double") == (number, "passed"), "the entry outcome must not change"
     check_invariants(log.machine)
     log.wait(RETENTION_MS + 1)
     assert not log.machine._store.generations.records
@@ -255,7 +255,7 @@ def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
     number, _ = arrive(log, "worker", life=lease)
     log.done(Finish(id_of(1), log.task(1).fence, (SetResult(b"1"),)))
     assert log.kinds()[-1] == "broken"
-    assert log.machine.coordination.generation(number) is None, "nobody is left to ask"
+    assert log.machine.coordination.generation(number) is None, "a generation without arrivals is deleted"
     check_invariants(log.machine)
 
 

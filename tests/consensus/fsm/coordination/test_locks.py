@@ -120,7 +120,7 @@ def test_semaphore_permits_add_up(log: LogHarness) -> None:
     acquire(log, "a", "pool", share=1, key="1", **pool)
     acquire(log, "a", "pool", share=1, key="2", **pool)
     assert len(acquire(log, "b", "pool", share=2, **pool)) == 1
-    assert len(acquire(log, "c", "pool", share=1, **pool)) == 1, "nobody overtakes who asked for more"
+    assert len(acquire(log, "c", "pool", share=1, **pool)) == 1, "must not overtake the larger request"
     log.rejected(acquire_command("d", "pool", kind="semaphore", limit=4, share=1), "limit_differs", "limit")
     log.rejected(acquire_command("d", "pool", share=4, **pool), "too_much", "permits")
     end(log, "a")
@@ -210,7 +210,7 @@ def test_multi_lock_request_completes_when_all_are_granted(log: LogHarness) -> N
     assert len(acquire(log, "b", "x", "y", "z")) == 4
     check_invariants(log.machine)
     release(log, "b", "y")
-    assert (held(log, "x"), held(log, "y"), held(log, "z")) == (["b"], [], ["b"]), "each is let go by itself"
+    assert (held(log, "x"), held(log, "y"), held(log, "z")) == (["b"], [], ["b"]), "only y is released"
 
 
 def test_locks_acquired_together_are_released_individually(log: LogHarness) -> None:
@@ -269,7 +269,7 @@ def test_semaphore_deadlocks_only_when_all_holders_are_blocked(log: LogHarness) 
     acquire(log, "b", "pool", **pool)
     acquire(log, "c", "door")
     acquire(log, "a", "door")
-    assert len(acquire(log, "c", "pool", key="1", **pool)) == 1, "b may still let go"
+    assert len(acquire(log, "c", "pool", key="1", **pool)) == 1, "no deadlock, because b can still release"
     log.done(Withdraw("semaphore", "default", ("pool",), "c", "", "1"))
     acquire(log, "b", "door")
     log.rejected(acquire_command("c", "pool", key="2", **pool), "deadlock", "name")

@@ -312,4 +312,4 @@ def test_second_conflict_is_resolvable_after_tombstone_expires(rule: str) -> Non
     if rule == "ask":
         assert (second.cluster and second.cluster.result, second.outcome) == (b"2", "island")
     else:
-        assert second.phase == "merging", "made anew of the result that stands by now"
+        assert second.phase == "merging", "the merge must run again on the current result"

@@ -180,7 +180,7 @@ def test_default_policy_keeps_cluster_outcome_and_records_both_sides(cause: str)
     ) == before
     (conflict,) = log.machine.reconciliation.conflicts()
     if cause == "running":
-        assert conflict.phase == "waiting", "that attempt may come to nothing"
+        assert conflict.phase == "waiting", "the running attempt may still be lost"
         log.succeed(1)
     assert (conflict.cause, conflict.rule, conflict.outcome) == (cause, "keep_majority", "cluster")
     assert conflict.island.result == b'"island"'
@@ -218,13 +218,13 @@ def test_upload_uses_supplied_history_record() -> None:
 def test_result_without_valid_outcome_rejects_whole_upload(ops: tuple[FinishOp, ...]) -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, *ops, fence=1)
-    log.rejected(Reconcile(episode(), 0, results, True, log.machine.index), "malformed", "deeds")
+    log.rejected(Reconcile(episode(), 0, results, True, log.machine.index), "malformed", "results")
 
 
 def test_result_with_mismatched_task_id_is_rejected() -> None:
     log = partitioned()
     wrong = msgspec.structs.replace(offline_result(outbox_task(1)), task=id_of(9))
-    log.rejected(Reconcile(episode(), 0, (wrong,), True, log.machine.index), "malformed", "deeds")
+    log.rejected(Reconcile(episode(), 0, (wrong,), True, log.machine.index), "malformed", "results")
 
 
 def test_task_with_several_offline_attempts_can_be_retried_from_history() -> None:

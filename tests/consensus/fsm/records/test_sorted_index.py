@@ -29,7 +29,7 @@ def test_sorted_index_matches_sorted_list(seed: int, monkeypatch: pytest.MonkeyP
             values.add(value)
             model = sorted([*model, value])
         assert (list(values), len(values)) == (model, len(model))
-        assert values.head is head, "who holds it would never hear of a first value again"
+        assert values.head is head, "the head list must never be replaced"
         assert head == model[: len(head)]
         assert bool(head) == bool(model)
         assert values.bisect_left(value) == sum(item < value for item in model)

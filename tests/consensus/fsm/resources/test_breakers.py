@@ -113,7 +113,7 @@ class HandlerBreakerComparison(RuleBasedStateMachine):
         self.naive.time_passed(self.log.elapsed)
 
     @rule(
-        data=st.data(), outcome=st.sampled_from(("fails", "fails", "fails", "succeeds", "is handed back", "says fail"))
+        data=st.data(), outcome=st.sampled_from(("fails", "fails", "fails", "succeeds", "is requeued", "raises Fail"))
     )
     def end_attempt(self, data: st.DataObject, outcome: str) -> None:
         if not self.running:
@@ -133,8 +133,8 @@ class HandlerBreakerComparison(RuleBasedStateMachine):
         endings: dict[str, OutcomeOp] = {
             "fails": SetError(BROKEN, None),
             "succeeds": SetResult(b"1"),
-            "is handed back": Requeue("full"),
-            "says fail": SetError(BROKEN, None, decision),
+            "is requeued": Requeue("full"),
+            "raises Fail": SetError(BROKEN, None, decision),
         }
         self.log.done(Finish(id_of(number), fence, (endings[outcome],)))
         self.naive.ended(self.log.elapsed, fence, {"fails": False, "succeeds": True}.get(outcome))
@@ -274,7 +274,7 @@ class PeerBreakerComparison(RuleBasedStateMachine):
         assert {peer: self.peers.state(peer) for peer in "abc"} == self.naive.state
         assert self.naive.failed_at is not None or not any(
             breaker.state == "closed" for breaker in self.peers.log.machine.breakers.values()
-        ), "counted though nothing has failed for a whole window"
+        ), "counting must stop after a window without failures"
         check_invariants(self.peers.log.machine)
 
 
@@ -354,6 +354,6 @@ def test_breaker_emits_event_for_each_transition() -> None:
     ]
 
 
-@pytest.mark.parametrize(("kind", "name"), [("handler", "h"), ("handler", "nobody's")])
+@pytest.mark.parametrize(("kind", "name"), [("handler", "h"), ("handler", "unknown")])
 def test_reset_rejects_unknown_breaker(kind: str, name: str) -> None:
     Peers(None).log.rejected(ResetBreaker(kind, name), "not_found", "name")  # type: ignore[arg-type]

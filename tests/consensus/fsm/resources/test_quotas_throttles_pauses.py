@@ -114,7 +114,7 @@ def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: i
         elif not fence:
             assert key is not None
             held_up = not naive.may_start(key, counts[key], log.elapsed)
-            assert held_up or others_go_first(log, keys, seq), "there was room"
+            assert held_up or others_go_first(log, keys, seq), "the throttle had spare capacity"
             assert log.machine.blocking_reason(log.task(seq)) == "throttled"
 
 
@@ -140,7 +140,7 @@ def test_timer_admits_throttled_task() -> None:
     assert log.machine.blocking_reason(log.task(2)) == ""
     log.run(2)
     log.wait(2_000)
-    assert not log.machine._store.throttles.records, "a throttle that nobody names is forgotten"
+    assert not log.machine._store.throttles.records, "an unused throttle must be deleted"
     check_invariants(log.machine)
 
 
@@ -288,7 +288,7 @@ def test_pause_blocks_claims_but_not_running_attempts() -> None:
         log = opened()
         log.submit(new(1, namespace="t", queue="q"), new(2, namespace="t", queue="q"), new(3, handler="g"))
         log.claim(1)
-        log.done(Pause(kind, name, "a look"))  # type: ignore[arg-type]
+        log.done(Pause(kind, name, "maintenance"))  # type: ignore[arg-type]
         assert log.done(Claim("a", 1, ((id_of(2), 0),)), "a") == [""]
         assert id_of(2) not in [task.id for task in log.machine.ready_for(log.machine.sessions["a"], 9)]
         assert log.machine.blocking_reason(log.task(2)) == "paused"
@@ -324,13 +324,13 @@ def test_task_is_paused_when_all_suitable_peers_are_paused() -> None:
     log = opened()
     log.done(OpenSession("b", 1, 1 << 40, PeerDescriptor("", 9, ("h",))), "b")
     log.done(OpenSession("c", 1, 1 << 40, PeerDescriptor("", 9, ("g",))), "c")
-    log.submit(new(1), new(2, handler="nobody.has"))
+    log.submit(new(1), new(2, handler="unknown"))
     log.done(Pause("peer", "a", "disk"))
     assert (log.machine.blocking_reason(log.task(1)), log.machine.explain(log.task(1)).pauses) == ("", ())
     log.done(Pause("peer", "b"))
     assert log.machine.blocking_reason(log.task(1)) == "paused"
     assert [other.name for other in log.machine.explain(log.task(1)).pauses] == ["a", "b"]
-    assert log.machine.blocking_reason(log.task(2)) == "no_suitable_peer", "no pause is at fault"
+    assert log.machine.blocking_reason(log.task(2)) == "no_suitable_peer", "the pauses are irrelevant"
     assert log.machine.count_by_blocking_reason() == {"no_suitable_peer": 1, "paused": 1}
     log.done(Resume("peer", "a"))
     assert log.machine.blocking_reason(log.task(1)) == ""

@@ -96,7 +96,7 @@ def test_task_is_granted_only_to_peer_with_its_version() -> None:
     assert claim_version(log, mine, "a") == ""
     explanation = log.machine.explain(log.task(mine))
     assert [(entry.peer, entry.blocking_reason, entry.missing) for entry in explanation.peers] == [
-        ("a", "no_suitable_peer", ("version 2 of h: it has 1",)),
+        ("a", "no_suitable_peer", ("version 2 of h: the peer has 1",)),
         ("b", "", ()),
     ]
     assert claim_version(log, mine, "b") == "2"

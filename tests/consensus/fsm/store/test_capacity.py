@@ -57,7 +57,7 @@ def test_claim_respects_constraints() -> None:
     assert not claim(log, 1, "a")
     assert reason(log, 1) == "no_suitable_peer"
     open_peer(log, "b", region="eu")
-    assert reason(log, 1) == "", "it ends when a suitable peer joins"
+    assert reason(log, 1) == "", "the task is eligible once a suitable peer joins"
     assert not claim(log, 1, "a")
     assert claim(log, 1, "b")
 
@@ -78,7 +78,7 @@ def test_reducing_capacity_keeps_running_attempts() -> None:
     open_peer(log, "a", resources={"cpu": 2_000})
     assert (log.state(1), log.state(2)) == (State.RUNNING, State.RUNNING)
     log.succeed(1)
-    assert not claim(log, 3, "a"), "what it has is still held by the other"
+    assert not claim(log, 3, "a"), "task 2 still uses all of the capacity"
     log.succeed(2)
     assert claim(log, 3, "a")
 
@@ -167,14 +167,14 @@ def test_resource_usage_matches_recount_under_random_traffic(seed: int) -> None:
         for peer in PEERS:
             assert log.machine.held_by(peer) == recounted(log.machine, peer) == other.held_by(peer)
     assert other.dump() == log.machine.dump()
-    assert traffic.granted > 10, "otherwise nothing was shown"
+    assert traffic.granted > 10, "too few grants for a meaningful test"
 
 
 def recounted(machine: StateMachine, peer: str) -> dict[str, int]:
     held: dict[str, int] = {}
     for task in machine.running_on(peer):
         assert task.options is not None
-        assert peer in IN_THE_EU or not task.options.where, "it runs where it may not"
+        assert peer in IN_THE_EU or not task.options.where, "a placement constraint was violated"
         for name, amount in task.options.requires.items():
             held[name] = held.get(name, 0) + amount
     return {name: amount for name, amount in held.items() if amount}

@@ -312,7 +312,7 @@ def test_priority_propagation_is_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     open_peer(log)
     for number in range(1, 1_501):
         log.submit(new(number, after=(number - 1,) if number > 1 else ()))
-    assert calls["yields"] <= 1_500, "what changes nothing goes no further"
+    assert calls["yields"] <= 1_500, "unchanged urgency must not propagate"
     calls.clear()
     log.submit(new(2_000, after=(1_500,), priority=90))
     assert calls["yields"] <= priority.MAX_VISITS + 1
@@ -335,6 +335,6 @@ def test_priority_propagation_is_independent_of_request_order() -> None:
         ]
         began = process_time()
         log.submit(*(reversed(tasks) if reverse else tasks))
-        assert process_time() - began < 5, "what grows with the square of the chain takes half a minute"
+        assert process_time() - began < 5, "a quadratic algorithm takes about 30 seconds"
         heads.append([priority_offset_of(log.task(n)) for n in range(1, count + 1)])
     assert heads[0] == heads[1]

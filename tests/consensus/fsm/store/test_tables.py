@@ -24,7 +24,7 @@ def test_records_are_touched_before_they_change(seed: int) -> None:
         traffic.step()
     assert not changed_before
     machine = traffic.log.machine
-    assert machine.state_hash == hash_of_all(machine._store), "a change was never announced"
+    assert machine.state_hash == hash_of_all(machine._store), "a record changed without touch"
 
 
 def watch_touches(table: AnyTable, changed_before: list[tuple[str, Hashable]]) -> None:

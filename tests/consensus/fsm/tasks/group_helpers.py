@@ -33,7 +33,7 @@ def member(
 def submit(log: LogHarness, tasks: list[NewTask], mode: Any = "parallel", **overrides: Any) -> GroupRecord:
     group = NewGroup(overrides.pop("id", gid()), mode, **overrides)
     log.done(SubmitGroup(group, attach_group_key(group, tasks), log.machine.index))
-    return log.machine.groups.get(group.id) or pytest.fail("the group is not there")
+    return log.machine.groups.get(group.id) or pytest.fail("the group does not exist")
 
 
 def saga(log: LogHarness, steps: int, retries: int = 0) -> GroupRecord:
@@ -95,7 +95,7 @@ def check_groups(machine: StateMachine) -> None:
         if group.phase == "running":
             assert live or group.open or store.group_index.next_action(group)
         if group.phase == "compensating":
-            assert live or store.group_index.next_action(group), "a saga stands half-way"
+            assert live or store.group_index.next_action(group), "a saga is stuck"
     restored = copy_of(machine)._store.group_index
     for derived in ("keys", "members", "states", "by_end", "ended_members", "taken"):
         assert getattr(restored, derived) == getattr(store.group_index, derived), derived

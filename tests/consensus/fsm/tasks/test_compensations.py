@@ -19,7 +19,7 @@ def test_step_is_compensated_if_any_attempt_timed_out() -> None:
         log.wait(20)
         log.machine = copy_of(log.machine)
         run(log, id_of(1), "Broken")
-        group = log.machine.groups.get(group.id) or pytest.fail("the group is not there")
+        group = log.machine.groups.get(group.id) or pytest.fail("the group does not exist")
         while group.compensation_task:
             run(log, group.compensation_task)
         assert (group.outcome, group.compensated) == ("compensated", compensated)

@@ -92,7 +92,7 @@ def test_deadline_escalates_priority_without_stopping_attempt() -> None:
     assert [task.id for task in log.machine.ready_head(["h"], 9)] == [id_of(2), id_of(1)]
     assert (log.state(3), log.state(4), log.task(4).priority) == ("running", "held", 100)
     log.wait(60_000)
-    assert log.kinds().count("escalated") == 0, "a deadline comes once"
+    assert log.kinds().count("escalated") == 0, "a deadline must fire only once"
     check_invariants(log.machine)
 
 

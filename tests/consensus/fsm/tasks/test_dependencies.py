@@ -169,7 +169,7 @@ def test_dependent_retried_during_notification_is_not_blocked() -> None:
     log.claim(2)
     log.fail(2)
     log.done(RetryTask(id_of(2)))
-    assert log.state(8 * BUDGET - 1) == "blocked", "all have been told already: this shows nothing"
+    assert log.state(8 * BUDGET - 1) == "blocked", "notification must still be in progress"
     while log.state(8 * BUDGET - 1) == "blocked":
         log.wait(1)
     assert log.state(2) == "ready"
@@ -182,7 +182,7 @@ def test_retried_dependent_of_cancelled_task_fails_again() -> None:
     log.cancel(1)
     assert log.state(2) == "failed"
     log.done(RetryTask(id_of(2)))
-    assert log.state(8 * BUDGET - 1) == "blocked", "all have been told already: this shows nothing"
+    assert log.state(8 * BUDGET - 1) == "blocked", "notification must still be in progress"
     assert log.state(2) == "failed"
     while log.state(8 * BUDGET - 1) == "blocked":
         log.wait(1)

@@ -52,7 +52,9 @@ def begun(**overrides: object) -> LogHarness:
     return log
 
 
-ENDINGS = st.sampled_from(("succeed", "fail", "retry", "hold", "failure_handler", "by rule", "snooze", "give back"))
+ENDINGS = st.sampled_from(
+    ("succeed", "fail", "retry", "hold", "failure_handler", "default policy", "snooze", "requeue")
+)
 
 
 @given(endings=st.lists(ENDINGS, max_size=12), has_handler=st.booleans())
@@ -67,17 +69,17 @@ def test_failure_handling_matches_reference_model(endings: list[str], *, has_han
         assert fences[-1] > fences[-2]
         if ending in ("fail", "retry", "hold", "failure_handler"):
             finish(log, 1, SetError(BROKEN, None, plan(ending)))
-        elif ending == "by rule":
+        elif ending == "default policy":
             finish(log, 1, SetError(BROKEN, 0))
         else:
             others: dict[str, OutcomeOp] = {
                 "succeed": SetResult(b"7"),
                 "snooze": SnoozeAttempt(0),
-                "give back": Requeue("full"),
+                "requeue": Requeue("full"),
             }
             finish(log, 1, others[ending])
-        failures += ending not in ("succeed", "snooze", "give back")
-        if ending == "by rule":
+        failures += ending not in ("succeed", "snooze", "requeue")
+        if ending == "default policy":
             ending = "retry" if phase == "failure" or failures <= 1 else "failure_handler"
         if ending == "hold":
             assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
@@ -114,7 +116,7 @@ def test_snooze_counts_only_towards_snooze_limit(
     finish(log, 1, SnoozeAttempt(500))
     assert log.state(1) == "failed"
     error = record(log, 1).error
-    assert error == TaskError("TooManySnoozes", "it has snoozed 2 times")
+    assert error == TaskError("TooManySnoozes", "the task reached the limit of 2 snoozes")
 
 
 def test_task_can_be_cancelled_during_failure_handler() -> None:
@@ -199,5 +201,5 @@ def test_latest_handler_declaration_wins() -> None:
     log.open("c")
     declared = log.machine.handlers["h"].declared
     assert declared == Declaration("h", timeout_ms=2_000)
-    assert log.machine.sessions["b"].info.declared == (), "it is kept once, with the handler"
+    assert log.machine.sessions["b"].info.declared == (), "declarations are stored only in the handler table"
     check_invariants(log.machine)

@@ -252,7 +252,7 @@ def test_compensation_receives_result_after_tombstone_expires() -> None:
     log.wait(100_000)
     log.open(slots=100)
     log.machine = copy_of(log.machine)
-    group = log.machine.groups.get(group.id) or pytest.fail("the group is not there")
+    group = log.machine.groups.get(group.id) or pytest.fail("the group does not exist")
     log.done(CancelGroup(group.id))
     record = log.machine.tasks[group.compensation_task]
     assert log.machine.results_for(record) == {id_of(1): b'{"of":"%s"}' % id_of(1).encode()}
@@ -326,7 +326,7 @@ def test_permanently_failed_compensation_waits_for_operator(resolved: bool) -> N
     run(log, id_of(2))
     run(log, id_of(3), "Broken")
     run(log, group.compensation_task, "GatewayDown")
-    assert (group.phase, group.cause) == ("parked", "step r2 could not be undone: GatewayDown: no")
+    assert (group.phase, group.cause) == ("parked", "step r2 could not be compensated: GatewayDown: no")
     assert [step.ref for step in log.machine.groups.pending_compensations(group.id)] == ["r2", "r1"]
     log.rejected(RetryTask(group.compensation_task), "in_saga")
     log.done(CancelGroup(group.id))

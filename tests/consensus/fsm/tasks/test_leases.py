@@ -124,7 +124,7 @@ def test_isolated_peer_failure_counts_against_its_tasks() -> None:
     log = three()
     lose(log, "a")
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [1, 0, 0]
-    assert not log.machine._store.peer_losses.records, "the others have shown life"
+    assert not log.machine._store.peer_losses.records, "the other peers have been active since"
     check_invariants(log.machine)
 
 
@@ -149,7 +149,7 @@ def test_correlated_failures_detected_separately_are_not_counted() -> None:
     check_invariants(log.machine)
     renew(log, "c")
     log.wait(TTL_MS)
-    assert log.task(3).peer_failures == 1, "c lived on: its later death is its own"
+    assert log.task(3).peer_failures == 1, "c renewed its session, so its failure is independent"
 
 
 def test_full_cluster_restart_is_not_counted() -> None:
@@ -212,7 +212,7 @@ def test_session_expiry_fits_in_one_entry(slots: int) -> None:
         assert "" not in log.done(Claim(peer, 1, wanted), peer)
     log.wait(TTL_MS)
     while log.machine.due(log.elapsed, log.wall_ms):
-        assert len(log.changes[-1].events) <= slots + 2, "its attempts, its session, its failure"
+        assert len(log.changes[-1].events) <= slots + 2, "one event per attempt, plus session and failure"
         log.entry([])
     assert log.machine.ready_count == 2 * slots
     assert not log.machine.sessions

@@ -45,7 +45,7 @@ def test_purge_deletes_tombstone_and_history_row() -> None:
 def test_purge_frees_idempotency_key() -> None:
     log = started()
     ends = ended(log, 1, key="k")
-    assert log.submit(new(2, key="k")) == [id_of(1)], "until then it is the first answer"
+    assert log.submit(new(2, key="k")) == [id_of(1)], "the key is in use until the purge"
     purge(log, (1, ends[1]))
     assert log.submit(new(3, key="k")) == [id_of(3)]
 
@@ -130,7 +130,7 @@ def test_purge_bitmap_drops_blocks_outside_retention() -> None:
     ends = ended(log, 2)
     purge(log, (2, ends[2]))
     assert list(store.purged.records) == [ends[2] // PURGED_BLOCK_SIZE]
-    assert purge(log, (3, 5)) == ["not_found"], "long gone"
+    assert purge(log, (3, 5)) == ["not_found"], "outside history retention"
 
 
 @given(st.lists(st.sets(st.integers(1, 60), max_size=12), max_size=6))

@@ -128,7 +128,7 @@ def test_updating_schedule_neither_skips_nor_repeats_occurrence() -> None:
     assert driver.schedule.next_ms == at_ms
     driver.log.done(driver.set_command("allow", START_MS + EVERY_MS, rule="every 500ms"))
     driver.log.done(driver.fire())
-    assert len(driver.live()) == 1, "that occasion has fired already, under the old rule"
+    assert len(driver.live()) == 1, "the occurrence already fired under the old rule"
 
 
 def test_paused_schedule_does_not_fire_until_resumed() -> None:
@@ -192,7 +192,7 @@ def test_replace_policy_cancels_live_task() -> None:
     assert [task.id for task in driver.live()] != [first]
     record = driver.log.machine.tombstones[first].record
     assert record is not None
-    assert (str(record.state), record.reason) == ("cancelled", "replaced by the next occasion")
+    assert (str(record.state), record.reason) == ("cancelled", "replaced by the next occurrence")
 
 
 def test_queue_policy_runs_occurrences_in_order_up_to_limit() -> None:

@@ -271,7 +271,7 @@ def test_only_failed_tasks_can_be_retried() -> None:
     log.rejected(RetryTask(id_of(1)), "not_failed")
     log.done(Cancel(id_of(2)))
     log.rejected(RetryTask(id_of(2)), "not_failed")
-    log.rejected(RetryTask(TaskId("nobody")), "not_found")
+    log.rejected(RetryTask(TaskId("unknown")), "not_found")
 
 
 def test_blocked_dependent_waits_for_retried_dependency() -> None:

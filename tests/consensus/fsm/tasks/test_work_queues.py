@@ -31,7 +31,7 @@ def pool(log: LogHarness, workers: int, items: int, **overrides: Any) -> GroupRe
     values = tuple(b"%d" % n for n in range(1, items + 1))
     tasks = tuple(member(n, stage="worker") for n in range(1, workers + 1))
     log.done(SubmitGroup(group, tasks, log.machine.index, (), values))
-    return log.machine.groups.get(gid()) or pytest.fail("the group is not there")
+    return log.machine.groups.get(gid()) or pytest.fail("the group does not exist")
 
 
 def take(log: LogHarness, worker: int, done: int = 0) -> list[str]:
@@ -77,7 +77,7 @@ def test_pool_fails_if_items_remain_without_workers() -> None:
     log = ready_log()
     group = pool(log, 1, 2)
     log.run(1)
-    assert (group.outcome, group.cause) == ("failed", "2 items are left, and no worker")
+    assert (group.outcome, group.cause) == ("failed", "2 items remain, but all workers have ended")
 
 
 def test_open_pool_accepts_items_and_workers_wait() -> None:

@@ -56,4 +56,4 @@ def declared(rng: Random) -> tuple[Declaration, ...]:
 
 
 def reset(rng: Random) -> ResetBreaker:
-    return ResetBreaker(rng.choice(("handler", "peer")), rng.choice(("h", "g", "a", "nobody")))
+    return ResetBreaker(rng.choice(("handler", "peer")), rng.choice(("h", "g", "a", "unknown")))

@@ -98,7 +98,7 @@ def _reference(rng: Random, machine: StateMachine) -> str:
     known = machine.configs.get("c")
     if known is None or rng.random() < 0.8:
         return ""
-    return rng.choice((known.reference, known.reference, "c@1", "nobody@1"))
+    return rng.choice((known.reference, known.reference, "c@1", "unknown@1"))
 
 
 def _take(rng: Random, machine: StateMachine, running: list[Task]) -> Command:

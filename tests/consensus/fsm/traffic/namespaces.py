@@ -24,7 +24,7 @@ def order_command(rng: Random, machine: StateMachine, task: TaskId) -> Command:
     commands: tuple[Command, ...] = (
         SetPriority(task, rng.choice((-100, 0, 40)), rng.choice((None, None, 5_000))),
         SetPriority(task, rng.choice((-100, 0, 40))),
-        Pause(kind, name, "a look"),  # type: ignore[arg-type]
+        Pause(kind, name, "maintenance"),  # type: ignore[arg-type]
         Pause("peer", "b", drain_ms=rng.choice((0, 2_000))),
         *[Resume(*paused)] * 3,  # type: ignore[arg-type]
         SetNamespace(

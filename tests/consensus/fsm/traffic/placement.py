@@ -35,5 +35,5 @@ def requirements(rng: Random) -> dict[str, Any]:
     return {
         "requires": {name: rng.choice((0, 400, 1_500, 2_000)) for name in rng.sample("xyz", rng.randrange(3))},
         "where": tuple(rng.sample(where, rng.choice((0, 0, 1, 2)))),
-        "strategy": rng.choice(("", "load", "nobody-has-it")),
+        "strategy": rng.choice(("", "load", "unknown")),
     }

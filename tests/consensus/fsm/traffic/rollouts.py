@@ -17,7 +17,7 @@ def versions(rng: Random) -> dict[str, tuple[str, ...]]:
 def rollout_command(rng: Random, machine: StateMachine) -> Command:
     name = rng.choice(("h", "h", "trial", *machine.rollouts))
     if machine.rollouts and rng.random() < 0.5:
-        settled = FinishRollout(name, rng.choice(("promoted", "rolled_back")), "as I say", "ann")
+        settled = FinishRollout(name, rng.choice(("promoted", "rolled_back")), "manual", "ann")
         return rng.choice((settled, DeleteRollout(name)))
     old, new = rng.choice((("1", "2"), ("1", "2"), ("2", "3"), ("2", "2")))
     return SetRollout(

@@ -30,7 +30,7 @@ def schedule_command(rng: Random, machine: StateMachine, wall_ms: int, unused_id
             key = rng.choice(("", "", f"k{rng.randrange(4)}"))
             return TriggerSchedule("default", name, unused_id, rng.random() < 0.3, key)
         case "d":
-            return DeleteSchedule("default", rng.choice((name, "nobody")))
+            return DeleteSchedule("default", rng.choice((name, "unknown")))
         case "p":
             return PauseSchedule("default", name)
         case "r":
@@ -57,5 +57,5 @@ def random_spec(rng: Random) -> ScheduleSpec:
         task,
         overlap=rng.choice(OVERLAPS),
         deadline_after_ms=after_ms,
-        config=rng.choice(("", "", "", "c", "nobody")),
+        config=rng.choice(("", "", "", "c", "unknown")),
     )
