@@ -109,7 +109,7 @@ class ResultUploader:
         statuses = dict(zip([result.task for result in committed], outcome.value, strict=True))
         for result in committed:
             self._attempts.on_reconciled(result.task, result.fence)
-        self._outbox.mark_reconciled([task for task, status in statuses.items() if status == "taken"])
+        self._outbox.mark_reconciled([task for task, status in statuses.items() if status == "imported"])
         if last and len(committed) == len(results):
             self._replica.ports.failpoints.hit("branch.drop")
             self._island.offline_log.delete(episode)

@@ -171,7 +171,7 @@ class AttemptLock:
         try:
             return expect_success(self._context.channel.call(AwaitGrant(request)))
         except OperationFailedError as error:
-            if error.reason == "given_up":
+            if error.reason == "abandoned":
                 raise OperationFailedError(
                     "held", f"{command.kind} {command.names[0]!r} was not free before the wait was over"
                 ) from None

@@ -26,7 +26,10 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "peer": {"type": "string", "description": "id of a peer"},
     "reconciliation": {"type": "string", "description": "id of one"},
     "task": {"type": "string", "description": "id of a task"},
-    "phase": {"type": "string", "enum": ["telling", "open", "settled", "waiting", "merging", "compensating", "asked"]},
+    "phase": {
+        "type": "string",
+        "enum": ["telling", "open", "settled", "waiting", "merging", "compensating", "needs_intervention"],
+    },
     "label": {"type": "string", "description": "name=value, or several with commas: all must be there"},
     "group": {"type": "string", "description": "id of a group"},
     "schedule": {"type": "string", "description": "namespace/name of a recurring task"},

@@ -46,7 +46,7 @@ class PutValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     """Number of previous versions to retain."""
 
 
-class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="add"):
+class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="increment"):
     """Add `delta` to an integer entry and preserve its other settings. A missing entry counts as 0."""
 
     namespace: str
@@ -69,14 +69,14 @@ class Checkpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     checksum: Checksum
 
 
-class CustomEvent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="remark"):
+class CustomEvent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="event"):
     """An application-defined event for the task's timeline and the event stream. `data` is JSON or empty."""
 
     name: str
     data: str = ""
 
 
-class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="let_go"):
+class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_release"):
     """Release the grant with this fencing token. If the attempt has lost the grant, the whole commit is rejected."""
 
     kind: str
@@ -86,7 +86,7 @@ class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     fence: Count
 
 
-class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="attend"):
+class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_arrival"):
     """Arrive at a barrier or count down a latch. The arrival remains valid after the attempt has ended."""
 
     kind: BarrierKind

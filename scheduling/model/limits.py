@@ -20,5 +20,5 @@ MAX_ROLLOUT_TARGETS = 100
 """Maximum number of namespaces, and of peers, that a rollout can list."""
 
 PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
-ConflictResolution = Literal["cluster", "island", "merge", "undo"]
+ConflictResolution = Literal["cluster", "island", "merge", "compensate"]
 """An operator's decision on a conflict: keep one side's result, merge both, or compensate the island's run."""

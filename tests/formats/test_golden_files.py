@@ -62,4 +62,4 @@ def test_golden_files_detect_change_to_apply(tmp_path: Path, monkeypatch: pytest
     (log,) = tmp_path.rglob(f"*{LOG}")
     assert diverging_tables(log) == []
     monkeypatch.setattr(Since, "DOOMED_WAIT_NO_LONGER", NEWEST + 1)
-    assert diverging_tables(log) == ["ended"]
+    assert diverging_tables(log) == ["tombstones"]

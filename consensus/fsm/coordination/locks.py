@@ -229,7 +229,7 @@ def withdraw(store: Store, command: Withdraw) -> Applied:
             ticket.keys = [key for key in ticket.keys if key != command.key]
         else:
             removed.append(str(ticket.number))
-            remove_ticket(store, ticket, "released" if ticket.fence else "given_up")
+            remove_ticket(store, ticket, "released" if ticket.fence else "abandoned")
     return Done(removed)
 
 
@@ -302,7 +302,7 @@ def time_out_one(store: Store) -> bool:
     if ticket.fence:
         remove_ticket(store, ticket, "overdue", "the hold time limit was reached")
     else:
-        remove_ticket(store, ticket, "given_up", "the wait timed out")
+        remove_ticket(store, ticket, "abandoned", "the wait timed out")
     return True
 
 

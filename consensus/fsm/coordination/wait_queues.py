@@ -127,7 +127,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     name, remaining = ticket.remaining[0], ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
     if store.lock_index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
-        remove_ticket(store, ticket, "given_up", f"the owner has another request for {quoted(name)}")
+        remove_ticket(store, ticket, "abandoned", f"the owner has another request for {quoted(name)}")
         return
     if not is_free_for(store, address, ticket.share, ticket.priority):
         cycle = describe_deadlock(store, ticket.party, address)

@@ -30,7 +30,9 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
     elif rule == "ask":
-        conflicts.set_phase(store, conflict, "asked", detail="the conflict policy requires manual resolution")
+        conflicts.set_phase(
+            store, conflict, "needs_intervention", detail="the conflict policy requires manual resolution"
+        )
     elif rule == "compensate":
         resolution_tasks.compensate(store, conflict)
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
@@ -131,7 +133,9 @@ def advance_one(store: Store) -> bool:
         reason = (
             "was purged" if ended is None else f"{ended.state}: {'' if ended.error is None else ended.error.message}"
         )
-        conflicts.set_phase(store, conflict, "asked", detail=f"{conflict.phase} task {conflict.awaits} {reason}")
+        conflicts.set_phase(
+            store, conflict, "needs_intervention", detail=f"{conflict.phase} task {conflict.awaits} {reason}"
+        )
     elif conflict.phase == "compensating":
         conflicts.settle(store, conflict, "compensated")
     else:
@@ -145,7 +149,7 @@ def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -
         conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
         return
     conflicts.update_cluster_side(store, conflict, ended)
-    conflicts.set_phase(store, conflict, "asked")
+    conflicts.set_phase(store, conflict, "needs_intervention")
     decide(store, conflict)
 
 
@@ -161,7 +165,7 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
         )  # fmt: skip
         _replace_result(store, conflict, merged_result, "merged")
         return
-    conflicts.set_phase(store, conflict, "asked")
+    conflicts.set_phase(store, conflict, "needs_intervention")
     if task.state in TERMINAL_STATES:
         conflicts.update_cluster_side(store, conflict, task)
         decide(store, conflict)

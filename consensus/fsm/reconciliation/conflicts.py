@@ -57,7 +57,7 @@ def create(
         offline_result=offline_result,
         record=encode(task) if task is not None and task.state in TERMINAL_STATES else b"",
         options=options,
-        phase="asked",
+        phase="needs_intervention",
         principal="" if known is None else known.principal,
     )
     store.conflicts.put(conflict.number, conflict)

@@ -12,7 +12,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveConflict, reject
 from quorate.scheduling.model.task import State
 
-OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "undo": "compensated"}
+OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "compensate": "compensated"}
 """The conflict outcome that each resolution produces."""
 
 
@@ -38,7 +38,7 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
             conflict_policies.accept_island_result(store, conflict)
         case "merge":
             resolution_tasks.merge(store, conflict, conflict_policies.current_task(store, conflict))
-        case "undo":
+        case "compensate":
             resolution_tasks.compensate(store, conflict)
     return _result_of(conflict)
 
@@ -47,7 +47,7 @@ def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveCo
     options, offline_result = conflict.options, conflict.offline_result
     if command.resolution == "island":
         return None if offline_result is None else conflict_policies.check_replaceable(store, conflict, offline_result)
-    if command.resolution == "undo" and (options is None or options.compensation is None):
+    if command.resolution == "compensate" and (options is None or options.compensation is None):
         return reject("impossible.no_compensation")
     if command.resolution == "merge":
         if options is None or not options.merge:

@@ -21,7 +21,7 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
     """Submit the merge handler, passing both results as the keyword arguments `cluster` and `island`."""
     options = conflict.options
     if task is None or options is None or not options.merge:
-        conflicts.set_phase(store, conflict, "asked", detail="the task was purged or has no merge handler")
+        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task was purged or has no merge handler")
         return
     results = _store_result(store, task.result), _store_result(store, conflict.island.result)
     args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % tuple(
@@ -49,7 +49,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
     """Submit the task's compensation. References to the task's own result resolve to the offline result."""
     offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
-        conflicts.set_phase(store, conflict, "asked", detail="the task has no compensation")
+        conflicts.set_phase(store, conflict, "needs_intervention", detail="the task has no compensation")
         return
     result = _store_result(store, conflict.island.result)
     new = NewTask(

@@ -35,7 +35,7 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
     if rejection is not None:
         return rejection
     episode = episode or episodes.begin(store, command.episode)
-    outcomes = ["known"] * (len(command.results) - len(fresh))
+    outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliations.touch(episode.key)
     for offline_result in fresh:
         if episode.uploaded > uploaded and _check_admissible(store, command, offline_result) is not None:
@@ -61,17 +61,17 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
     match = match_task(store, offline_result)
     if match.is_duplicate:
         episode.known += 1
-        return "known"
+        return "duplicate"
     if match.cause is not None:
         decide(store, conflicts.create(store, episode, offline_result, match))
         return "conflict"
     if match.task is not None:
         adopt(store, match.task, offline_result)
         episode.joined += 1
-        return "joined"
+        return "adopted"
     assert offline_result.new is not None
     if store.namespaces.records and namespaces.check_quotas(store, (offline_result.new,)) is not None:
         episode.over_quota += 1
     adopt(store, admit(store, offline_result.new), offline_result)
     episode.taken += 1
-    return "taken"
+    return "imported"

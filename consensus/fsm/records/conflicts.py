@@ -25,7 +25,7 @@ Outcome = Literal["", "cluster", "island", "merged", "compensated"]
 `compensated` keeps the cluster's result after compensating the offline attempt.
 """
 
-Phase = Literal["settled", "waiting", "merging", "compensating", "asked"]
+Phase = Literal["settled", "waiting", "merging", "compensating", "needs_intervention"]
 """An open conflict waits for the cluster's attempt, a merge task, a compensation task or an operator."""
 
 

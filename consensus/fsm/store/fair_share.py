@@ -183,4 +183,4 @@ class FairScheduler(Generic[C]):
         return ("namespace", name, "") if self._namespace is None else ("queue", self._namespace, name)
 
     def _clock_key(self) -> ShareKey:
-        return ("clock", "", "") if self._namespace is None else ("clock of queues", self._namespace, "")
+        return ("clock", "", "") if self._namespace is None else ("queue_clock", self._namespace, "")

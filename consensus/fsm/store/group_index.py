@@ -60,7 +60,7 @@ class GroupIndex:
 
     def attach_member(self, member: GroupMember) -> None:
         self.members.setdefault(member.group, []).append(member.task)
-        if member.compensation_state == "owed":
+        if member.compensation_state == "pending":
             self.add_uncompensated(member)
         if member.result:
             self.add_result(member)
@@ -179,4 +179,4 @@ class GroupIndex:
                     return ""
                 if group.id in self.live:
                     return "cancel"
-                return "undo" if group.id in self.uncompensated else "end"
+                return "compensate" if group.id in self.uncompensated else "end"

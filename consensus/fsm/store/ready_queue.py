@@ -221,7 +221,7 @@ class ReadyQueue:
                 self._scheduler.restore_idle(namespace, virtual_time)
             elif kind == "queue":
                 self._namespace_node(namespace).scheduler.restore_idle(queue, virtual_time)
-            elif kind == "clock of queues":
+            elif kind == "queue_clock":
                 self._namespace_node(namespace)
         self._scheduler.restore()
         for parent in self._namespaces.values():

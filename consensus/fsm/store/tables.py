@@ -139,18 +139,18 @@ class Tables:
         self.counters = StateTable[str, StateCounters]("counters", StateCounters, lambda _: "")
         self.limits = StateTable[str, Limits]("limits", Limits, lambda _: "")
         self.tasks = StateTable[TaskId, Task]("tasks", Task, lambda record: record.id)
-        self.tombstones = StateTable[TaskId, Tombstone]("ended", Tombstone, lambda record: record.id)
+        self.tombstones = StateTable[TaskId, Tombstone]("tombstones", Tombstone, lambda record: record.id)
         self.sessions = StateTable[str, PeerSession]("sessions", PeerSession, lambda record: record.peer)
-        self.proposers = StateTable[str, ProposerRecord]("clients", ProposerRecord, lambda record: record.peer)
+        self.proposers = StateTable[str, ProposerRecord]("proposers", ProposerRecord, lambda record: record.peer)
         self.proposal_results = StateTable[tuple[str, int, int], ProposalResults](
-            "told", ProposalResults, lambda record: (record.peer, record.incarnation, record.index)
+            "proposal_results", ProposalResults, lambda record: (record.peer, record.incarnation, record.index)
         )
         self.handlers = StateTable[str, HandlerRecord]("handlers", HandlerRecord, lambda record: record.name)
-        self.peer_losses = StateTable[str, PeerLoss]("deaths", PeerLoss, lambda record: record.peer)
+        self.peer_losses = StateTable[str, PeerLoss]("peer_losses", PeerLoss, lambda record: record.peer)
         self.schedules = StateTable[ScheduleAddress, ScheduleRecord](
             "schedules", ScheduleRecord, lambda record: record.address
         )
-        self.purged = StateTable[int, PurgedBlock]("forgotten", PurgedBlock, lambda record: record.block)
+        self.purged = StateTable[int, PurgedBlock]("purged", PurgedBlock, lambda record: record.block)
         self.values = StateTable[ValueKey, KvRecord]("values", KvRecord, lambda record: (record.namespace, record.key))
         self.checkpoints = StateTable[TaskId, TaskCheckpoints](
             "checkpoints", TaskCheckpoints, lambda record: record.task
@@ -160,7 +160,7 @@ class Tables:
         self.items = StateTable[tuple[TaskId, int], WorkItem](
             "items", WorkItem, lambda record: (record.group, record.number)
         )
-        self.configs = StateTable[str, TaskConfigRecord]("configurations", TaskConfigRecord, lambda record: record.name)
+        self.configs = StateTable[str, TaskConfigRecord]("configs", TaskConfigRecord, lambda record: record.name)
         self.breakers = StateTable[BreakerKey, Breaker]("breakers", Breaker, lambda record: record.key)
         self.shares = StateTable[ShareKey, VirtualTime](
             "shares", VirtualTime, lambda record: (record.kind, record.namespace, record.queue)
@@ -177,17 +177,19 @@ class Tables:
             "client_sessions", ClientSession, lambda record: record.id
         )
         self.primitives = StateTable[Address, Primitive]("primitives", Primitive, lambda record: record.address)
-        self.tickets = StateTable[int, LockTicket]("places", LockTicket, lambda record: record.number)
+        self.tickets = StateTable[int, LockTicket]("tickets", LockTicket, lambda record: record.number)
         self.idempotency = StateTable[str, IdempotencyRecord](
-            "remembered", IdempotencyRecord, lambda record: record.key
+            "idempotency", IdempotencyRecord, lambda record: record.key
         )
-        self.generations = StateTable[int, BarrierGeneration]("rounds", BarrierGeneration, lambda record: record.number)
+        self.generations = StateTable[int, BarrierGeneration](
+            "generations", BarrierGeneration, lambda record: record.number
+        )
         self.arrivals = StateTable[int, BarrierArrival]("arrivals", BarrierArrival, lambda record: record.number)
         self.limiters = StateTable[tuple[str, str], LimiterRecord](
             "limiters", LimiterRecord, lambda record: (record.namespace, record.name)
         )
         self.votes = StateTable[int, VoteRecord]("votes", VoteRecord, lambda record: record.number)
-        self.join_tokens = StateTable[str, JoinTokenRecord]("invitations", JoinTokenRecord, lambda record: record.name)
+        self.join_tokens = StateTable[str, JoinTokenRecord]("join_tokens", JoinTokenRecord, lambda record: record.name)
         self.reconciliations = StateTable[EpisodeKey, ReconciliationRecord](
             "reconciliations", ReconciliationRecord, lambda record: record.key
         )

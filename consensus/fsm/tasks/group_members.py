@@ -128,7 +128,7 @@ def _count_step(store: Store, group: GroupRecord, member: GroupMember, task: Tas
         if member.result:
             store.group_index.add_result(member)
     if member.compensation is not None and (member.effects_unknown or may_have_effects(task)):
-        member.compensation_state = "owed"
+        member.compensation_state = "pending"
         store.group_index.add_uncompensated(member)
     if task.state is not SUCCEEDED and group.phase == "running":
         group.phase = "compensating"

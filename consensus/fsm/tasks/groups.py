@@ -228,7 +228,7 @@ def advance_one(store: Store) -> bool:
         case "cancel":
             newest = store.group_index.live_of(group.id)[-1]
             transitions.cancel(store, store.by_seq[newest], f"group {group.id}: {group.cause}")
-        case "undo":
+        case "compensate":
             _compensate_one(store, group)
         case "drop":
             _drop_result(store, store.members.records[store.group_index.last_with_result(group.id)])
@@ -324,7 +324,7 @@ def purge_one(store: Store) -> bool:
         store.live_bytes -= len(member.result or b"")
         if member.result:
             store.group_index.remove_result(member)
-        if member.compensation_state == "owed":
+        if member.compensation_state == "pending":
             store.group_index.remove_uncompensated(member)
         store.group_index.add_ended(group)
         return True

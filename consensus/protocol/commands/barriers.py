@@ -55,7 +55,7 @@ class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     timeout_ms: BarrierTimeoutMs
 
 
-class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="expect"):
+class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_latch"):
     """Create a latch if it does not exist, so that clients can wait before the first count-down."""
 
     namespace: Text
@@ -66,7 +66,7 @@ class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     principal: Text = ""
 
 
-class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="settle"):
+class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
     """Force a barrier or latch to pass or break. A one-shot barrier that has already passed is cleared for reuse."""
 
     kind: BarrierKind

@@ -43,5 +43,5 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     peer_breaker: BreakerRule | None = DEFAULT_PEER_RULE
 
 
-class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="configure"):
+class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):
     limits: Limits

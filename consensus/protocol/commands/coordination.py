@@ -30,7 +30,7 @@ Data = Annotated[bytes, msgspec.Meta(max_length=DATA_BYTES_MAX)]
 Text = Annotated[str, msgspec.Meta(max_length=256)]
 
 
-class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="begin"):
+class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_client"):
     """Open a client session, or renew it if the ID already exists."""
 
     id: SessionId
@@ -40,13 +40,13 @@ class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unk
     principal: Text = ""
 
 
-class RenewClientSessions(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="keep"):
+class RenewClientSessions(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="keepalive"):
     """Renew client sessions. Result: the IDs of the sessions that do not exist."""
 
     ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=10_000)]
 
 
-class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="end"):
+class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_client"):
     """Close a session gracefully and release what it owns. With `only_idle`, close it only if it owns nothing."""
 
     id: SessionId
@@ -121,7 +121,7 @@ class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     data: Data
 
 
-class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="break"):
+class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="force_release"):
     """Revoke a lock on an operator's request and record the reason. A `fence` of 0 revokes all holders."""
 
     kind: PrimitiveKind

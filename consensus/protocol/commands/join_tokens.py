@@ -19,7 +19,9 @@ Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGES
 PeerName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
 
 
-class CreateJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="invite"):
+class CreateJoinToken(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="create_join_token"
+):
     """Create a token that admits up to `uses` peers in the given role for `ttl_ms` of wall-clock time.
 
     Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
@@ -34,7 +36,9 @@ class CreateJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     principal: Text = ""
 
 
-class RevokeJoinToken(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="disinvite"):
+class RevokeJoinToken(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="revoke_join_token"
+):
     """Revoke a join token, including joins in progress. If `peer` is set, revoke it only for that peer."""
 
     name: JoinTokenName

@@ -10,7 +10,7 @@ from quorate.scheduling.model.task import Ms
 MAX_RATE = 1_000_000
 
 
-class ReservePermits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="turn"):
+class ReservePermits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reserve_permits"):
     """Reserve `count` permits from a limiter that allows `rate` permits per `per_ms`, with bursts of up to `burst`.
 
     Result: the cluster monotonic time at which the permits become valid. If that is more than `wait_ms` away, nothing

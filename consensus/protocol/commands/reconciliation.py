@@ -64,7 +64,7 @@ class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     lookup_index: Count = 0
 
 
-ConflictResolution = Literal["cluster", "island", "merge", "undo"]
+ConflictResolution = Literal["cluster", "island", "merge", "compensate"]
 """Keep the cluster's result, keep the island's, merge both, or keep the cluster's and compensate the island's."""
 
 

@@ -33,7 +33,7 @@ class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     principal: str = ""
 
 
-class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="settle_rollout"):
+class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="finish_rollout"):
     """Promote or roll back a rollout, sending all tasks to the new or the old variant."""
 
     name: str

@@ -12,7 +12,7 @@ MAX_PURGE = 1_000
 """The maximum number of tasks per purge command. It equals the housekeeping budget of one entry."""
 
 
-class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="forget"):
+class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="purge"):
     """Delete finished tasks from the history and free their idempotency keys.
 
     Each (task ID, `end_seq`) pair is processed independently and idempotently. See `Submit` for `lookup_index`.
@@ -86,14 +86,14 @@ class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     plan: PlannedRecovery | None = None
 
 
-class SnoozeAttempt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="putoff"):
+class SnoozeAttempt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="snooze"):
     """Run the task again after `delay_ms` without counting a failure. A task can snooze `SNOOZES_MAX` times."""
 
     delay_ms: Ms
     reason: str = ""
 
 
-class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="giveback"):
+class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="requeue"):
     """Make the task ready again without counting a failure, because its attempt never started or was interrupted."""
 
     reason: str
@@ -138,7 +138,7 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     reason: str = ""
 
 
-class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="again"):
+class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
     `record` is the task's msgpack history record if its tombstone has expired. See `Submit` for `lookup_index` and

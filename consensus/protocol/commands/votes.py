@@ -20,7 +20,7 @@ class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     may_veto: bool = False
 
 
-class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="propose"):
+class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_vote"):
     """Open a vote on a value. An identical repeat returns the same vote. Result: its number, state and detail."""
 
     namespace: Text

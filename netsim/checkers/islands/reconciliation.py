@@ -50,7 +50,7 @@ class OfflineResultsAccounted(LivenessChecker):
 
     def outstanding(self) -> str:
         for conflict in self._conflicts():
-            if conflict.phase not in ("settled", "asked"):
+            if conflict.phase not in ("settled", "needs_intervention"):
                 return f"conflict {conflict.number} is still {conflict.phase}"
         return ""
 

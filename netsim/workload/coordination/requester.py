@@ -20,13 +20,13 @@ RETRY_DELAY_S = 0.1
 TRANSIENT_REJECTIONS = frozenset(
     {
         "answered",
-        "ending",
+        "session_closing",
         "no_quorum",
         "overloaded",
         "quarantined",
         "stopping",
         "superseded",
-        "too_many_clients",
+        "too_many_proposers",
         "window",
     }
 )

@@ -34,7 +34,7 @@ TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?
 ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 """Omits characters that are easily confused."""
 INVALID_JOIN_TOKEN: Final = ProblemError(
-    403, "no_invitation", "no such invitation; ask for another: quorate members invite", field="token"
+    403, "unknown_join_token", "no such invitation; ask for another: quorate members invite", field="token"
 )
 
 
@@ -123,7 +123,7 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.S
         await service.gateway.read_index(request.timeout_s())
     if request.path_param not in service.peer.machine.join_tokens:
         raise ProblemError(
-            404, "no_invitation", f"no invitation {request.path_param[:40]!r}; look at the list", field="id"
+            404, "unknown_join_token", f"no invitation {request.path_param[:40]!r}; look at the list", field="id"
         )
     index = await service.gateway.propose(RevokeJoinToken(request.path_param), request.timeout_s())
     return service.responses.build(b"", "text/plain", status=204, index=index)

@@ -273,7 +273,7 @@ class _PendingAcquisition:
 
 
 _FAILURES: Final = {
-    "given_up": ("held", "it was not free before the wait was over"),
+    "abandoned": ("held", "it was not free before the wait was over"),
     "overdue": ("overdue", "it was held for as long as it may be"),
     "deadlock": ("deadlock", "waiting would never end"),
     "broken": ("broken", "somebody took it away"),

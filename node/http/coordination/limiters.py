@@ -44,9 +44,9 @@ async def acquire_permits(service: HttpService, request: HttpRequest) -> web.Str
     wait_ms = round(body.wait * 1_000)
     command = ReservePermits(namespace, name, body.count, body.rate, round(body.per * 1_000), burst, wait_ms)
     outcome = await service.gateway.try_propose(make_idempotent(request, command), request.timeout_s())
-    if isinstance(outcome, Refused) and outcome.reason == "too_fast":
+    if isinstance(outcome, Refused) and outcome.reason == "rate_limited":
         detail = f"{name!r} would let it through in {int(outcome.arguments['wait_ms']) / 1_000:g} s; wait for it, or come back then"
-        raise ProblemError(409, "too_fast", detail, field="wait")
+        raise ProblemError(409, "rate_limited", detail, field="wait")
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     machine = service.peer.machine

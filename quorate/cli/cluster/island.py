@@ -103,7 +103,7 @@ def list_conflicts(
 
 @conflict.command(epilog=examples("island conflict resolve 13 island"))
 @click.argument("conflict_id", metavar="ID")
-@click.argument("keep", type=click.Choice(["cluster", "island", "merge", "undo"]))
+@click.argument("keep", type=click.Choice(["cluster", "island", "merge", "compensate"]))
 @with_connection
 def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
     """Resolve a conflict by choosing which result to keep.

@@ -15,7 +15,7 @@ from quorate.client.transport.http import HttpTransport
 
 PAGE = "1000"
 
-Keep = Literal["cluster", "island", "merge", "undo"]
+Keep = Literal["cluster", "island", "merge", "compensate"]
 
 
 class ReconciliationInfo(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class AccountInfo(msgspec.Struct, frozen=True):
 class ConflictInfo(msgspec.Struct, frozen=True):
     """A task that an island has done, and of which the cluster has something else to say.
 
-    phase: `settled`; or `waiting`, `merging`, `compensating`; or `asked`: a person has to decide, and `detail` says why.
+    phase: `settled`; or `waiting`, `merging`, `compensating`; or `needs_intervention`: a person has to decide, and `detail` says why.
     outcome: `cluster`, `island`, `merged` or `compensated`; None while it is open.
     """
 

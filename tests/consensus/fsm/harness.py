@@ -151,7 +151,7 @@ def content(machine: StateMachine) -> Any:
     """Return the state without the parts that every entry changes: index, clocks and cached proposal results."""
     tables = dict(msgspec.msgpack.decode(machine.dump()))
     counters = tables.pop("counters")[0][4:]
-    return counters, {name: rows for name, rows in tables.items() if name not in ("clients", "told")}
+    return counters, {name: rows for name, rows in tables.items() if name not in ("proposers", "proposal_results")}
 
 
 def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:

@@ -49,7 +49,9 @@ def compensate_before_cancelling(patch: Patcher) -> None:
 
     def mutated(self: GroupIndex, group: GroupRecord) -> str:
         work = work_of(self, group)
-        return "undo" if work == "cancel" and group.phase == "compensating" and group.id in self.uncompensated else work
+        return (
+            "compensate" if work == "cancel" and group.phase == "compensating" and group.id in self.uncompensated else work
+        )
 
     patch.setattr(GroupIndex, "next_action", mutated)
 

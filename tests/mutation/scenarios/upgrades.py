@@ -39,7 +39,7 @@ def one_voter_runs_previous_version() -> None:
         5.0,
         "all peers have the new feature level",
     )
-    _require_rejection(cluster, older, "no_invitation")
+    _require_rejection(cluster, older, "unknown_join_token")
 
     cluster.world.install(older, NEWEST - 1)
     cluster.world.start(older)

@@ -41,7 +41,7 @@ def test_key_of_expired_group_is_rejected_until_its_first_task_is_purged(
     for peer_id in world.ids:
         assert running(world, peer_id).machine.groups.get(first.task) is None
         again, _ = submit_group(world, peer_id)
-        assert reason(again) == "group_forgotten"
+        assert reason(again) == "group_purged"
         assert isinstance(again.outcome, Refused)
         assert task in again.outcome.detail
         other, _ = submit_group(world, peer_id, b"2")

@@ -91,7 +91,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     (
         "a conflict stays open",
         lambda a: with_partition_state(
-            a, conflicts=[structs.replace(item, phase="asked") for item in a.partition_state.conflicts]
+            a, conflicts=[structs.replace(item, phase="needs_intervention") for item in a.partition_state.conflicts]
         ),
         {"partitions_are_reconciled"},
     ),

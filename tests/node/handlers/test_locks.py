@@ -40,7 +40,7 @@ def test_cancelled_attempt_withdraws_lock_request() -> None:
     assert [type(request) for request in channel.requests] == [Withdraw]
 
 
-@pytest.mark.parametrize(("answer", "reason"), [("given_up", "held"), ("deadlock", "deadlock"), ("held", "held")])
+@pytest.mark.parametrize(("answer", "reason"), [("abandoned", "held"), ("deadlock", "deadlock"), ("held", "held")])
 def test_failed_acquire_reports_reason(answer: str, reason: str) -> None:
     context, _ = context_with(Done(["3"]), Refused(answer, "why"))
     with pytest.raises(OperationFailedError) as raised:

@@ -79,7 +79,7 @@ def test_repeated_arrival_does_not_count_for_next_generation(log: LogHarness) ->
     for party in "bc":
         assert arrive(log, party)[1] == "passed"
     assert present(log) == ["a"]
-    log.rejected(arrive_command("a"), "arrived_since", "party")
+    log.rejected(arrive_command("a"), "arrival_superseded", "party")
     assert arrive(log, "a", key="2") == (after, "open")
 
 
@@ -139,9 +139,9 @@ def test_shortest_timeout_applies_to_all_parties(log: LogHarness) -> None:
 
 def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
     arrive(log, "a")
-    log.rejected(arrive_command("b", 4), "differs", "parties")
-    log.rejected(arrive_command("b", on_death="shrink"), "differs", "on_death")
-    log.rejected(arrive_command("b", style="once"), "differs", "style")
+    log.rejected(arrive_command("b", 4), "settings_mismatch", "parties")
+    log.rejected(arrive_command("b", on_death="shrink"), "settings_mismatch", "on_death")
+    log.rejected(arrive_command("b", style="once"), "settings_mismatch", "style")
     log.rejected(arrive_command("b", life="unknown"), "no_session", "session")
 
 

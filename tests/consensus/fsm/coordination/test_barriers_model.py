@@ -66,7 +66,7 @@ class Model:
         if key not in [known for known, _ in self.arrivals[name]]:
             return ""
         last, number = self.arrivals[name][-1]
-        return self.states[number] if key == last else "arrived_since"
+        return self.states[number] if key == last else "arrival_superseded"
 
     def _count(self, name: str, key: str, is_last: bool) -> str:
         number = len(self.states) - 1

@@ -17,10 +17,10 @@ def test_limiter_allows_burst_then_enforces_rate() -> None:
     log = LogHarness()
     for _ in range(BURST):
         assert int(log.done(take())[0]) == log.elapsed
-    assert log.rejected(take(), "too_fast", "wait").arguments["wait_ms"].isdigit()
+    assert log.rejected(take(), "rate_limited", "wait").arguments["wait_ms"].isdigit()
     when = int(log.done(take(wait_ms=1_000))[0])
     assert 0 < when - log.elapsed <= PER_MS // RATE
-    log.rejected(take(count=BURST + 1, wait_ms=10_000), "too_much", "count")
+    log.rejected(take(count=BURST + 1, wait_ms=10_000), "too_many_permits", "count")
     check_invariants(log.machine)
 
 

@@ -121,8 +121,8 @@ def test_semaphore_permits_add_up(log: LogHarness) -> None:
     acquire(log, "a", "pool", share=1, key="2", **pool)
     assert len(acquire(log, "b", "pool", share=2, **pool)) == 1
     assert len(acquire(log, "c", "pool", share=1, **pool)) == 1, "must not overtake the larger request"
-    log.rejected(acquire_command("d", "pool", kind="semaphore", limit=4, share=1), "limit_differs", "limit")
-    log.rejected(acquire_command("d", "pool", share=4, **pool), "too_much", "permits")
+    log.rejected(acquire_command("d", "pool", kind="semaphore", limit=4, share=1), "limit_mismatch", "limit")
+    log.rejected(acquire_command("d", "pool", share=4, **pool), "too_many_permits", "permits")
     end(log, "a")
     assert held(log, "pool", "semaphore") == ["b", "c"]
     check_invariants(log.machine)
@@ -163,7 +163,7 @@ def test_waiter_is_removed_after_timeout(log: LogHarness) -> None:
     log.wait(498)
     assert waiting(log, "door") == ["b"]
     log.wait(1)
-    assert log.kinds() == ["given_up"]
+    assert log.kinds() == ["abandoned"]
     assert waiting(log, "door") == []
 
 

@@ -22,7 +22,7 @@ class Model:
             if holder == session:
                 return "cannot_upgrade" if holder_reads and not reads else ""
         if any(waiter == session for waiter, _ in self.waiters[name]):
-            return "already_asked"
+            return "request_pending"
         if not self._is_free(name, reads) and self._leads_to(session, name, []):
             return "deadlock"
         self.waiters[name].append((session, reads))

@@ -50,8 +50,8 @@ def test_voter_cannot_change_ballot(log: LogHarness) -> None:
     propose(log)
     cast(log, "a")
     assert cast(log, "a") == "open"
-    log.rejected(CastVote("default", "plan", "a", "no"), "voted", "choice")
-    log.rejected(CastVote("default", "plan", "x", "no"), "no_voter", "voter")
+    log.rejected(CastVote("default", "plan", "a", "no"), "already_voted", "choice")
+    log.rejected(CastVote("default", "plan", "x", "no"), "unknown_voter", "voter")
 
 
 def test_weighted_rule_uses_voter_weights(log: LogHarness) -> None:

@@ -27,7 +27,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
 from tests.consensus.fsm.reconciliation.helpers import FAILED, episode, offline_result, outbox_task, upload, with_rule
 
 ISLAND, CLUSTER = b'"island"', b'"cluster"'
-UNDO = Compensation("undo", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), (id_of(1),), retries=0)
+UNDO = Compensation("compensate", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), (id_of(1),), retries=0)
 EARLY, LATE = 1, 10_000_000
 
 
@@ -70,7 +70,7 @@ def resolution_task(log: LogHarness) -> Task:
 
 
 def finish(log: LogHarness, task: TaskId, ending: SetResult | SetError) -> None:
-    log.done(OpenSession("a", 1, 5_000, PeerDescriptor("", 10, ("h", "undo", "merge"))), "a")
+    log.done(OpenSession("a", 1, 5_000, PeerDescriptor("", 10, ("h", "compensate", "merge"))), "a")
     (fence,) = log.done(Claim("a", 1, ((task, log.machine.tasks[task].attempt),)), "a")
     log.done(Finish(task, int(fence), (ending,)))
     check_invariants(log.machine)
@@ -168,8 +168,9 @@ def test_merge_reruns_if_cluster_result_changed() -> None:
 def test_compensation_receives_offline_result(state: str) -> None:
     options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, state)
-    new_task = outbox_task(2, key="k1", terms=with_rule("compensate", compensation=Compensation("undo", UNDO.args.replace(
-        id_of(1).encode(), id_of(2).encode()), (id_of(2),), retries=0)))  # fmt: skip
+    args = UNDO.args.replace(id_of(1).encode(), id_of(2).encode())
+    compensation = Compensation("compensate", args, (id_of(2),), retries=0)
+    new_task = outbox_task(2, key="k1", options=with_rule("compensate", compensation=compensation))
     assert upload(log, offline_result(new_task)) == ["conflict"]
     task = resolution_task(log)
     ((name, inputs),) = log.machine.results_for(task).items()
@@ -184,9 +185,9 @@ def test_operator_can_retry_failed_compensation() -> None:
     log = with_task(options, "succeeded")
     heal(log, options)
     finish(log, resolution_task(log).id, SetError(TaskError("Down", "no connection"), None))
-    assert only_conflict(log).phase == "asked"
+    assert only_conflict(log).phase == "needs_intervention"
     assert "no connection" in only_conflict(log).detail
-    assert log.done(ResolveConflict(only_conflict(log).number, "undo", "ann")) == ["compensating", ""]
+    assert log.done(ResolveConflict(only_conflict(log).number, "compensate", "ann")) == ["compensating", ""]
     finish(log, resolution_task(log).id, SetResult(b"null"))
     assert (only_conflict(log).outcome, only_conflict(log).by) == ("compensated", "ann")
 
@@ -212,7 +213,7 @@ def test_impossible_resolution_is_rejected() -> None:
     log = with_task(options, "succeeded")
     number = heal(log, options).number
     log.rejected(ResolveConflict(number + 9, "cluster"), "not_found")
-    log.rejected(ResolveConflict(number, "undo"), "impossible", "verdict")
+    log.rejected(ResolveConflict(number, "compensate"), "impossible", "verdict")
     log.rejected(ResolveConflict(number, "merge"), "impossible", "verdict")
     end_seq = log.machine.tombstones[id_of(1)].end_seq
     log.wait(60_000)

@@ -37,7 +37,7 @@ def partitioned(**overrides: object) -> LogHarness:
 
 def test_unknown_task_is_created_with_offline_result() -> None:
     log = LogHarness()
-    assert upload(log, offline_result(outbox_task(1, labels={"a": "1"}))) == ["taken"]
+    assert upload(log, offline_result(outbox_task(1, labels={"a": "1"}))) == ["imported"]
     (row,) = log.changes[-1].ended
     assert (row.state, row.result, row.attempt, row.peer, row.labels) == ("succeeded", b'"island"', 1, "b", {"a": "1"})
     assert row.fence == 1
@@ -50,14 +50,14 @@ def test_offline_task_is_accepted_over_quota_and_counted() -> None:
     log = LogHarness()
     log.done(SetNamespace("default", live=1))
     log.submit(new(9))
-    assert upload(log, offline_result(outbox_task(1)), offline_result(outbox_task(2))) == ["taken", "taken"]
+    assert upload(log, offline_result(outbox_task(1)), offline_result(outbox_task(2))) == ["imported", "imported"]
     (record,) = log.machine.reconciliation.episodes()
     assert (record.taken, record.over_quota) == (2, 2)
 
 
 def test_offline_result_completes_requeued_task() -> None:
     log = partitioned()
-    assert upload(log, offline_result(1, fence=1)) == ["joined"]
+    assert upload(log, offline_result(1, fence=1)) == ["adopted"]
     (row,) = log.changes[-1].ended
     assert (row.result, row.attempt, row.peer) == (b'"island"', 1, "b")
     assert row.fence > 1
@@ -68,7 +68,7 @@ def test_offline_result_completes_requeued_task() -> None:
 def test_offline_result_completes_waiting_task_with_same_key(overrides: dict[str, object]) -> None:
     log = LogHarness()
     log.submit(new(8), outbox_task(1, **overrides))
-    assert upload(log, offline_result(outbox_task(2, key="k1"))) == ["joined"]
+    assert upload(log, offline_result(outbox_task(2, key="k1"))) == ["adopted"]
     assert log.state(1) == "succeeded"
     assert id_of(2) not in log.machine.tombstones
     check_invariants(log.machine)
@@ -79,7 +79,7 @@ def test_offline_result_with_current_fence_finishes_normally() -> None:
     log.open("b")
     log.submit(new(1))
     fence = log.claim(1, "b")
-    assert upload(log, offline_result(1, fence=fence)) == ["joined"]
+    assert upload(log, offline_result(1, fence=fence)) == ["adopted"]
     assert log.changes[-1].ended[0].fence == fence
     check_invariants(log.machine)
 
@@ -94,7 +94,7 @@ def test_offline_result_unblocks_dependents() -> None:
 def test_offline_failure_follows_retry_policy() -> None:
     log = partitioned(retry=Retry(max=3))
     failed = SetError(FAILED.error, 500)
-    assert upload(log, offline_result(1, failed, fence=1, attempts=2)) == ["joined"]
+    assert upload(log, offline_result(1, failed, fence=1, attempts=2)) == ["adopted"]
     task = log.task(1)
     assert (task.state, task.attempt, task.failures) == ("scheduled", 2, 2)
     check_invariants(log.machine)
@@ -120,13 +120,13 @@ def test_rejected_offline_effect_fails_attempt() -> None:
 def test_upload_is_idempotent_and_resumable() -> None:
     log = LogHarness()
     results = [offline_result(outbox_task(number)) for number in (1, 2, 3)]
-    assert upload(log, *results[:2], last=False) == ["taken", "taken"]
+    assert upload(log, *results[:2], last=False) == ["imported", "imported"]
     before = content(log.machine)
-    assert upload(log, *results[:2], last=False) == ["known", "known"]
+    assert upload(log, *results[:2], last=False) == ["duplicate", "duplicate"]
     assert content(log.machine) == before
-    assert upload(log, *results[1:], first=1) == ["known", "taken"]
+    assert upload(log, *results[1:], first=1) == ["duplicate", "imported"]
     before = content(log.machine)
-    assert upload(log, *results) == ["known"] * 3
+    assert upload(log, *results) == ["duplicate"] * 3
     assert content(log.machine) == before
     log.rejected(Reconcile(episode(), 4, (), True, log.machine.index), "gap", "first")
     check_invariants(log.machine)
@@ -135,8 +135,8 @@ def test_upload_is_idempotent_and_resumable() -> None:
 def test_duplicate_results_are_detected_across_episodes() -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, fence=1)
-    assert upload(log, *results) == ["taken", "joined"]
-    assert upload(log, *results, of=episode(cut=11)) == ["known", "known"]
+    assert upload(log, *results) == ["imported", "adopted"]
+    assert upload(log, *results, of=episode(cut=11)) == ["duplicate", "duplicate"]
     assert len(log.machine.tombstones) == 2
 
 
@@ -146,7 +146,7 @@ def test_result_committed_before_partition_is_duplicate() -> None:
     log.submit(new(1))
     fence = log.claim(1, "b")
     log.succeed(1, b'"island"')
-    assert upload(log, offline_result(1, fence=fence)) == ["known"]
+    assert upload(log, offline_result(1, fence=fence)) == ["duplicate"]
 
 
 CAUSES = ("running", "ended", "cancelled", "deadline", "key_reused", "gone")
@@ -251,7 +251,7 @@ def test_new_conflict_reopens_closed_episode() -> None:
     options = with_rule("ask")
     log.submit(outbox_task(2, terms=options))
     log.run(2)
-    assert upload(log, offline_result(outbox_task(1))) == ["taken"]
+    assert upload(log, offline_result(outbox_task(1))) == ["imported"]
     assert upload(log, offline_result(outbox_task(3, key="k2", terms=options)), first=1) == ["conflict"]
     log.wait(log.machine.limits.history_ms)
     (record,) = log.machine.reconciliation.episodes()

@@ -63,5 +63,5 @@ def test_config_count_and_name_are_validated() -> None:
     log = LogHarness()
     for n in range(CONFIGS_MAX):
         put(log, f"c{n}")
-    log.rejected(PutConfig("one.more", TaskConfig()), "too_many_configurations", "name")
+    log.rejected(PutConfig("one.more", TaskConfig()), "too_many_configs", "name")
     log.rejected(PutConfig("", TaskConfig()), "malformed", "name")

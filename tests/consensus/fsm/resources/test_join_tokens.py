@@ -26,7 +26,7 @@ def test_token_enforces_use_limit() -> None:
     create_token(log, uses=2)
     assert log.done(join_command("first", "d")) == ["d", "nonvoter"]
     assert log.done(join_command("second", "e")) == ["e", "nonvoter"]
-    log.rejected(join_command("third", "f"), "invitation_used_up", "token")
+    log.rejected(join_command("third", "f"), "join_token_exhausted", "token")
     check_invariants(log.machine)
 
 
@@ -44,19 +44,19 @@ def test_expired_token_is_rejected() -> None:
     (until,) = create_token(log)
     assert int(until) == log.wall_ms + HOUR_MS
     log.wait(HOUR_MS)
-    log.rejected(join_command("first", "d"), "invitation_over", "token")
+    log.rejected(join_command("first", "d"), "join_token_expired", "token")
     assert not accepts_joins(log.machine._store)
 
 
 def test_wrong_secret_and_revoked_token_are_rejected() -> None:
     log = LogHarness()
     create_token(log, uses=2)
-    log.rejected(join_command("first", "d", word="guessed"), "no_invitation", "token")
-    log.rejected(join_command("first", "d", name="tuesday"), "no_invitation", "token")
+    log.rejected(join_command("first", "d", word="guessed"), "unknown_join_token", "token")
+    log.rejected(join_command("first", "d", name="tuesday"), "unknown_join_token", "token")
     log.done(join_command("first", "d"))
     log.done(RevokeJoinToken("monday"))
-    log.rejected(join_command("first", "d"), "no_invitation", "token")
-    log.rejected(RevokeJoinToken("monday"), "no_invitation", "token")
+    log.rejected(join_command("first", "d"), "unknown_join_token", "token")
+    log.rejected(RevokeJoinToken("monday"), "unknown_join_token", "token")
     check_invariants(log.machine)
 
 
@@ -66,9 +66,9 @@ def test_removed_peer_cannot_reuse_its_token() -> None:
     log.done(join_command("first", "d"))
     log.done(join_command("second", "e"))
     log.done(RevokeJoinToken("monday", "d"))
-    log.rejected(join_command("first", "d"), "invitation_used_up", "token")
+    log.rejected(join_command("first", "d"), "join_token_exhausted", "token")
     assert log.done(join_command("second", "e")) == ["e", "nonvoter"]
-    log.rejected(RevokeJoinToken("monday", "x"), "no_invitation", "token")
+    log.rejected(RevokeJoinToken("monday", "x"), "unknown_join_token", "token")
     check_invariants(log.machine)
 
 
@@ -87,8 +87,8 @@ def test_token_count_is_limited_and_expired_tokens_are_dropped() -> None:
     log = LogHarness()
     for number in range(MAX_TOKENS):
         create_token(log, f"number{number}")
-    log.rejected(CreateJoinToken("monday", secret("monday"), 1, HOUR_MS, "voter"), "too_many_invitations")
-    log.rejected(CreateJoinToken("number1", secret("monday"), 1, HOUR_MS, "voter"), "invitation_exists", "name")
+    log.rejected(CreateJoinToken("monday", secret("monday"), 1, HOUR_MS, "voter"), "too_many_join_tokens")
+    log.rejected(CreateJoinToken("number1", secret("monday"), 1, HOUR_MS, "voter"), "join_token_exists", "name")
     log.wait(HOUR_MS + RETENTION_MS)
     create_token(log)
     assert list(log.machine.join_tokens) == ["monday"]

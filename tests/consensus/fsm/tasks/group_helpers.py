@@ -40,7 +40,7 @@ def saga(log: LogHarness, steps: int, retries: int = 0) -> GroupRecord:
     """Submit a saga of sequential steps, each with a compensation that receives the step's result."""
     tasks = []
     for n in range(1, steps + 1):
-        undo = Compensation("h", b'{"undo":%d}' % n, (id_of(n),), retries)
+        undo = Compensation("h", b'{"compensate":%d}' % n, (id_of(n),), retries)
         tasks.append(member(n, undo=undo, stage="step", after=(n - 1,) if n > 1 else ()))
     return submit(log, tasks, "saga")
 

@@ -50,10 +50,10 @@ BAD: dict[str, FinishOp] = {
     "key_reused": StageTasks((new(60, key="taken", digest=b"other"),)),
     "unknown_dependency": StageTasks((new(61, after=(999,)),)),
     "cycle": StageTasks((new(62, after=(63,)), new(63, after=(62,)))),
-    "differs": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "cyclic", 9_000),
+    "settings_mismatch": StagedArrival("barrier", "default", "taken", "p", 3, 9_000, "break", "cyclic", 9_000),
     "too_many_tasks": StageTasks(tuple([new(100 + n) for n in range(60)])),
 }
-WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submission", "differs": "arrival"}
+WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submission", "settings_mismatch": "arrival"}
 
 
 def started() -> LogHarness:
@@ -81,7 +81,7 @@ def untouched(log: LogHarness) -> object:
     return {
         name: [row for row in rows if row[0] != id_of(1)]
         for name, rows in tables.items()
-        if name in ("tasks", "ended", "values", "checkpoints", "groups")
+        if name in ("tasks", "tombstones", "values", "checkpoints", "groups")
     }
 
 

@@ -126,5 +126,5 @@ def _finish_everything(log: LogHarness) -> None:
             if group_record.outcome == "done":
                 assert all(step.outcome == "succeeded" for step in steps if step.stage != "compensation")
             else:
-                assert all(step.compensation_state != "owed" for step in steps)
+                assert all(step.compensation_state != "pending" for step in steps)
     check_groups(log.machine)

@@ -88,7 +88,7 @@ def test_key_of_purged_group_does_not_create_duplicate(monkeypatch: pytest.Monke
     run(log, id_of(1))
     run(log, id_of(2))
     assert log.machine.groups.get(gid()) is None
-    for digest, reason in ((b"1", "group_forgotten"), (b"2", "key_reused")):
+    for digest, reason in ((b"1", "group_purged"), (b"2", "key_reused")):
         duplicate = NewGroup(gid(2), "parallel", key="k", digest=digest)
         command = SubmitGroup(duplicate, attach_group_key(duplicate, [member(3, 2)]), log.machine.index)
         outcome = log.rejected(command, reason, "key")

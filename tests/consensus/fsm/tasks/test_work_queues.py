@@ -98,10 +98,10 @@ def test_open_pool_accepts_items_and_workers_wait() -> None:
 def test_only_worker_pools_have_work_queues() -> None:
     log = ready_log()
     submit(log, [member(1)], open=True)
-    log.rejected(AddItems(gid(), (b"1",)), "no_bag", "id")
+    log.rejected(AddItems(gid(), (b"1",)), "no_work_queue", "id")
     log.rejected(AddItems(gid(9), (b"1",)), "not_found")
     log.claim(1)
-    log.rejected(TakeItem(id_of(1), log.task(1).fence), "no_bag", "task")
+    log.rejected(TakeItem(id_of(1), log.task(1).fence), "no_work_queue", "task")
     log.rejected(SubmitGroup(NewGroup(gid(2), "parallel"), (member(2, 2),), 0, (), (b"1",)), "malformed", "items")
 
 

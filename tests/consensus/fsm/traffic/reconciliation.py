@@ -18,7 +18,7 @@ from tests.consensus.fsm.harness import id_of
 from tests.consensus.fsm.reconciliation.helpers import episode, offline_result, stamp
 
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask")
-VERDICTS: tuple[ConflictResolution, ...] = ("cluster", "island", "merge", "undo")
+VERDICTS: tuple[ConflictResolution, ...] = ("cluster", "island", "merge", "compensate")
 UNDO = Compensation("g", b"{}", retries=1)
 
 

@@ -70,7 +70,7 @@ async def test_repeated_join_returns_same_peer_id(site: Site) -> None:
     data = [(await site.post("/v1/cluster/join", request(token)))[1] for _ in range(2)]
     assert data[0]["id"] == data[1]["id"]
     status, problem = await site.post("/v1/cluster/join", request(token, joiner_secret="m" * 43))
-    assert (status, problem["type"]) == (403, "urn:quorate:problem:invitation_used_up")
+    assert (status, problem["type"]) == (403, "urn:quorate:problem:join_token_exhausted")
     _, listed = await site.get(INVITATIONS)
     assert listed["invitations"][0]["joined"] == [data[0]["id"]]
 

@@ -73,7 +73,7 @@ async def test_lock_is_reentrant_with_different_ttl(site: Site, client: AsyncCli
         assert inner.fence == outer.fence
         with pytest.raises(ConflictError) as raised:
             await client.lock("door", "gate", ttl=20, wait=1).acquire()
-        assert raised.value.kind == "already_asked"
+        assert raised.value.kind == "request_pending"
     assert holder_count(site) == 0
 
 

@@ -106,7 +106,7 @@ async def test_key_of_purged_group_is_rejected(site: Site, monkeypatch: pytest.M
     site.peer.succeed(member["id"])
     status, data = await site.post("/v1/groups", body)
     assert (status, data["field"]) == (409, "key")
-    assert data["type"].endswith(":group_forgotten")
+    assert data["type"].endswith(":group_purged")
     assert member["id"] in data["detail"]
 
 

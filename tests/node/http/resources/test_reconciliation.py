@@ -56,7 +56,7 @@ async def test_conflict_shows_both_results_and_can_be_resolved(site: Site) -> No
     task = heal(site)
     _, data = await site.get("/v1/conflicts?phase=open")
     (conflict,) = data["conflicts"]
-    assert (conflict["task"], conflict["phase"], conflict["cause"]) == (task, "asked", "ended")
+    assert (conflict["task"], conflict["phase"], conflict["cause"]) == (task, "needs_intervention", "ended")
     assert (conflict["island"]["result"], conflict["cluster"]["result"]) == ("island", "cluster")
     path = f"/v1/conflicts/{conflict['id']}"
     status, decided = await site.post(f"{path}/resolve", {"keep": "island"})
@@ -141,7 +141,7 @@ async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pyt
             item["id"] for item in await run_cli("conflict", "list", "--open", "--reconciliation", reconciliation.id)
         ] == [conflict.id]
         assert (await run_cli("reconciliation", "show", reconciliation.id))["deeds"] == 2
-        assert (await run_cli("conflict", "show", conflict.id))["phase"] == "asked"
+        assert (await run_cli("conflict", "show", conflict.id))["phase"] == "needs_intervention"
         assert (await run_cli("conflict", "resolve", conflict.id, "island"))["outcome"] == "island"
         with pytest.raises(quorate.ConflictError):
             await client.reconciliations.resolve(conflict.id, "cluster")
