@@ -9,19 +9,18 @@ from typing import Any
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.coordination import barriers, limiters, locks, votes
 from quorate.consensus.fsm.idempotency import apply_once
-from quorate.consensus.fsm.queries import kv
 from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
-from quorate.consensus.fsm.resources import breakers, configs, join_tokens, rollouts
+from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, groups, leases, submit, work_queues
+from quorate.consensus.fsm.tasks import attempts, checkpoints, claims, groups, leases, schedules, submit, work_queues
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
-from quorate.consensus.fsm.tasks.schedules import APPLY as SCHEDULES
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
+    ChangeValue,
     Claim,
     CloseSession,
     Done,
@@ -32,23 +31,18 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     RaiseLevel,
     Reconcile,
+    RejectCheckpoint,
     RenewSession,
     ResetBreaker,
     ResolveConflict,
+    RestoreCheckpoint,
     RetryTask,
+    SaveCheckpoint,
     SetLimits,
     Submit,
     reject,
 )
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
-
-_ORDER_COMMANDS: dict[type, Callable[[Store, Any], Applied]] = {
-    SetNamespace: set_namespace,
-    Pause: pause,
-    Resume: resume,
-    SetPriority: set_priority,
-}
-
 
 MALFORMED = reject("malformed")
 """Omits the decoder's error message, which would become replicated state and can differ between versions."""
@@ -82,7 +76,7 @@ def _apply_idempotent(store: Store, wrapper: IdempotentCommand) -> Applied:
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Submit: submit.submit,
-    Claim: attempts.claim,
+    Claim: claims.claim,
     Finish: attempts.finish,
     Cancel: attempts.cancel,
     MakeReady: attempts.release,
@@ -93,10 +87,16 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     SetLimits: configure,
     RaiseLevel: raise_level,
     IdempotentCommand: _apply_idempotent,
-    **SCHEDULES,
+    **schedules.APPLY,
     ResetBreaker: breakers.reset,
-    **kv.APPLY,
-    **_ORDER_COMMANDS,
+    ChangeValue: kv.change,
+    SaveCheckpoint: checkpoints.save,
+    RejectCheckpoint: checkpoints.reject_checkpoint,
+    RestoreCheckpoint: checkpoints.restore_from,
+    SetNamespace: set_namespace,
+    Pause: pause,
+    Resume: resume,
+    SetPriority: set_priority,
     **groups.APPLY,
     **work_queues.APPLY,
     **configs.APPLY,

@@ -10,22 +10,21 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from quorate.consensus.fsm.coordination.barriers import expire_one_barrier
-from quorate.consensus.fsm.coordination.limiters import expire_one as forget_limiter
-from quorate.consensus.fsm.coordination.limiters import next_expiry as first_limiter_to_forget
-from quorate.consensus.fsm.coordination.locks import end_one_lock_delay as wake_resting_one
-from quorate.consensus.fsm.coordination.locks import expire_one_break as forget_break_of_one
-from quorate.consensus.fsm.coordination.locks import time_out_one as give_up_waiting_one
+from quorate.consensus.fsm.coordination.limiters import expire_one as expire_one_limiter
+from quorate.consensus.fsm.coordination.limiters import next_expiry as next_limiter_expiry
+from quorate.consensus.fsm.coordination.locks import end_one_lock_delay, expire_one_break
+from quorate.consensus.fsm.coordination.locks import time_out_one as time_out_one_ticket
 from quorate.consensus.fsm.coordination.sessions import expire_one as expire_client
 from quorate.consensus.fsm.coordination.sessions import remove_one_orphan
-from quorate.consensus.fsm.coordination.votes import expire_one as decide_or_forget_vote
+from quorate.consensus.fsm.coordination.votes import expire_one as expire_one_vote
 from quorate.consensus.fsm.coordination.wait_queues import grant_one
-from quorate.consensus.fsm.idempotency import expire_one as forget_command_of_one
+from quorate.consensus.fsm.idempotency import expire_one as expire_one_record
 from quorate.consensus.fsm.idempotency import next_record_expiry
-from quorate.consensus.fsm.reconciliation.conflict_policies import advance_one as follow_conflict
-from quorate.consensus.fsm.reconciliation.conflicts import expire_one as forget_conflict
-from quorate.consensus.fsm.reconciliation.conflicts import next_expiry as first_conflict_to_forget
-from quorate.consensus.fsm.reconciliation.episodes import expire_one as forget_branch
-from quorate.consensus.fsm.reconciliation.episodes import next_expiry as first_branch_to_forget
+from quorate.consensus.fsm.reconciliation.conflict_policies import advance_one as advance_one_conflict
+from quorate.consensus.fsm.reconciliation.conflicts import expire_one as expire_one_conflict
+from quorate.consensus.fsm.reconciliation.conflicts import next_expiry as next_conflict_expiry
+from quorate.consensus.fsm.reconciliation.episodes import expire_one as expire_one_episode
+from quorate.consensus.fsm.reconciliation.episodes import next_expiry as next_episode_expiry
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS
 from quorate.consensus.fsm.resources.breakers import advance_one_breaker
 from quorate.consensus.fsm.resources.kv import expire_one as expire_value
@@ -36,7 +35,7 @@ from quorate.consensus.fsm.tasks.deadlines import enforce_one_deadline, enforce_
 from quorate.consensus.fsm.tasks.dependencies import notify_one
 from quorate.consensus.fsm.tasks.failures import time_out
 from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
-from quorate.consensus.fsm.tasks.groups import purge_one as forget_group_of_one
+from quorate.consensus.fsm.tasks.groups import purge_one as purge_one_group
 from quorate.consensus.fsm.tasks.leases import expire_one, first_to_expire
 from quorate.consensus.fsm.tasks.schedules import release_one
 from quorate.consensus.fsm.tasks.tombstones import drop, is_unused, next_expiry
@@ -178,13 +177,13 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("notify_queue", _due_now, notify_one),
     HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
     HousekeepingJob("group_index.due.head", _due_now, advance_one),
-    HousekeepingJob("conflict_index.due.head", _due_now, follow_conflict),
+    HousekeepingJob("conflict_index.due.head", _due_now, advance_one_conflict),
     HousekeepingJob("lock_index.expiring.head", _due_from_tuple, expire_client),
     HousekeepingJob("lock_index.orphans.head", _due_now, remove_one_orphan),
-    HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, give_up_waiting_one),
+    HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, time_out_one_ticket),
     HousekeepingJob("barrier_index.timers.head", _due_from_tuple, expire_one_barrier),
-    HousekeepingJob("vote_index.timers.head", _due_from_tuple, decide_or_forget_vote),
-    HousekeepingJob("lock_index.lock_delays.head", _due_from_tuple, wake_resting_one),
+    HousekeepingJob("vote_index.timers.head", _due_from_tuple, expire_one_vote),
+    HousekeepingJob("lock_index.lock_delays.head", _due_from_tuple, end_one_lock_delay),
     HousekeepingJob("lock_index.grantable.head", _due_now, grant_one),
     HousekeepingJob("value_index.expiring.head", _due_from_tuple, expire_value),
     HousekeepingJob("value_index.orphans.head", _due_now, expire_value),
@@ -193,13 +192,13 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),
     HousekeepingJob("tombstone_expiry", _due_from(next_expiry), _expire_one_tombstone),
     HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint),
-    HousekeepingJob("group_index.ended.head", _due_from(next_purge), forget_group_of_one),
+    HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
-    HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, forget_break_of_one),
-    HousekeepingJob("idempotency_expiry", _due_from(next_record_expiry), forget_command_of_one),
-    HousekeepingJob("limiter_expiry.head", _due_from(first_limiter_to_forget), forget_limiter),
-    HousekeepingJob("conflict_index.settled.head", _due_from(first_conflict_to_forget), forget_conflict),
-    HousekeepingJob("conflict_index.closed_episodes.head", _due_from(first_branch_to_forget), forget_branch),
+    HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break),
+    HousekeepingJob("idempotency_expiry", _due_from(next_record_expiry), expire_one_record),
+    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter),
+    HousekeepingJob("conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict),
+    HousekeepingJob("conflict_index.closed_episodes.head", _due_from(next_episode_expiry), expire_one_episode),
 )
 TRACKED_QUEUES = frozenset(
     (

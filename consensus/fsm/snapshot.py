@@ -19,9 +19,9 @@ from typing import Any
 import msgspec
 
 from quorate.consensus.fsm import elder
-from quorate.consensus.fsm.coordination.barriers import restore_arrival as take_up_arrival
-from quorate.consensus.fsm.coordination.wait_queues import restore_ticket as take_up_place
-from quorate.consensus.fsm.reconciliation.conflicts import restore_conflict as take_up_conflict
+from quorate.consensus.fsm.coordination.barriers import restore_arrival
+from quorate.consensus.fsm.coordination.wait_queues import restore_ticket
+from quorate.consensus.fsm.reconciliation.conflicts import restore_conflict
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
@@ -33,7 +33,7 @@ from quorate.consensus.fsm.records.locks import ClientSession, LimiterRecord, Lo
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
-from quorate.consensus.fsm.resources.kv import index_value as take_up_value
+from quorate.consensus.fsm.resources.kv import index_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, Tables, encode
 from quorate.consensus.protocol.levels import NEWEST, structs_in
@@ -227,7 +227,7 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     Task: _restore_task,
     Tombstone: Store.attach_tombstone,
     ScheduleRecord: Store.attach_schedule,
-    KvRecord: take_up_value,
+    KvRecord: index_value,
     Breaker: lambda store, record: store.breaker_index.add(record),
     TaskCheckpoints: lambda store, record: store.checkpoint_index.add(record),
     GroupRecord: lambda store, record: store.group_index.attach(record),
@@ -235,14 +235,14 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     WorkItem: Store.attach_item,
     ClientSession: lambda store, record: store.lock_index.add_session(record),
     Primitive: lambda store, record: store.lock_index.add_primitive(record),
-    LockTicket: take_up_place,
+    LockTicket: restore_ticket,
     IdempotencyRecord: Store.attach_idempotency_record,
     LimiterRecord: lambda store, record: store.limiter_expiry.add((record.busy_until, (record.namespace, record.name))),
     BarrierGeneration: lambda store, record: store.barrier_index.add(record),
-    BarrierArrival: take_up_arrival,
+    BarrierArrival: restore_arrival,
     VoteRecord: Store.attach_vote,
     ReconciliationRecord: lambda store, record: store.conflict_index.add_episode(record),
-    ConflictRecord: take_up_conflict,
+    ConflictRecord: restore_conflict,
     PeerFailure: Store.attach_failure,
 }
 """For each record type, the function that adds a restored record to the in-memory indexes."""

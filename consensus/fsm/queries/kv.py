@@ -1,29 +1,12 @@
 """Queries for key-value entries and checkpoints. Callers must not modify the returned records."""
 
-from collections.abc import Callable
-from typing import Any
-
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import checkpoint_retention, checkpoints
-from quorate.consensus.protocol.commands import (
-    Applied,
-    ChangeValue,
-    RejectCheckpoint,
-    RestoreCheckpoint,
-    SaveCheckpoint,
-)
+from quorate.consensus.fsm.tasks import checkpoint_retention
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import TaskId
-
-APPLY: dict[type, Callable[[Store, Any], Applied]] = {
-    ChangeValue: kv.change,
-    SaveCheckpoint: checkpoints.save,
-    RejectCheckpoint: checkpoints.reject_checkpoint,
-    RestoreCheckpoint: checkpoints.restore_from,
-}
 
 
 class KvQueries:

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, effects, failures, transitions
-from quorate.consensus.fsm.tasks.group_members import validate_members as refusal_of_groups
+from quorate.consensus.fsm.tasks.group_members import validate_members
 from quorate.consensus.fsm.tasks.submit import NO_GROUP, SubmissionPlan, apply_submission, revive_task
 from quorate.consensus.protocol.commands import Finish, Refused, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
@@ -41,7 +41,7 @@ def admit(store: Store, new: NewTask) -> Task:
 
 def _without_rejected_options(store: Store, new: NewTask, options: TaskOptions) -> NewTask:
     """Drop a group or throttle that would cause a rejection, because the task has already run."""
-    if options.group and refusal_of_groups(store, (new,), NO_GROUP) is not None:
+    if options.group and validate_members(store, (new,), NO_GROUP) is not None:
         options = msgspec.structs.replace(options, group="", stage="", ref="", compensate=None)
     if options.throttle is not None and store.throttle_index.check_capacity((new,)) is not None:
         options = msgspec.structs.replace(options, throttle=None)

@@ -7,11 +7,10 @@ from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, failures, transitions
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
-from quorate.consensus.fsm.tasks.eligibility import blocking_reason
+from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
-    Claim,
     Done,
     Finish,
     MakeReady,
@@ -26,37 +25,15 @@ from quorate.scheduling.model.task import State, Task, TaskError, TaskId
 
 CANCELLED = State.CANCELLED
 HELD = State.HELD
-READY = State.READY
-RUNNING = State.RUNNING
 
 DONE = Done()
 
 
-def claim(store: Store, command: Claim) -> Applied:
-    """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
-    session = store.sessions.records.get(command.peer)
-    if session is None or session.incarnation != command.incarnation or session.expires_elapsed <= store.now.elapsed:
-        return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)
-    tasks = store.tasks.records
-    fences = []
-    for task_id, attempts in command.tasks:
-        task = tasks.get(task_id)
-        if task is None or task.state is not READY or task.attempt != attempts or session.running >= session.slots:
-            fences.append("")
-            continue
-        if blocking_reason(store, task, session):
-            fences.append("")
-            continue
-        transitions.start(store, task, session.peer, session.incarnation)
-        fences.append(str(task.fence))
-    return Done(fences)
-
-
 def finish(store: Store, command: Finish) -> Applied:
     """Commit the outcome of an attempt if its fencing token is still current."""
-    task = store.tasks.records.get(command.task)
-    if task is None or task.state is not RUNNING or task.fence != command.fence:
-        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
+    task = check_fence(store, command.task, command.fence)
+    if isinstance(task, Refused):
+        return task
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
     if len(outcomes) != 1:
         return reject("malformed.outcome_count", field="ops", count=len(outcomes))

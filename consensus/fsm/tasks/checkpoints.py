@@ -10,6 +10,7 @@ Invariants:
 from quorate.consensus.fsm.records.checkpoints import TaskCheckpoints
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import drop
+from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.fsm.tasks.transitions import DETAIL_CHARS, record_event
 from quorate.consensus.protocol.commands import (
     Applied,
@@ -21,9 +22,8 @@ from quorate.consensus.protocol.commands import (
     reject,
 )
 from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checksum_of
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId
 
-RUNNING = State.RUNNING
 EVICTED_MAX = 100
 """Maximum number of ended tasks whose checkpoints one save may evict. This bounds the work per command."""
 
@@ -31,7 +31,7 @@ DONE = Done()
 
 
 def save(store: Store, command: SaveCheckpoint) -> Applied:
-    task = _running(store, command.task, command.fence)
+    task = check_fence(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
     rejection = validate(store, command.checkpoint)
@@ -93,7 +93,7 @@ def _evict(store: Store, size: int) -> None:
 
 def reject_checkpoint(store: Store, command: RejectCheckpoint) -> Applied:
     """Exclude a checkpoint from future resumes, and record the reason in the task's timeline."""
-    task = _running(store, command.task, command.fence)
+    task = check_fence(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
     record = store.checkpoints.records.get(task.id)
@@ -123,13 +123,6 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
         store.tasks.touch(task.id)
         record_event(store, task, "restoring", f"the next attempt resumes from checkpoint {saved.number}")
     return DONE
-
-
-def _running(store: Store, task_id: TaskId, fence: int) -> Task | Refused:
-    task = store.tasks.records.get(task_id)
-    if task is None or task.state is not RUNNING or task.fence != fence:
-        return reject("stale_fence", field="fence", fence=fence, task=task_id)
-    return task
 
 
 def _find(record: TaskCheckpoints | None, number: int) -> SavedCheckpoint | None:

@@ -7,7 +7,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.resources.configs import validate_task_configs as refusal_of_configurations
+from quorate.consensus.fsm.resources.configs import validate_task_configs
 from quorate.consensus.fsm.resources.priority import propagate_urgency
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
@@ -16,8 +16,13 @@ from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependant, fails_dependant, retract_notifications
 from quorate.consensus.fsm.tasks.failures import reset_for_retry
-from quorate.consensus.fsm.tasks.group_members import activate_member, join, revive_member, validate_member_retry
-from quorate.consensus.fsm.tasks.group_members import validate_members as refusal_of_groups
+from quorate.consensus.fsm.tasks.group_members import (
+    activate_member,
+    join,
+    revive_member,
+    validate_member_retry,
+    validate_members,
+)
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
 from quorate.consensus.protocol.levels import Since
@@ -71,8 +76,8 @@ def plan_submission(
         _deduplicate(store, plan, tasks, stale)
         or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
         or _check_limits(store, plan)
-        or (plan.with_options and refusal_of_groups(store, plan.with_options, opening))
-        or (plan.with_options and refusal_of_configurations(store, plan.with_options))
+        or (plan.with_options and validate_members(store, plan.with_options, opening))
+        or (plan.with_options and validate_task_configs(store, plan.with_options))
         or plan
     )
 

@@ -10,7 +10,7 @@ from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import record_run_time, update_boost
-from quorate.consensus.fsm.resources.rollouts import assign_variants as note_given
+from quorate.consensus.fsm.resources.rollouts import assign_variants
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
@@ -134,7 +134,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     if store.breaker_index.tripped:
         start_probe(store, task)
     if store.rollouts.records or task.runtime is not None:
-        note_given(store, task)
+        assign_variants(store, task)
     if store.recovering:
         record_recovery(store, task)
     record_event(store, task, "running", describe_resume_point(store, task.id) if store.checkpoints.records else "")

@@ -9,15 +9,15 @@ from typing import Any
 
 from quorate.consensus.fsm.records.groups import GroupRecord, WorkItem
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId
 
 ITEMS_MAX = 100_000
 """Maximum number of unfinished items in one work queue."""
 ITEM_BYTES_MAX = 256 * 1024
 
-RUNNING = State.RUNNING
 WAIT, CLOSED = Done(["", "wait"]), Done(["", "closed"])
 
 
@@ -58,9 +58,9 @@ def enqueue_items(store: Store, group: GroupRecord, items: tuple[bytes, ...]) ->
 
 def take_item(store: Store, command: TakeItem) -> Applied:
     """Complete the worker's previous item and give it the next one. A repeated request returns the same item."""
-    task = store.tasks.records.get(command.task)
-    if task is None or task.state is not RUNNING or task.fence != command.fence:
-        return reject("stale_fence", field="fence", fence=command.fence, task=command.task)
+    task = check_fence(store, command.task, command.fence)
+    if isinstance(task, Refused):
+        return task
     group = store.groups.records.get(TaskId(task.options.group)) if task.options is not None else None
     if group is None or group.mode != "worker_pool":
         return reject("no_work_queue.task", field="task", task=task.id)

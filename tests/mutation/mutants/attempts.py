@@ -9,7 +9,17 @@ from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine, dispatch, housekeeping
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import TaskTimers
-from quorate.consensus.fsm.tasks import attempts, dependencies, effects, failures, leases, poison, submit, transitions
+from quorate.consensus.fsm.tasks import (
+    attempts,
+    claims,
+    dependencies,
+    effects,
+    failures,
+    leases,
+    poison,
+    submit,
+    transitions,
+)
 from quorate.consensus.leader.clock import LeaderClock
 from quorate.consensus.protocol.commands import Applied, Claim, Done, Finish, Outcome, Refused
 from quorate.consensus.protocol.ports import PeerId
@@ -50,7 +60,7 @@ def quarantine_on_first_peer_failure(patch: Patcher) -> None:
 
 def claim_without_attempt_check(patch: Patcher) -> None:
     """Grant a claim even if another peer has already claimed the task."""
-    claim = attempts.claim
+    claim = claims.claim
 
     def claim_any(store: Store, command: Claim) -> Applied:
         tasks = store.tasks.records
