@@ -14,7 +14,6 @@ from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
 from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
-from quorate.consensus.protocol.levels import Since
 
 RETENTION_MS = 3_600_000
 MAX_RECORDS = 100_000
@@ -23,7 +22,7 @@ DIGEST_BYTES = 16
 
 def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable[[bytes], Applied]) -> Applied:
     """Apply a command, or return the recorded result if its idempotency key was already used."""
-    digest = blake2b(_without_lookup(store, command.command), digest_size=DIGEST_BYTES).digest()
+    digest = blake2b(_without_lookup(command.command), digest_size=DIGEST_BYTES).digest()
     known = store.idempotency.records.get(command.key)
     if known is not None:
         if known.digest == digest:
@@ -35,10 +34,8 @@ def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable
     return outcome
 
 
-def _without_lookup(store: Store, data: bytes) -> bytes:
+def _without_lookup(data: bytes) -> bytes:
     """Strip history lookup data from a command, because it can differ between repetitions of one request."""
-    if store.level < Since.ONE_WISH_IS_ONE:
-        return data
     command = read_command(data)
     return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
 

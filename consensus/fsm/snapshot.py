@@ -18,7 +18,6 @@ from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm import elder
 from quorate.consensus.fsm.coordination.barriers import restore_arrival
 from quorate.consensus.fsm.coordination.wait_queues import restore_ticket
 from quorate.consensus.fsm.reconciliation.conflicts import restore_conflict
@@ -67,15 +66,15 @@ class StateHeader(msgspec.Struct, frozen=True, array_like=True):
     version: int
     index: Count
     state_hash: bytes
-    counts: dict[str, Count] | list[Count]
+    counts: dict[str, Count]
     """Number of records in each non-empty table."""
-    schema: bytes = b""
+    schema: bytes
     """The writer's `schema_hash`. `state_hash` can be verified only by a reader with the same schema."""
 
 
 class StateChunk(msgspec.Struct, frozen=True, array_like=True):
     header: StateHeader | None
-    slices: list[tuple[str | int, list[msgspec.Raw]]]
+    slices: list[tuple[str, list[msgspec.Raw]]]
     """(table name, encoded records) pairs."""
 
 
@@ -99,7 +98,7 @@ class IncrementalSnapshot:
 
     def chunk(self, limit_bytes: int) -> bytes | None:
         """Return about `limit_bytes` of records (at least one record), or None when the snapshot is complete."""
-        slices: list[tuple[str | int, list[msgspec.Raw]]] = []
+        slices: list[tuple[str, list[msgspec.Raw]]] = []
         left = limit_bytes
         while left > 0 and self._position < len(self._tables):
             position = self._position
@@ -141,14 +140,6 @@ _decode = msgspec.msgpack.Decoder(StateChunk).decode
 NEWER = "a newer version of Quorate wrote it, so upgrade this peer"
 
 
-def _name_of(table: str | int) -> str:
-    return table if isinstance(table, str) else elder.TABLES[table]
-
-
-def _by_name(counts: list[Count]) -> dict[str, Count]:
-    return {name: count for name, count in zip(elder.TABLES, counts, strict=True) if count}
-
-
 class StoreLoader:
     """Fills a new `Store` from snapshot chunks."""
 
@@ -169,8 +160,7 @@ class StoreLoader:
             chunk = _decode(data)
             if chunk.header is not None:
                 self._open(chunk.header)
-            for at, images in chunk.slices:
-                name = _name_of(at)
+            for name, images in chunk.slices:
                 if name not in self._tables:
                     raise CorruptStateError(f"the snapshot has an unknown table {name!a}; {NEWER}")
                 self._load(self._tables[name], [self._decoders[name].decode(image) for image in images])
@@ -206,7 +196,7 @@ class StoreLoader:
             raise CorruptStateError(f"the snapshot has version {header.version}, but the maximum is {VERSION}; {NEWER}")
         if self._header is not None:
             raise CorruptStateError("the snapshot has more than one header")
-        self._expected_counts = header.counts if isinstance(header.counts, dict) else _by_name(header.counts)
+        self._expected_counts = header.counts
         self._header = header
 
     def _load(self, table: AnyTable, records: list[Any]) -> None:

@@ -67,21 +67,6 @@ LEVELS: Mapping[int, FeatureLevel] = {
 }  # fmt: skip
 
 
-class Since:
-    """From which level on `apply` does otherwise what older versions do as well, each by its name.
-
-    There it says `if store.level >= Since.NAME`, and else does what it did before, to the last field. When `OLDEST` has
-    come that far, the name goes, and the old way with it.
-    """
-
-    DOOMED_WAIT_NO_LONGER = 2
-    """A task that is submitted after what has failed already no longer counts that among what it waits for."""
-    HELD_AS_LONG_AS_TOLD = 2
-    """Who asks for a session anew with a shorter TTL keeps the longer one for as long as anything hangs on it."""
-    ONE_WISH_IS_ONE = 2
-    """To try a task again under a key is one wish, whatever was looked up for it."""
-
-
 OLDEST, NEWEST = min(LEVELS), max(LEVELS)
 """The range of feature levels that this version supports."""
 

@@ -24,8 +24,8 @@ from tests.consensus.fsm.traffic.generator import Traffic
 from tests.formats import commands
 from tests.node.history.rows import row
 
-GOLDEN_DIR = Path(__file__).with_name("kept")
-BACKUP, LOG = ".saved", ".entries"
+GOLDEN_DIR = Path(__file__).with_name("golden")
+BACKUP, LOG = ".backup", ".entries"
 HISTORY = "ended.history"
 STEPS = 170
 SEEDS = range(40)
@@ -87,10 +87,10 @@ def write(version: str) -> set[str]:
 
 def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:
     """Yield a backup in the format of `quorate snapshot save`."""
-    writer, walk = SnapshotWriter(), machine.begin_snapshot()
+    writer, snapshot = SnapshotWriter(), machine.begin_snapshot()
     members = RaftConfig(0, {"a": RaftMember(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
     state = [writer.begin(SnapshotHeader("formats", machine.index, machine.term, members))]
-    while (chunk := walk.chunk(4_000)) is not None:
+    while (chunk := snapshot.chunk(4_000)) is not None:
         state.append(writer.chunk(chunk))
     state.append(writer.end())
     rows = [tombstone.record for tombstone in machine.tombstones.values() if tombstone.record is not None]

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.protocol.levels import NEWEST, Since
+from quorate.consensus.fsm.tasks import transitions
 from tests.consensus.fsm.harness import check_invariants
 from tests.formats import files
 from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, RecordedLog, malformed_in
@@ -61,5 +61,5 @@ def test_golden_files_detect_change_to_apply(tmp_path: Path, monkeypatch: pytest
     files.write("1.0")
     (log,) = tmp_path.rglob(f"*{LOG}")
     assert diverging_tables(log) == []
-    monkeypatch.setattr(Since, "DOOMED_WAIT_NO_LONGER", NEWEST + 1)
-    assert diverging_tables(log) == ["tombstones"]
+    monkeypatch.setattr(transitions, "TOMBSTONE_MS", transitions.TOMBSTONE_MS + transitions.TOMBSTONE_STEP_MS)
+    assert "tombstones" in diverging_tables(log)

@@ -17,7 +17,7 @@ VERSION = "0.0.1"
 """The version assigned to the old code, so that the test can verify which code is running."""
 
 
-FORMAT_FIXTURES = "tests/formats/kept/*/commands.json"
+FORMAT_FIXTURES = "tests/formats/golden/*/commands.json"
 
 
 def git(*arguments: str) -> bytes:

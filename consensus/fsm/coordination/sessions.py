@@ -15,7 +15,6 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
 from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
 from quorate.consensus.protocol.events import ClientSessionEvent
-from quorate.consensus.protocol.levels import Since
 from quorate.scheduling.model.task import Task
 
 MAX_CLIENT_SESSIONS = 100_000
@@ -37,8 +36,7 @@ def begin(store: Store, command: OpenClientSession) -> Applied:
         store.client_sessions.put(session.id, session)
         _emit(store, "opened", session)
     # Existing grants rely on the current TTL, so reopening the session must not shorten it.
-    is_kept = store.level >= Since.HELD_AS_LONG_AS_TOLD and store.lease_in_use(session.id)
-    minimum_ttl_ms = session.ttl_ms if is_kept else 0
+    minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
     _renew(store, session, max(command.ttl_ms, minimum_ttl_ms))
     return DONE
 

@@ -94,11 +94,9 @@ class Store(Tables):
         """For each lost task that has not restarted yet, the number of the peer failure that interrupted it."""
         # State of the entry being applied.
         self.level: int = OLDEST
-        """The feature level at the start of the entry.
-
-        An entry that raises the level is still applied at the old level, so that older versions compute the same
-        result.
-        """
+        """The feature level at the start of the entry. Guard any change to the behavior of `apply` with
+        `if store.level >= N`. An entry that raises the level is still applied at the old level, so that older versions
+        compute the same result."""
         self.events: list[Event] = []
         self.rows: list[Task] = []
         self.newly_purged: list[int] = []

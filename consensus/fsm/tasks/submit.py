@@ -25,7 +25,6 @@ from quorate.consensus.fsm.tasks.group_members import (
 )
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
-from quorate.consensus.protocol.levels import Since
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, Task, TaskId, total_args_bytes
 from quorate.scheduling.policy.graph import find_cycle
 
@@ -261,8 +260,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
 def _fail_at_once(store: Store, task: Task, failed_dependency: Tombstone) -> None:
     """Fail a new task because of a dependency. If a strategy holds it instead, it no longer waits for that one."""
     store.tasks.touch(task.id)
-    if store.level >= Since.DOOMED_WAIT_NO_LONGER:
-        task.pending_dependencies -= 1
+    task.pending_dependencies -= 1
     fail_dependant(store, task, failed_dependency)
 
 

@@ -65,16 +65,3 @@ def test_retry_is_idempotent_despite_different_lookup_index() -> None:
     assert log.done(retry(1)) == first
     assert log.state(1) == "failed"
     log.rejected(retry(2), "key_reused", "Idempotency-Key")
-
-
-def test_until_all_know_better_what_was_looked_up_makes_another_wish() -> None:
-    log = LogHarness(level=1)
-    log.open()
-    log.submit(new(1))
-    log.claim(1)
-    log.fail(1)
-    log.done(IdempotentCommand("k", msgspec.msgpack.encode(RetryTask(id_of(1), b"", log.machine.index))))
-    log.claim(1)
-    log.fail(1)
-    later = IdempotentCommand("k", msgspec.msgpack.encode(RetryTask(id_of(1), b"", log.machine.index)))
-    log.rejected(later, "key_reused", "Idempotency-Key")

@@ -3,8 +3,9 @@
 from typing import Any
 
 from quorate.consensus.admin.upgrade import UpgradeManager
+from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.levels import NEWEST, OLDEST, Since
+from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.replica.proposer import Proposer
 from tests.mutation.patch import Patcher
 
@@ -27,16 +28,14 @@ def raise_level_without_all_voters(patch: Patcher) -> None:
 
 
 def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
-    """Apply entries with the new version's behaviour, regardless of the feature level."""
+    """Change how the new version applies an entry, without guarding the change by the feature level."""
     apply: Any = Peer.apply
-    changes = [name for name in vars(Since) if name.isupper()]
-    for name in changes:
-        patch.setattr(Since, name, NEWEST)
+    tombstone_ms = transitions.TOMBSTONE_MS
+    patch.setattr(transitions, "TOMBSTONE_MS", tombstone_ms)
 
     def mutated(self: Peer, *entry: Any) -> None:
         is_new = self.settings.levels[1] >= NEWEST
-        for name in changes:
-            setattr(Since, name, OLDEST if is_new else NEWEST + 1)
+        transitions.TOMBSTONE_MS = tombstone_ms + (transitions.TOMBSTONE_STEP_MS if is_new else 0)
         apply(self, *entry)
 
     patch.setattr(Peer, "apply", mutated)
