@@ -1,4 +1,4 @@
-"""Cost of the ready queue with a million waiting tasks, and of releasing many timers or dependants at once.
+"""Cost of the ready queue with a million waiting tasks, and of releasing many timers or dependents at once.
 
 This case drives the state machine directly, without a log or a disk.
 """
@@ -119,7 +119,7 @@ def ready_queue(options: BenchOptions) -> Iterator[Measurement]:
     yield Measurement("order", f"a change of a peer's load, and its next deal, beside {FEW:,}", few_load, "us", host)
     yield Measurement("order", f"  beside {many:,}, times that", many_load / few_load, "x", host, 2.0)
     yield Measurement("order", f"{DUE:,} timers due at once, applied", timers, "ms", host, 2_000, "time")
-    yield Measurement("order", f"{DUE:,} dependants released by one end, applied", released, "ms", host, 1_000, "time")
+    yield Measurement("order", f"{DUE:,} dependents released by one end, applied", released, "ms", host, 1_000, "time")
 
 
 def timers_ms() -> float:

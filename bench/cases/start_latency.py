@@ -26,9 +26,9 @@ PAIR = {"tasks": [{"handler": "builtin.noop", "ref": "first"}, {**TIMESTAMP_TASK
 WARM_UP = 20
 TIMERS = 10_000
 DUE_IN_S = 15
-DEPENDANTS = 10_000
+DEPENDENTS = 10_000
 LAST = 50
-"""Number of dependants to sample. They are released in submission order, so the last ones are the slowest."""
+"""Number of dependents to sample. They are released in submission order, so the last ones are the slowest."""
 
 
 def start_latency(options: BenchOptions) -> Iterator[Measurement]:
@@ -60,7 +60,7 @@ def start_latency(options: BenchOptions) -> Iterator[Measurement]:
         yield Measurement("prompt", "  early", early, "", monitor.host, 0)
         with monitor_host(options.directory) as monitor:
             duration = _time_fan_out(client, connections["a"])
-        name = f"{DEPENDANTS:,} dependants of one task: from its end until the last is ready"
+        name = f"{DEPENDENTS:,} dependents of one task: from its end until the last is ready"
         yield Measurement("prompt", name, duration, "s", monitor.host, 1, "time")
 
 
@@ -108,10 +108,10 @@ def _run_simultaneous_timers(client: quorate.Client) -> tuple[float, dict[str, f
 
 
 def _time_fan_out(client: quorate.Client, connection: http.client.HTTPConnection) -> float:
-    """Return the seconds from a task's end until its last dependant is ready, according to log timestamps."""
+    """Return the seconds from a task's end until its last dependent is ready, according to log timestamps."""
     first = client.options(held=True).submit("builtin.noop")
     waiting = {"handler": "builtin.noop", "after": [first.id]}
-    last = list(client.submit_stream(waiting for _ in range(DEPENDANTS)))[-LAST:]
+    last = list(client.submit_stream(waiting for _ in range(DEPENDENTS)))[-LAST:]
     client.ready(first.id)
     for handle in last:
         handle.result()

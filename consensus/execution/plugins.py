@@ -67,7 +67,7 @@ class RecoveryPlanner:
             retry=task.retry,
             has_failure_handler=task.options is not None and task.options.on_failure is not None,
             in_failure_handler=in_failure_handler,
-            dependents=machine.dependant_count(task.id),
+            dependents=machine.dependent_count(task.id),
             ran_ms=outcome.ran_ms,
         )
 

@@ -273,14 +273,14 @@ class StateMachine:
         """Return the ID of the live task or tombstone with this idempotency key."""
         return self._store.keys.get((namespace, key))
 
-    def dependants_of(self, task: TaskId) -> Iterator[Task]:
+    def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the live tasks that depend on `task`, in submission order."""
         by_seq = self._store.by_seq
-        return (by_seq[seq] for seq in self._store.dependants.get(task, ()))
+        return (by_seq[seq] for seq in self._store.dependents.get(task, ()))
 
-    def dependant_count(self, task: TaskId) -> int:
+    def dependent_count(self, task: TaskId) -> int:
         """Return the number of live tasks that depend on `task`."""
-        return len(self._store.dependants.get(task, ()))
+        return len(self._store.dependents.get(task, ()))
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
         """Return the JSON results of the task's successful dependencies."""

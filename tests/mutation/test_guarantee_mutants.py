@@ -104,7 +104,7 @@ MUTANTS = [
         bugs.commit_result_without_staged_tasks,
         test_submit.test_rejected_staged_task_fails_attempt_and_creates_nothing,
     ),
-    Mutant("2", bugs.release_a_dependant_early, test_dependencies.test_task_is_blocked_until_all_dependencies_end),
+    Mutant("2", bugs.release_a_dependent_early, test_dependencies.test_task_is_blocked_until_all_dependencies_end),
     Mutant(
         "3",
         bugs.reuse_attempt_fencing_token,

@@ -33,7 +33,7 @@ class PeerFailure(msgspec.Struct, array_like=True):
     """Number of attempts that the peer was running."""
     quarantined: Count
     """Number of the lost tasks that are held because they may have crashed the peer."""
-    dependants: Count
+    dependents: Count
     """Number of live tasks that depend on the lost tasks."""
     unserved: list[str]
     """Sorted names of the lost tasks' handlers that no other peer provides."""

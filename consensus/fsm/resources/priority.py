@@ -126,11 +126,11 @@ def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
     only once.
     """
     budget = MAX_VISITS
-    for task in _dependants_first(waiting):
+    for task in _dependents_first(waiting):
         budget = _propagate(store, task, first, budget)
 
 
-def _dependants_first(waiting: list[Task]) -> list[Task]:
+def _dependents_first(waiting: list[Task]) -> list[Task]:
     """Sort acyclic tasks topologically, dependents first. Break ties by newest first."""
     if len(waiting) == 1:
         return waiting

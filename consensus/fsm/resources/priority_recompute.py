@@ -19,7 +19,7 @@ from quorate.consensus.fsm.resources.priority import (
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import State, Task, TaskRuntime
 
-MAX_DEPENDANTS = 100
+MAX_DEPENDENTS = 100
 MAX_VISITS = 10_000
 """Maximum number of tasks visited per entry, which takes about 10 ms."""
 
@@ -30,11 +30,11 @@ def recompute_priorities(store: Store) -> None:
     budget = MAX_VISITS
     while stack and budget > 0:
         task = store.tasks.records.get(stack.pop())
-        waiting = () if task is None else store.dependants.get(task.id, ())
+        waiting = () if task is None else store.dependents.get(task.id, ())
         if task is None or not (waiting or task.runtime):
             continue
         budget -= 1 + len(waiting)
-        if len(waiting) <= MAX_DEPENDANTS and _recompute(
+        if len(waiting) <= MAX_DEPENDENTS and _recompute(
             store, task, [urgency_of(store, store.by_seq[n]) for n in waiting]
         ):
             stack.extend(task.after)

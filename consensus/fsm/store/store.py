@@ -61,7 +61,7 @@ class Store(Tables):
         self.by_seq: dict[int, Task] = {}
         self.seqs: SortedInts = SortedIndex()
         self.keys: dict[tuple[str, str], TaskId] = {}
-        self.dependants: dict[TaskId, list[int]] = {}
+        self.dependents: dict[TaskId, list[int]] = {}
         """For each task, the sorted `seq` of the live tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
@@ -147,9 +147,9 @@ class Store(Tables):
         if self.conflict_index.awaiting:
             self.conflict_index.mark_live(task.id)
         for dependency in task.after:
-            waiting = self.dependants.get(dependency)
+            waiting = self.dependents.get(dependency)
             if waiting is None:
-                self.dependants[dependency] = [task.seq]
+                self.dependents[dependency] = [task.seq]
             elif waiting[-1] < task.seq:
                 waiting.append(task.seq)
             else:
@@ -176,10 +176,10 @@ class Store(Tables):
         if self.conflict_index.awaiting:
             self.conflict_index.mark_ended(task.id)
         for dependency in task.after:
-            waiting = self.dependants[dependency]
+            waiting = self.dependents[dependency]
             del waiting[bisect_left(waiting, task.seq)]
             if not waiting:
-                del self.dependants[dependency]
+                del self.dependents[dependency]
 
     def enter(self, task: Task) -> None:
         """Add a task to the indexes for its current state."""

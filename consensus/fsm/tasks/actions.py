@@ -30,7 +30,7 @@ def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
         return "not_ended"
     tombstone = store.tombstones.records.get(task)
     if tombstone is not None:
-        if task in store.dependants or tombstone.notify_state is not NotifyState.COMPLETE:
+        if task in store.dependents or tombstone.notify_state is not NotifyState.COMPLETE:
             return "needed"
         if tombstone.end_seq != end_seq:
             return "changed"

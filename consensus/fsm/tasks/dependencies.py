@@ -24,7 +24,7 @@ def notify_one(store: Store) -> bool:
         return False
     ended = tombstone.id
     store.tombstones.touch(ended)
-    waiting = store.dependants.get(ended, [])
+    waiting = store.dependents.get(ended, [])
     position = bisect_right(waiting, tombstone.notified_seq)
     if position == len(waiting):
         tombstone.notify_state = NotifyState.COMPLETE
@@ -52,20 +52,20 @@ def _notify(store: Store, task: Task, ended: Tombstone) -> None:
         return  # The task no longer waits. The dependency has ended again after a manual retry.
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
-    if fails_dependant(task, ended):
-        fail_dependant(store, task, ended)
+    if fails_dependent(task, ended):
+        fail_dependent(store, task, ended)
     elif task.state is BLOCKED and not task.pending_dependencies:
         unblock(store, task)
 
 
-def fails_dependant(task: Task, ended: Tombstone) -> bool:
+def fails_dependent(task: Task, ended: Tombstone) -> bool:
     """Return whether the outcome of the dependency `ended` makes `task` fail."""
     if ended.state is SUCCEEDED or task.run_after_failure:
         return False
     return task.options is None or ended.id not in task.options.after_any
 
 
-def fail_dependant(store: Store, task: Task, ended: Tombstone) -> None:
+def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
     message = f"dependency {ended.id} {_ENDINGS[ended.state]}"
     fail_task(store, task, TaskError("DependencyFailed", message), f"dependency_failed: {ended.id}", "dependency")
@@ -76,7 +76,7 @@ _ENDINGS = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
     """Make dependents that are still blocked wait again for a dependency that is being retried."""
-    waiting = store.dependants.get(ended.id, [])
+    waiting = store.dependents.get(ended.id, [])
     notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
     for seq in waiting[:notified]:
         task = store.by_seq[seq]

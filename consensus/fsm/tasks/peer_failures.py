@@ -42,7 +42,7 @@ def assess(
         correlated=correlated,
         lost=len(lost),
         quarantined=sum(task.state is State.HELD for task in lost),
-        dependants=sum(len(store.dependants.get(task.id, ())) for task in lost),
+        dependents=sum(len(store.dependents.get(task.id, ())) for task in lost),
         unserved=unserved[:MAX_UNSERVED],
         plan=plan,
         expected_ms=_estimate_recovery_ms(store, requeued) if plan == "elsewhere" else 0,

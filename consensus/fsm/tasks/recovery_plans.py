@@ -37,7 +37,7 @@ def _add(
         action=action,
         strategy=strategy,
         attempt=task.attempt,
-        dependents=len(store.dependants.get(task.id, ())),
+        dependents=len(store.dependents.get(task.id, ())),
         at_elapsed=store.now.elapsed,
         delay_ms=delay_ms,
         recovery_ms=recovery_ms,

@@ -14,7 +14,7 @@ from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purg
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_total_timeout
-from quorate.consensus.fsm.tasks.dependencies import fail_dependant, fails_dependant, retract_notifications
+from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import reset_for_retry
 from quorate.consensus.fsm.tasks.group_members import (
     activate_member,
@@ -241,7 +241,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
         tombstone = store.tombstones.records.get(dependency)
         if tombstone is None or (tombstone.notify_state is not NOTIFIED and tombstone.notified_seq < task.seq):
             task.pending_dependencies += 1  # The task will be notified later.
-        elif failed_dependency is None and fails_dependant(task, tombstone):
+        elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
             task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
     if task.options is not None:
@@ -261,7 +261,7 @@ def _fail_at_once(store: Store, task: Task, failed_dependency: Tombstone) -> Non
     """Fail a new task because of a dependency. If a strategy holds it instead, it no longer waits for that one."""
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
-    fail_dependant(store, task, failed_dependency)
+    fail_dependent(store, task, failed_dependency)
 
 
 def retry(store: Store, command: RetryTask) -> Applied:

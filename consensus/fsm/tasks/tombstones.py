@@ -34,7 +34,7 @@ def is_unused(store: Store, tombstone: Tombstone) -> bool:
     return (
         tombstone.notify_state is NotifyState.COMPLETE
         and tombstone.until_elapsed <= store.now.elapsed
-        and tombstone.id not in store.dependants
+        and tombstone.id not in store.dependents
     )
 
 

@@ -265,7 +265,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     tombstone = tombstone_of(
         task, now.index, (now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS * TOMBSTONE_STEP_MS + TOMBSTONE_STEP_MS
     )
-    if task.id in store.dependants:
+    if task.id in store.dependents:
         tombstone.notify_state = NotifyState.PENDING
     store.tombstones.put(task.id, tombstone)
     store.attach_tombstone(tombstone)

@@ -65,7 +65,7 @@ def render_failure(failure: PeerFailure) -> PeerFailureInfo:
         failure.incarnation,
         format_hlc(failure.stamp),
         FailureAssessmentInfo(
-            failure.kind, failure.correlated, failure.lost, failure.quarantined, failure.dependants, failure.unserved
+            failure.kind, failure.correlated, failure.lost, failure.quarantined, failure.dependents, failure.unserved
         ),
         PeerRecoveryPlanInfo(failure.plan, None if failure.plan == "await" else failure.expected_ms / 1_000),
         PeerRecoveryInfo(after_s(failure.recovered_elapsed), after_s(failure.returned_elapsed), len(failure.open)),

@@ -95,7 +95,7 @@ def commit_result_without_staged_tasks(patch: Patcher) -> None:
     patch.setattr(effects, "plan_submission", mutated)
 
 
-def release_a_dependant_early(patch: Patcher) -> None:
+def release_a_dependent_early(patch: Patcher) -> None:
     """Make a task ready without waiting for its dependencies."""
     place = transitions.enqueue
 
@@ -108,16 +108,16 @@ def release_a_dependant_early(patch: Patcher) -> None:
 
 def run_despite_failed_dependency(patch: Patcher) -> None:
     """Run a task although a dependency that must succeed has failed."""
-    patch.setattr(dependencies, "fails_dependant", always(False))
+    patch.setattr(dependencies, "fails_dependent", always(False))
 
 
 def skip_reblocking_on_retry(patch: Patcher) -> None:
-    """Do not block dependants again when a failed task is retried manually."""
+    """Do not block dependents again when a failed task is retried manually."""
     patch.setattr(submit, "retract_notifications", always(None))
 
 
-def never_unblock_dependants(patch: Patcher) -> None:
-    """Do not unblock dependants when a task finishes."""
+def never_unblock_dependents(patch: Patcher) -> None:
+    """Do not unblock dependents when a task finishes."""
     patch.setattr(dependencies, "unblock", always(None))
 
 

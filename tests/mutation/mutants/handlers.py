@@ -77,8 +77,8 @@ def disable_attempt_timeout(patch: Patcher) -> None:
     patch.setattr(TaskTimers, "remove", remove_others)
 
 
-def expire_result_with_dependants(patch: Patcher) -> None:
-    """Drop a finished task's result on schedule, even if a dependant still needs it."""
+def expire_result_with_dependents(patch: Patcher) -> None:
+    """Drop a finished task's result on schedule, even if a dependent still needs it."""
 
     def is_spent(store: Store, tombstone: Tombstone) -> bool:
         return tombstone.until_elapsed <= store.now.elapsed

@@ -88,7 +88,7 @@ def task_with_two_dependencies() -> None:
 
 
 def failed_dependency_is_retried() -> None:
-    """Retry a failed dependency manually. The dependant must wait for it again."""
+    """Retry a failed dependency manually. The dependent must wait for it again."""
     cluster = ScenarioCluster(75)
     leader = cluster.leader()
     again = replace(cluster.new_task(leader), args=b'{"run_s": 3.0, "failures": 1}')

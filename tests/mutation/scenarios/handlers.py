@@ -23,7 +23,7 @@ def handler_hangs_past_timeout() -> None:
     cluster.finish()
 
 
-def dependant_outlives_result_retention() -> None:
+def dependent_outlives_result_retention() -> None:
     """Delay one of two dependencies beyond the tombstone lifetime. The other's result must be retained."""
     cluster = ScenarioCluster(92)
     leader = cluster.leader()
@@ -35,7 +35,7 @@ def dependant_outlives_result_retention() -> None:
     reply = cluster.submit(leader, [quick, slow, last])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run(2 * TOMBSTONE_MS / 1000 - 1.0)
-    require(cluster.find(leader, last.id) is not None, "durability", "the dependant is gone")
+    require(cluster.find(leader, last.id) is not None, "durability", "the dependent is gone")
     cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "the dependent task finishes")
     cluster.finish()
 

@@ -163,10 +163,10 @@ def test_failed_dependency_can_be_retried_from_history() -> None:
     peer = running(world, "a")
     failed = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}")
     run_until_archived(world, "a", failed, State.FAILED)
-    dependant = NewTask(
+    dependent = NewTask(
         id=peer.new_id(), handler="sim.work", args=b"{}", after=(failed.id,), run_after_failure=True, held=True
     )
-    assert wait_for_reply(world, submit_tasks(world, "a", [dependant]))
+    assert wait_for_reply(world, submit_tasks(world, "a", [dependent]))
     reply = ReplyRecorder()
     peer.retry(failed.id, peer.now() + 5.0, reply)
     world.wake("a")
@@ -183,12 +183,12 @@ def test_lagging_peer_accepts_dependency_acknowledged_elsewhere() -> None:
     assert wait_for_reply(world, submit_tasks(world, other, [first]))
     assert running(world, lagging).find(first.id) is None, "invalid test setup: the replica does not lag"
     peer = running(world, lagging)
-    dependant = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(first.id,))
-    reply = submit_tasks(world, lagging, [dependant])
+    dependent = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", after=(first.id,))
+    reply = submit_tasks(world, lagging, [dependent])
     world.run(0.05)
     world.network.unblock(leader, lagging)
     assert wait_for_reply(world, reply)
-    assert reply.outcome == Done([dependant.id])
+    assert reply.outcome == Done([dependent.id])
 
 
 def test_unknown_dependency_is_rejected_with_its_id() -> None:

@@ -106,4 +106,4 @@ def test_cancelling_many_dependents_takes_bounded_work(looked_at: Counter[str]) 
     log.submit(*[new(n, after=(1,), deadline_ms=log.wall_ms + 60_000 * n) for n in range(2, 802)])
     for n in range(2, 802):
         log.done(Cancel(id_of(n), ""))
-    assert looked_at["tasks"] <= priority_recompute.MAX_DEPENDANTS**2
+    assert looked_at["tasks"] <= priority_recompute.MAX_DEPENDENTS**2

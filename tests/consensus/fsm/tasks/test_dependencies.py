@@ -156,7 +156,7 @@ def test_rejected_submission_registers_no_dependents() -> None:
     before = content(log.machine)
     log.rejected(Submit((new(2, after=(1,)), new(3, after=(7,)))), "unknown_dependency", "after")
     assert content(log.machine) == before
-    assert list(log.machine.dependants_of(id_of(1))) == []
+    assert list(log.machine.dependents_of(id_of(1))) == []
 
 
 def test_dependent_retried_during_notification_is_not_blocked() -> None:

@@ -34,7 +34,7 @@ def test_session_expiry_records_impact_and_failover_plan() -> None:
     assert failure_events(log) == ["assessed"]
     failure = last(log)
     assert (failure.peer, failure.kind, failure.correlated) == ("a", "silent", False)
-    assert (failure.lost, failure.quarantined, failure.dependants, failure.unserved) == (2, 0, 1, [])
+    assert (failure.lost, failure.quarantined, failure.dependents, failure.unserved) == (2, 0, 1, [])
     assert (failure.plan, failure.expected_ms, len(failure.open)) == ("elsewhere", REASSIGN_MS, 2)
     check_invariants(log.machine)
 

@@ -51,7 +51,7 @@ async def test_dry_run_returns_count_and_sample_without_changes(site: Site) -> N
 
 
 async def test_bulk_retry_processes_oldest_task_first(site: Site) -> None:
-    """This order retries dependencies before their dependants."""
+    """This order retries dependencies before their dependents."""
     failed = [site.peer.put() for _ in range(3)]
     for task in failed:
         site.peer.fail(task)
@@ -77,14 +77,14 @@ async def test_bulk_purge_frees_idempotency_key(site: Site) -> None:
 
 async def test_bulk_purge_rejects_dependency_of_live_task(site: Site) -> None:
     dependency = site.peer.put()
-    dependant = site.peer.put(after=(dependency,), held=True)
+    dependent = site.peer.put(after=(dependency,), held=True)
     site.peer.succeed(dependency)
     lines, summary = await post_bulk(site, action="forget", all=True)
     assert [(line["id"], line["status"], line["type"]) for line in lines] == [
         (dependency, 409, "urn:quorate:problem:needed")
     ]
     assert (summary["refused"], summary["done"]) == (1, 0)
-    assert states(site, [dependency, dependant]) == ["succeeded", "held"]
+    assert states(site, [dependency, dependent]) == ["succeeded", "held"]
 
 
 async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
